@@ -302,13 +302,13 @@ fn parse_args() -> Result<Cli> {
 /// Keeps only those of clap's suggestions that fix a typo or complete a word. It finds `--monitor` similar to
 /// `--network`.
 fn without_guesses(mut error: clap::Error) -> clap::Error {
-    for (typed, suggested) in [
+    for (typed_kind, suggested_kind) in [
         (ContextKind::InvalidArg, ContextKind::SuggestedArg),
         (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
     ] {
-        let typed = error.get(typed).map(ToString::to_string).unwrap_or_default();
+        let typed = error.get(typed_kind).map(ToString::to_string).unwrap_or_default();
         let typed = typed.trim_start_matches('-');
-        let mut names = match error.remove(suggested) {
+        let mut names = match error.remove(suggested_kind) {
             Some(ContextValue::String(name)) => vec![name],
             Some(ContextValue::Strings(names)) => names,
             _ => continue,
@@ -320,9 +320,9 @@ fn without_guesses(mut error: clap::Error) -> clap::Error {
                 || crate::client::suggest(typed, std::iter::once(name)).is_some()
         });
         if !names.is_empty() {
-            error.insert(suggested, ContextValue::Strings(names));
+            error.insert(suggested_kind, ContextValue::Strings(names));
         } else {
-            // The usage line has the suggestion in it too.
+            // Drop the usage line too, because it repeats the suggestion.
             error.remove(ContextKind::Usage);
         }
     }
@@ -330,35 +330,39 @@ fn without_guesses(mut error: clap::Error) -> clap::Error {
 }
 
 /// The error for a misplaced subcommand, such as `logs` instead of `service logs`.
-fn misplaced(wrong: &str, args: &[OsString]) -> Option<Error> {
+fn misplaced(unknown_verb: &str, args: &[OsString]) -> Option<Error> {
     // People who know other tools look for these verbs.
-    let synonym = match wrong {
+    let synonym = match unknown_verb {
         "abort" | "undo" => Some("use `warren service rollback`"),
         "versions" => Some("use `warren service history`"),
         "plan" => Some("to preview a change, add --dry-run to the command that makes it"),
         _ => None,
     };
     if let Some(hint) = synonym {
-        return Some(Error::usage(format!("there is no command `{wrong}`")).hint(hint));
+        return Some(Error::usage(format!("there is no command `{unknown_verb}`")).hint(hint));
     }
 
     let tree = tree();
     let nouns = tree.get_subcommands().filter(|noun| !noun.is_hide_set());
-    let verbs = nouns.filter_map(|noun| Some((noun, noun.find_subcommand(wrong)?)));
-    // Many nouns share their verbs with `service`, which people mean most often.
+    let verbs = nouns.filter_map(|noun| Some((noun, noun.find_subcommand(unknown_verb)?)));
+    // If several nouns have this verb, prefer `service`, which people mean most often.
     let (noun, verb) = verbs.min_by_key(|(noun, _)| noun.get_name() != "service")?;
 
-    // Another noun changes the meaning: `cluster backup` is no `volume backup`. Only a job really is a service.
-    let mut before = args.iter().skip(1).take_while(|word| *word != wrong);
-    let typed_noun = before.find_map(|word| tree.find_subcommand(word));
+    // Don't replace a noun that the user typed: `cluster backup` isn't `volume backup`. The exception is `job`,
+    // because a job is a service.
+    let mut earlier_args = args.iter().skip(1).take_while(|word| *word != unknown_verb);
+    let typed_noun = earlier_args.find_map(|word| tree.find_subcommand(word));
     if typed_noun.is_some_and(|typed| typed.get_name() != "job" || noun.get_name() != "service") {
         return None;
     }
 
-    let rest = args.iter().skip_while(|word| *word != wrong).skip(1);
+    let rest = args.iter().skip_while(|word| *word != unknown_verb).skip(1);
     let rest: String = rest.map(|word| format!(" {}", word.to_string_lossy())).collect();
-    let right = format!("warren {} {}{rest}", noun.get_name(), verb.get_name());
-    Some(Error::usage(format!("there is no command `{wrong}`")).hint(format!("use `{right}`")))
+    let suggestion = format!("warren {} {}{rest}", noun.get_name(), verb.get_name());
+    Some(
+        Error::usage(format!("there is no command `{unknown_verb}`"))
+            .hint(format!("use `{suggestion}`")),
+    )
 }
 
 /// The error for the first argument that is not UTF-8. It names the flag or the position.

@@ -165,11 +165,11 @@ impl Error {
 
         let field = error.field.as_deref().map(key_of).unwrap_or_default();
         let message = describe(FieldError::new(field, error.message));
-        let aborted =
+        let conflict_hint =
             "somebody else has changed it in the meantime: check it and repeat the command";
         let hint = match (error.hint, error.code) {
             (Some(hint), _) => hint,
-            (None, Code::Aborted) => aborted.to_owned(),
+            (None, Code::Aborted) => conflict_hint.to_owned(),
             (None, _) => String::new(),
         };
         Self { hint, ..Self::new(exit, message) }

@@ -35,17 +35,18 @@ pub fn flag_or(field: &str, exists: impl Fn(&str) -> bool) -> String {
     let path = path.replace('_', "-");
     let keys: Vec<&str> = path.split('.').collect();
 
-    // Longer subpaths come first. Only the flags of these sections may leave out the section's name.
-    let subpaths = (1..=keys.len()).rev().flat_map(|length| keys.windows(length));
-    let subpaths = subpaths.filter(|subpath| {
-        subpath[0] == keys[0] || ["update", "resources", "placement"].contains(&keys[0])
-    });
+    let section = keys[0];
+    let may_omit_section = ["update", "resources", "placement"].contains(&section);
 
-    let names = subpaths
+    // Try longer subpaths first, and each in the singular before the plural.
+    let mut candidates = (1..=keys.len())
+        .rev()
+        .flat_map(|length| keys.windows(length))
+        .filter(|subpath| subpath[0] == section || may_omit_section)
         .map(|subpath| format!("--{}", subpath.join("-")))
-        .filter(|name| name != "--restart" && name != "--health");
-    let mut names = names.flat_map(|name| [name.trim_end_matches('s').to_owned(), name]);
-    names.find(|name| exists(name)).unwrap_or_else(|| field.to_owned())
+        .filter(|name| name != "--restart" && name != "--health")
+        .flat_map(|name| [name.trim_end_matches('s').to_owned(), name]);
+    candidates.find(|name| exists(name)).unwrap_or_else(|| field.to_owned())
 }
 
 /// The key in a manifest for a path in the API.

@@ -183,7 +183,7 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
     let mut docker = tokio::process::Command::new("docker");
     docker.args(["build", "--tag", image]);
 
-    // With two of these flags, buildx would build for both platforms.
+    // Cross-build if no node has this machine's platform. Never add a second --platform, or buildx would build both.
     let has_platform = build.arguments.iter().any(|argument| argument.starts_with("--platform="));
     if let Some(platform) = platforms.first()
         && !platforms.contains(&local_platform)

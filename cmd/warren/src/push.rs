@@ -56,13 +56,13 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
             archive
         }
     };
-    let saved = SavedImage::read(&archive)
+    let saved_image = SavedImage::read(&archive)
         .map_err(|error| Error::usage(format!("{}: {error:#}", archive.display())))?;
 
-    let mut sent = Vec::new();
+    let mut sent_blobs = Vec::new();
     let mut attempt = 1;
     let managers = loop {
-        match saved.send(client, name, &mut sent).await {
+        match saved_image.send(client, name, &mut sent_blobs).await {
             Err(status) if attempt < ATTEMPTS && is_transient(&status) => {
                 output::say(format_args!("{name}: {}; trying again", Error::from(status).message));
                 tokio::time::sleep(Duration::from_secs(attempt.into())).await;
@@ -72,12 +72,12 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
         }
     };
 
-    // The config is a blob too, but not a layer.
-    let layers = sent.iter().filter(|blob| blob.digest != saved.id).count();
-    let total = saved.blobs.len() - 1;
-    let bytes = output::size(sent.iter().map(|blob| blob.compressed_bytes).sum());
+    // Leave the config out of both counts: it is a blob, but not a layer.
+    let sent_count = sent_blobs.iter().filter(|blob| blob.digest != saved_image.id).count();
+    let layer_count = saved_image.blobs.len() - 1;
+    let bytes = output::size(sent_blobs.iter().map(|blob| blob.compressed_bytes).sum());
     output::say(format_args!(
-        "{name}: sent {layers} of {total} layers ({bytes}B), stored on {managers}"
+        "{name}: sent {sent_count} of {layer_count} layers ({bytes}B), stored on {managers}"
     ));
     Ok(())
 }
@@ -168,18 +168,18 @@ impl SavedImage {
     ) -> Result<String, tonic::Status> {
         let digests = self.blobs.keys().cloned().collect();
         let request = failover_request(v1::FindBlobsRequest { digests });
-        let found = client.images().find_blobs(request).await?.into_inner();
+        let response = client.images().find_blobs(request).await?.into_inner();
 
-        if !found.platforms.contains(&self.platform) {
-            let wanted = found.platforms.first().map_or("PLATFORM", String::as_str);
+        if !response.platforms.contains(&self.platform) {
+            let platform = response.platforms.first().map_or("PLATFORM", String::as_str);
             return Err(tonic::Status::failed_precondition(format!(
-                "the image is for {}, which no Docker node runs: build it with `docker build --platform {wanted}`",
+                "the image is for {}, which no Docker node runs: build it with `docker build --platform {platform}`",
                 self.platform
             )));
         }
 
         for (digest, extent) in &self.blobs {
-            if found.missing.contains(digest) {
+            if response.missing.contains(digest) {
                 sent.push(self.upload(client, digest, *extent).await?);
             }
         }

@@ -74,7 +74,7 @@ pub fn result(run: &v1::Run) -> Result {
     match (run.status(), run.exit_code) {
         (RunStatus::Succeeded, _) => Ok(()),
         (RunStatus::Failed, Some(code @ 1..)) => {
-            exec::ended(code).map_err(|code| Error { exit: code.exit, ..error() })
+            exec::exit_result(code).map_err(|code| Error { exit: code.exit, ..error() })
         }
         _ => Err(error()),
     }
@@ -154,7 +154,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
         let mut has_write_failed = false;
         let print_new = |log: &v1::LogsResponse| {
             newest_ns = newest_ns.max(log.at_unix_ns);
-            // The request only has millisecond precision, so lines can arrive twice.
+            // Skip lines that arrive twice, because the request only has millisecond precision.
             if log.at_unix_ns <= resume_ns {
                 return Ok(());
             }
@@ -183,7 +183,7 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
                 output::say(format_args!("warning: {}", error.message));
                 return Ok(run);
             }
-            // Unknown until the next poll.
+            // Forget the status, so that `until` polls the run before the next attempt.
             Err(_) => run.set_status(RunStatus::Unspecified),
         }
     }
@@ -206,13 +206,13 @@ pub async fn with_steps<T>(
 
     let since = since.unwrap_or_else(Instant::now);
     let steps = async {
-        let drained = async {
+        let drain_deadline = async {
             done.cancelled().await;
             sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             _ = Box::pin(print_steps(client, name, rollout, since, &done)) => {}
-            () = drained => {}
+            () = drain_deadline => {}
         }
     };
 
@@ -226,8 +226,10 @@ async fn print_steps(
     since: Instant,
     done: &CancellationToken,
 ) -> Option<()> {
-    let service = timeout(DRAIN_TIMEOUT, client.service(name)).await.ok()?.ok()?.service?;
-    // A queued update has a spec of its own.
+    let Ok(Ok(details)) = timeout(DRAIN_TIMEOUT, client.service(name)).await else { return None };
+    let service = details.service?;
+
+    // Stop if there are no steps, unless an update is queued: its own spec may have some.
     let has_queued = service.rollout.as_ref().is_some_and(|current| current.queued.is_some());
     if service.spec?.pre_start.is_empty() && !has_queued {
         return None;
@@ -236,12 +238,15 @@ async fn print_steps(
     let mut last_printed = 0;
     loop {
         // Checked before listing, so that one more pass follows the end of the work.
-        let is_last = done.is_cancelled();
+        let is_last_pass = done.is_cancelled();
         for run in list(client, name).await.unwrap_or_default() {
-            // An earlier attempt of the rollout has left its runs behind.
+            // Skip the runs that an earlier attempt of the rollout has left behind.
             let is_old = has_ended(&run)
                 && Duration::from_millis(run.age_ms) > since.elapsed() + STEP_AGE_SLACK;
-            let is_step = rollout.map_or(!run.rollout_id.is_empty(), |id| id == run.rollout_id);
+            let is_step = match rollout {
+                Some(id) => id == run.rollout_id,
+                None => !run.rollout_id.is_empty(),
+            };
             if !is_step || run.number <= last_printed || is_old {
                 continue;
             }
@@ -255,7 +260,7 @@ async fn print_steps(
             follow(client, run, print).await.ok()?;
         }
 
-        if is_last {
+        if is_last_pass {
             return Some(());
         }
         done.run_until_cancelled(sleep(2 * POLL_INTERVAL)).await;

@@ -20,13 +20,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Prints the output of the current tasks of a one-off service to standard error.
 pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
     let version = snapshot.service.as_ref().map(|service| service.revision);
-    let current = snapshot
+    let current_tasks = snapshot
         .tasks
         .iter()
         .filter(|task| Some(task.revision) == version && task.desired() == DesiredState::Run);
 
     let print = async {
-        for task in current.take(TASKS_MAX) {
+        for task in current_tasks.take(TASKS_MAX) {
             let request = v1::LogsRequest {
                 task_id: task.id.clone(),
                 tail: Some(LINES_MAX),

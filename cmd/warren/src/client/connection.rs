@@ -133,7 +133,7 @@ impl Connection {
                 Err(status) => status,
             };
 
-            may_have_applied |= !is_unchanged(&status);
+            may_have_applied |= !had_no_effect(&status);
             if !may_retry(idempotency, &status) || started_at.elapsed() + backoff > timeout {
                 let is_unknown = may_have_applied && idempotency == Idempotency::HasId;
                 return Err(if is_unknown { unknown_outcome(&status) } else { status });
@@ -188,7 +188,7 @@ fn is_definitive(status: &Status) -> bool {
 }
 
 /// Whether a request that got no response is certain to have had no effect.
-fn is_unchanged(status: &Status) -> bool {
+fn had_no_effect(status: &Status) -> bool {
     if is_disconnect(status) {
         let mut causes = std::iter::successors(status.source(), |cause| (*cause).source());
         return causes.any(|cause| cause.is::<ConnectError>());
@@ -199,7 +199,7 @@ fn is_unchanged(status: &Status) -> bool {
 
 /// Whether to retry a request that got no response.
 fn may_retry(idempotency: Idempotency, status: &Status) -> bool {
-    idempotency != Idempotency::Unsafe || is_unchanged(status)
+    idempotency != Idempotency::Unsafe || had_no_effect(status)
 }
 
 /// Tells the user why a command takes longer.

@@ -41,7 +41,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
             if updated != *context
                 && let Err(failure) = Contexts::update(context, &updated)
             {
-                // In a pipeline, the file may be read-only. This command does not need it any more.
+                // Only warn: the file may be read-only in a pipeline, and this command doesn't read it again.
                 output::say(format_args!(
                     "cannot save the new list of managers: {}",
                     failure.message
@@ -49,7 +49,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
             }
             updated
         }
-        // Without a leader, no manager can say more. `--stale` shows what the managers know.
+        // Carry on with the saved list, so that `--stale` works even without a leader.
         Conclusion::Unchanged => context.clone(),
         Conclusion::Unconfirmed { .. } => {
             let why = "the cluster has another certificate authority than when you logged in, and too few of the \

@@ -124,7 +124,8 @@ impl Run for Logs {
                 ..Default::default()
             };
             runs::logs(&client, request, |log| {
-                task_output::write_line(format!("{} | ", log.task).into(), log, false)
+                let raw = false;
+                task_output::write_line(format!("{} | ", log.task).into(), log, raw)
             })
         });
 
@@ -274,12 +275,12 @@ impl Run for Rm {
             volumes_to_keep.extend(app.volumes);
         }
 
-        let data = if volumes_to_delete.is_empty() {
+        let data_clause = if volumes_to_delete.is_empty() {
             String::new()
         } else {
             format!(", and all data in {}", volumes_to_delete.join(", "))
         };
-        confirm(self.yes, &format!("Delete {}{data}?", app.services.join(", ")))?;
+        confirm(self.yes, &format!("Delete {}{data_clause}?", app.services.join(", ")))?;
 
         client.apps().delete_app(change(v1::DeleteAppRequest { app: app.name })?).await?;
         let wait = self.wait.with_shared_timeout();

@@ -127,7 +127,7 @@ impl Apply {
         }
 
         let mut pending = Vec::new();
-        let mut exit = 0;
+        let mut exit_code = 0;
         for spec in specs {
             let old = existing.get(&spec.name);
             let result = match old {
@@ -136,10 +136,10 @@ impl Apply {
             };
             let applied = match result {
                 Ok(applied) => applied,
-                // The other services would fail in the same way.
+                // Give up, because the other services would fail in the same way.
                 Err(failure) if failure.exit == Exit::Unreachable as u8 => return Err(failure),
                 Err(failure) => {
-                    report_failure(&failure, &mut exit);
+                    report_failure(&failure, &mut exit_code);
                     continue;
                 }
             };
@@ -156,8 +156,8 @@ impl Apply {
             }
         }
 
-        self.wait(&client, pending, &mut exit).await;
-        if exit == 0 { Ok(()) } else { Err(Error::code(exit)) }
+        self.wait(&client, pending, &mut exit_code).await;
+        if exit_code == 0 { Ok(()) } else { Err(Error::code(exit_code)) }
     }
 
     /// Checks that the cluster would accept all services, so that none changes if one is refused.
@@ -290,7 +290,7 @@ impl Apply {
             ));
         }
 
-        // The command waits for a one-off service anyway, and then shows its output too.
+        // Skip the check for a one-off service: the command waits for it anyway, and then shows its output too.
         if !response.changed && !is_one_off(current) {
             progress::check_unchanged(client, &name, current, &self.wait).await?;
         }

@@ -98,8 +98,8 @@ impl Audit {
         }
 
         if let Some(noted) = &self.noted {
-            let noted = hash("--noted", noted).map_err(Error::usage)?;
-            if !entries.iter().any(|entry| entry.hash == noted || entry.before == noted) {
+            let noted_hash = hash("--noted", noted).map_err(Error::usage)?;
+            if !entries.iter().any(|entry| entry.hash == noted_hash || entry.before == noted_hash) {
                 return Err(Error::new(Exit::Failed, "--noted: no entry has this hash").hint(
                     "Warren deleted the entry to free space, or somebody has tampered with the log",
                 ));

@@ -37,13 +37,13 @@ impl Run for Ls {
     }
 }
 
-fn table(all: &[v1::HostCertificate]) -> String {
-    if all.is_empty() {
+fn table(certificates: &[v1::HostCertificate]) -> String {
+    if certificates.is_empty() {
         let how = "`warren service update NAME --route HOST,tls=auto`";
         return format!("no route uses HTTPS: add tls=auto to one, as in {how}\n");
     }
 
-    let rows = all.iter().map(|certificate| {
+    let rows = certificates.iter().map(|certificate| {
         let source = if certificate.secret.is_empty() { "auto" } else { &certificate.secret };
         let expires = match (certificate.expires_unix_ms, certificate.ordering) {
             (0, true) => "being ordered".to_owned(),
@@ -58,7 +58,7 @@ fn table(all: &[v1::HostCertificate]) -> String {
 
     let mut table =
         output::table(&["HOST", "SERVICES", "TLS", "ISSUER", "EXPIRES", "RENEWS"], rows);
-    for certificate in all.iter().filter(|certificate| !certificate.problem.is_empty()) {
+    for certificate in certificates.iter().filter(|certificate| !certificate.problem.is_empty()) {
         table += &format!("\n{}: {}\n", certificate.host, certificate.problem);
     }
     table
@@ -90,7 +90,7 @@ impl Run for Renew {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let host = self.host.as_str();
-        let before = find(&client, host).await?.expires_unix_ms;
+        let old_expiry_ms = find(&client, host).await?.expires_unix_ms;
 
         let message = v1::RenewCertificateRequest { host: host.to_owned() };
         client.certificates().renew_certificate(change(message)?).await?;
@@ -103,8 +103,8 @@ impl Run for Renew {
         display.show(vec![format!("{host}: ordering a certificate")]);
         let unfinished =
             |why: &str| Error::new(Exit::Unfinished, format!("{host}: {why}")).hint(RESULT_HINT);
-        let end = tokio::select! {
-            end = await_renewal(&client, host, before) => end,
+        let result = tokio::select! {
+            result = await_renewal(&client, host, old_expiry_ms) => result,
             () = tokio::time::sleep(self.wait_timeout) => {
                 let time = output::duration(self.wait_timeout);
                 Err(unfinished(&format!("no new certificate after {time}; the order continues")))
@@ -113,11 +113,11 @@ impl Run for Renew {
         };
         display.end();
 
-        let new = end?;
-        let expires = output::moment(new.expires_unix_ms);
+        let certificate = result?;
+        let expires = output::moment(certificate.expires_unix_ms);
         output::say(format_args!("{host}: the new certificate is valid until {expires}"));
-        if !new.problem.is_empty() {
-            output::say(format_args!("{host}: {}", new.problem));
+        if !certificate.problem.is_empty() {
+            output::say(format_args!("{host}: {}", certificate.problem));
         }
         Ok(())
     }

@@ -56,6 +56,7 @@ impl Run for Down {
             confirm(self.yes, &format!("Stop all tasks of the node on {shown}?"))?;
         }
 
+        // The signal tells the node what to take down: only itself, its tasks too, or their images as well.
         let signal = match (self.keep_tasks, self.images) {
             (true, _) => Signal::SIGTERM,
             (false, false) => Signal::SIGUSR1,
@@ -68,8 +69,9 @@ impl Run for Down {
         })?;
         wait_gone(&dir, pid).await?;
 
-        let tasks = if self.keep_tasks { "its tasks still run" } else { "its tasks are stopped" };
-        output::say(format_args!("the node on {shown} is down; {tasks}"));
+        let task_note =
+            if self.keep_tasks { "its tasks still run" } else { "its tasks are stopped" };
+        output::say(format_args!("the node on {shown} is down; {task_note}"));
         Ok(())
     }
 }

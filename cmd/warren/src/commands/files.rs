@@ -215,15 +215,16 @@ fn read(kind: FileKind, path: &Path) -> Result<Zeroizing<Vec<u8>>> {
     }
 
     let shown = path.display();
-    let failed = |error: std::io::Error| Error::usage(format!("{shown}: {error}"));
+    let read_error = |error: std::io::Error| Error::usage(format!("{shown}: {error}"));
     // Reserve all memory at once, because a growing vector leaves copies of the content behind.
     let mut content = Zeroizing::new(Vec::with_capacity(bytes_max + 1));
+    // Read one byte more than is allowed, to detect content that is too large.
     let limit = bytes_max as u64 + 1;
     if path == Path::new("-") {
-        std::io::stdin().lock().take(limit).read_to_end(&mut content).map_err(failed)?;
+        std::io::stdin().lock().take(limit).read_to_end(&mut content).map_err(read_error)?;
     } else {
-        let file = std::fs::File::open(path).map_err(failed)?;
-        file.take(limit).read_to_end(&mut content).map_err(failed)?;
+        let file = std::fs::File::open(path).map_err(read_error)?;
+        file.take(limit).read_to_end(&mut content).map_err(read_error)?;
     }
 
     if content.len() > bytes_max {

@@ -79,11 +79,11 @@ fn rows(services: Vec<v1::Service>) -> Result<Vec<Row>> {
     }
 
     // A route without a TLS setting inherits that of its hostname.
-    let explicit = rows.iter().filter(|row| row.tls != "inherit");
-    let explicit: BTreeMap<_, _> =
-        explicit.map(|row| (row.host.clone(), row.tls.clone())).collect();
+    let explicit_rows = rows.iter().filter(|row| row.tls != "inherit");
+    let tls_by_host: BTreeMap<_, _> =
+        explicit_rows.map(|row| (row.host.clone(), row.tls.clone())).collect();
     for row in &mut rows {
-        row.tls = explicit.get(&row.host).map_or("off", String::as_str).to_owned();
+        row.tls = tls_by_host.get(&row.host).map_or("off", String::as_str).to_owned();
     }
 
     rows.sort_by(|a, b| (&a.host, &a.path).cmp(&(&b.host, &b.path)));

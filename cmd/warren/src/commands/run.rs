@@ -83,13 +83,14 @@ impl Run for RunCommand {
             attach: (!self.detach).then_some(streams),
         };
 
-        // Under `nohup`, standard error isn't a terminal, and the signal has to stay ignored.
-        let mut hung_up = if std::io::stderr().is_terminal() {
+        // Only handle SIGHUP on a terminal. Otherwise a handler would undo `nohup`, which ignores the signal and
+        // redirects standard error.
+        let mut sighup = if std::io::stderr().is_terminal() {
             Some(signal(SignalKind::hangup())?)
         } else {
             None
         };
-        let mut terminated = signal(SignalKind::terminate())?;
+        let mut sigterm = signal(SignalKind::terminate())?;
 
         let run = runs::start(&client, message).await?;
         if self.detach {
@@ -98,10 +99,10 @@ impl Run for RunCommand {
 
         // As in a shell, the exit code is 128 plus the signal's number.
         let exit_code = tokio::select! {
-            result = attached(&client, run.clone(), streams) => return result,
+            result = attach(&client, run.clone(), streams) => return result,
             _ = tokio::signal::ctrl_c() => 130,
-            _ = terminated.recv() => 143,
-            Some(()) = async { hung_up.as_mut()?.recv().await } => 129,
+            _ = sigterm.recv() => 143,
+            Some(()) = async { sighup.as_mut()?.recv().await } => 129,
         };
         runs::stop(&client, &run).await?;
         output::say(format_args!("stopping run {} of {}", run.number, run.service));
@@ -110,7 +111,7 @@ impl Run for RunCommand {
 }
 
 /// Waits for the run's container, starts it, and relays its streams.
-async fn attached(client: &Client, run: v1::Run, streams: v1::Attach) -> Result {
+async fn attach(client: &Client, run: v1::Run, streams: v1::Attach) -> Result {
     let run = runs::until(client, run, |run| run.status() == RunStatus::Starting).await?;
     if runs::has_ended(&run) {
         return runs::result(&run);
@@ -129,18 +130,18 @@ async fn attached(client: &Client, run: v1::Run, streams: v1::Attach) -> Result 
     };
 
     match relayed {
-        // SIGKILL or SIGTERM, which may have come from Warren.
+        // SIGKILL or SIGTERM may have come from Warren, so wait briefly for the run to end, and say why it did.
         Ok(code @ (137 | 143)) => {
             if let Ok(Ok(run)) =
                 tokio::time::timeout(KEEP_ALIVE, runs::until(client, run, |_| false)).await
             {
                 output::say(runs::ending(&run));
             }
-            exec::ended(code)
+            exec::exit_result(code)
         }
-        Ok(code) => exec::ended(code),
+        Ok(code) => exec::exit_result(code),
         Err(error) => {
-            // Nobody can attach again. If this call fails too, the leader stops the run on its own.
+            // Stop the run, because nobody can attach again. If this call fails too, the leader stops it on its own.
             let _ = runs::stop(client, &run).await;
             Err(attach_error(error, &run))
         }

@@ -305,7 +305,7 @@ impl Run for SyncNow {
             return preview(&client, name, self.output).await;
         }
 
-        let before = list(&client).await?.into_iter().find(|source| source.name == *name);
+        let old_source = list(&client).await?.into_iter().find(|source| source.name == *name);
 
         let confirm = self.confirm.clone().unwrap_or_default();
         let request = poll_request(v1::SyncSourceRequest { name: name.clone(), confirm })?;
@@ -317,14 +317,15 @@ impl Run for SyncNow {
 
         let number = source.release;
         let commit = short_id(&source.applied);
-        let is_new = before.is_none_or(|before| before.release != number);
-        if source.state() == SourceState::Synced && !is_new {
+        let is_new_release = old_source.is_none_or(|old_source| old_source.release != number);
+        if source.state() == SourceState::Synced && !is_new_release {
             output::say(format_args!("{name} runs {commit} (release {number})"));
             return Ok(());
         }
 
-        let since = if is_new { "" } else { ", which has already started; its steps so far:" };
-        output::say(format_args!("Deploying {name} at {commit}, release {number}{since}"));
+        let suffix =
+            if is_new_release { "" } else { ", which has already started; its steps so far:" };
+        output::say(format_args!("Deploying {name} at {commit}, release {number}{suffix}"));
         release::follow(&client, name, number, &self.wait).await
     }
 }

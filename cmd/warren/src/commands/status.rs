@@ -44,13 +44,13 @@ impl Run for Status {
         let mut tasks = client.tasks();
         let mut waits = client.services();
         let mut rollouts = client.rollouts();
-        let everything = v1::ExplainServiceRequest { service_id: String::new() };
+        let all_services = v1::ExplainServiceRequest { service_id: String::new() };
         let (cluster, nodes, services, tasks, waits, freezes) = tokio::try_join!(
             clusters.get_cluster(request(v1::GetClusterRequest {})),
             nodes.list_nodes(request(v1::ListNodesRequest {})),
             services.list_services(request(v1::ListServicesRequest {})),
             tasks.list_tasks(request(v1::ListTasksRequest::default())),
-            waits.explain_service(request(everything)),
+            waits.explain_service(request(all_services)),
             rollouts.list_freezes(request(v1::ListFreezesRequest {})),
         )?;
 
@@ -92,7 +92,7 @@ fn table(overview: &Overview) -> String {
         text.push_str(&super::service::ls::table(&overview.services));
     }
 
-    // A node's problem can also be the reason for a wait. Show it only once.
+    // Drop the waits that repeat a node's problem, which is when they render as the same line.
     let mut waits = overview.waits.clone();
     let problems = problems(&overview.nodes);
     waits.retain(|wait| !problems.contains(&problem_line(&wait.subject, &wait.reason)));

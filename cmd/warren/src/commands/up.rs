@@ -168,7 +168,7 @@ fn reexec_command(args: Vec<OsString>, settings: &Settings) -> std::io::Result<C
 }
 
 async fn detach(data_dir: &Path, settings: &Settings) -> Result {
-    // A node that was just killed takes a moment to disappear.
+    // Check twice, because a node that was just killed takes a moment to disappear.
     if warren_node::running_process(data_dir)?.is_some() {
         sleep(LINGER).await;
     }
@@ -178,17 +178,17 @@ async fn detach(data_dir: &Path, settings: &Settings) -> Result {
             .hint("stop it with `warren down`, or choose another directory with --data-dir"));
     }
 
-    let failed = |what: &str, error: std::io::Error| {
+    let dir_error = |what: &str, error: std::io::Error| {
         Error::new(Exit::Failed, format!("cannot {what} {}: {error}", data_dir.display()))
             .hint("run this as root, or choose a writable directory with --data-dir")
     };
     if !data_dir.exists() {
         let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
-        created.map_err(|error| failed("create the data directory", error))?;
+        created.map_err(|error| dir_error("create the data directory", error))?;
     }
-    let path = data_dir.join(LOG);
-    let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&path);
-    let log = log.map_err(|error| failed("write to the data directory", error))?;
+    let log_path = data_dir.join(LOG);
+    let log = OpenOptions::new().create(true).append(true).mode(0o600).open(&log_path);
+    let log = log.map_err(|error| dir_error("write to the data directory", error))?;
     let start_offset = log.metadata()?.len();
 
     let (mut args, _) = without_token(std::env::args_os().skip(1));
@@ -204,7 +204,7 @@ async fn detach(data_dir: &Path, settings: &Settings) -> Result {
             output::say(text);
             Ok(())
         }
-        Err(failure) => Err(failure.hint(log_tail(&path, start_offset))),
+        Err(failure) => Err(failure.hint(log_tail(&log_path, start_offset))),
     }
 }
 

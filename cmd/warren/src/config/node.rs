@@ -43,13 +43,13 @@ const POOL_PREFIXES: std::ops::RangeInclusive<u8> = 8..=23;
 /// # Errors
 /// The first invalid value, with its key and its source.
 pub fn node_config(settings: &Settings) -> Result<NodeConfig> {
-    let read = Reader(settings);
-    let path = |key| read.with(key, |text| Ok::<_, String>(PathBuf::from(text)));
+    let reader = Reader(settings);
+    let path = |key| reader.with(key, |text| Ok::<_, String>(PathBuf::from(text)));
     Ok(NodeConfig {
-        data_dir: read.with("data_dir", |text| {
+        data_dir: reader.with("data_dir", |text| {
             std::path::absolute(text).map_err(|e| format!("not a path: {e}"))
         })?,
-        runtime: read.one_of(
+        runtime: reader.one_of(
             "runtime",
             &[
                 ("auto", RuntimeChoice::Auto),
@@ -58,53 +58,54 @@ pub fn node_config(settings: &Settings) -> Result<NodeConfig> {
             ],
         )?,
         docker_socket: path("docker_socket")?,
-        http: read.with("http", |text| match text {
+        http: reader.with("http", |text| match text {
             "off" => Ok(None),
             _ => address(text).map(Some),
         })?,
-        metrics_alias_prefix: read.with("metrics_alias_prefix", metrics_prefix)?,
-        dns: read.with("dns", address)?,
-        dns_upstreams: read.with("dns_upstreams", upstreams)?,
-        dns_fast_path: read.one_of("dns_fast_path", &[("on", true), ("off", false)])?,
-        publish_addresses: read.with("publish_address", publish_addresses)?,
-        ingress: read.one_of("ingress", &[("on", true), ("off", false)])?,
-        dashboard: read.one_of("dashboard", &[("on", true), ("off", false)])?,
-        store: read.one_of("store", &[("redb", StoreChoice::Redb), ("sled", StoreChoice::Sled)])?,
-        zone: read.with("zone", zone)?,
-        pool: read.with("pool", pool)?,
-        timings: read.with("timings", str::parse::<Timings>)?,
-        process_subnet: read.with("process_subnet", process_subnet)?,
-        network: read.with("network", Backend::from_str)?,
-        wireguard_port: read.with("wireguard_port", wireguard_port)?,
+        metrics_alias_prefix: reader.with("metrics_alias_prefix", metrics_prefix)?,
+        dns: reader.with("dns", address)?,
+        dns_upstreams: reader.with("dns_upstreams", upstreams)?,
+        dns_fast_path: reader.one_of("dns_fast_path", &[("on", true), ("off", false)])?,
+        publish_addresses: reader.with("publish_address", publish_addresses)?,
+        ingress: reader.one_of("ingress", &[("on", true), ("off", false)])?,
+        dashboard: reader.one_of("dashboard", &[("on", true), ("off", false)])?,
+        store: reader
+            .one_of("store", &[("redb", StoreChoice::Redb), ("sled", StoreChoice::Sled)])?,
+        zone: reader.with("zone", zone)?,
+        pool: reader.with("pool", pool)?,
+        timings: reader.with("timings", str::parse::<Timings>)?,
+        process_subnet: reader.with("process_subnet", process_subnet)?,
+        network: reader.with("network", Backend::from_str)?,
+        wireguard_port: reader.with("wireguard_port", wireguard_port)?,
         wireguard_sockets: path("wireguard_sockets")?,
-        listen: read.with("listen", address)?,
-        calls_per_second: read.with("calls_per_second", calls_per_second)?,
-        image_space: read.with("image_space", str::parse::<warren_core::units::Bytes>)?,
-        open_paths: read.with("open_paths", open_paths)?,
-        hook_targets: read.with("hook_targets", Targets::from_str)?,
-        prometheus: read.with("prometheus", prometheus)?,
-        certificate_life: read.with("certificate_life", certificate_life)?,
-        acme_directory: read.with("acme_directory", acme_directory)?,
-        acme_email: read.with("acme_email", acme_email)?,
-        acme_ca: read.with("acme_ca", |text| {
+        listen: reader.with("listen", address)?,
+        calls_per_second: reader.with("calls_per_second", calls_per_second)?,
+        image_space: reader.with("image_space", str::parse::<warren_core::units::Bytes>)?,
+        open_paths: reader.with("open_paths", open_paths)?,
+        hook_targets: reader.with("hook_targets", Targets::from_str)?,
+        prometheus: reader.with("prometheus", prometheus)?,
+        certificate_life: reader.with("certificate_life", certificate_life)?,
+        acme_directory: reader.with("acme_directory", acme_directory)?,
+        acme_email: reader.with("acme_email", acme_email)?,
+        acme_ca: reader.with("acme_ca", |text| {
             Ok::<_, String>((!text.is_empty()).then(|| PathBuf::from(text)))
         })?,
-        advertise: read.with("advertise", advertised)?,
-        join: join(&read)?,
-        hostname: read.with("hostname", |text| match text {
+        advertise: reader.with("advertise", advertised)?,
+        join: join(&reader)?,
+        hostname: reader.with("hostname", |text| match text {
             "" => Ok(None),
             _ => HostName::from_str(text).map(Some),
         })?,
-        node_labels: read.with("node_label", labels)?,
-        log: read.with("log", |text| {
+        node_labels: reader.with("node_label", labels)?,
+        log: reader.with("log", |text| {
             let filter = EnvFilter::builder().parse(text);
             filter.map(|_| text.to_owned()).map_err(|e| format!("{text:?} is not a filter: {e}"))
         })?,
-        log_format: read
+        log_format: reader
             .one_of("log_format", &[("text", LogFormat::Text), ("json", LogFormat::Json)])?,
         log_colors: output::colours(),
-        freeze_windows: read.with(FREEZE_WINDOWS, freeze_windows)?,
-        stop_timeout: read.with("stop_timeout", parse::duration)?,
+        freeze_windows: reader.with(FREEZE_WINDOWS, freeze_windows)?,
+        stop_timeout: reader.with("stop_timeout", parse::duration)?,
         saved: saved::text(settings),
     })
 }

@@ -48,21 +48,22 @@ impl ChangeFlags {
         &self,
         service: &v1::Service,
     ) -> Result<(v1::UpdateServiceRequest, Option<String>)> {
-        let before = read_spec(service.spec.clone())?;
-        let mut spec = before.clone();
+        let old_spec = read_spec(service.spec.clone())?;
+        let mut spec = old_spec.clone();
         self.apply_to(&mut spec)?;
 
-        // Flags that skip a check belong to the rollout at hand. Without one, they're meant as settings.
-        let rolls_out = self.spec.image().is_some() || spec.template != before.template;
+        // If this starts a rollout, weakened checks only apply to it, so move them from the spec to `once`. Otherwise
+        // they stay in the spec as settings.
+        let rolls_out = self.spec.image().is_some() || spec.template != old_spec.template;
         let usual_checks = match self.spec.profile() {
             Some(name) => profile(name).safety(),
-            None => before.update.safety(),
+            None => old_spec.update.safety(),
         };
         let requested_checks = convert::spec::render(&spec.update.safety());
         let mut once = None;
         if rolls_out {
-            let weakened = spec.update.restore_weakened(usual_checks);
-            if !weakened.is_empty() {
+            let weakening_flags = spec.update.restore_weakened(usual_checks);
+            if !weakening_flags.is_empty() {
                 once = Some(requested_checks);
             }
         }
@@ -71,7 +72,7 @@ impl ChangeFlags {
             service_id: service.id.clone(),
             image: self.spec.image().map(ToString::to_string).unwrap_or_default(),
             spec: Some(convert::spec::render(&spec)),
-            update_mask: warren_manifest::changed_paths(&before, &spec),
+            update_mask: warren_manifest::changed_paths(&old_spec, &spec),
             seen: service.spec.clone().map(Box::new),
             expect_generation: service.generation,
             once,
@@ -82,7 +83,7 @@ impl ChangeFlags {
         };
 
         let is_accepted = service.stable_revision == service.revision && !rolls_out;
-        let limits_advance = spec.advance != before.advance && spec.advance != Advance::Finished;
+        let limits_advance = spec.advance != old_spec.advance && spec.advance != Advance::Finished;
         let note = if is_accepted && limits_advance {
             Some(format!("note: {}", super::ACCEPTED))
         } else {

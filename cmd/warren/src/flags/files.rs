@@ -57,9 +57,9 @@ impl FileChangeFlags {
         let files = &mut template.files;
         for (kind, names, rotate) in lists {
             for name in names {
-                let before = files.len();
+                let old_count = files.len();
                 files.retain(|file| file.kind != kind || file.name != *name);
-                if files.len() == before {
+                if files.len() == old_count {
                     return Err(missing(format!("--{kind}-rm: the service has no {kind} {name}")));
                 }
             }
@@ -129,13 +129,13 @@ fn reference(kind: FileKind, text: &str) -> Result<FileRef, String> {
     };
 
     for part in parts {
-        let owner = |text: &str| {
+        let parse_id = |text: &str| {
             text.parse().map_err(|_| format!("{part:?}: write a number, as in uid=1000"))
         };
         match part.split_once('=') {
             Some(("mode", text)) => file.mode = text.parse::<FileMode>()?.0,
-            Some(("uid", text)) => file.uid = Some(owner(text)?),
-            Some(("gid", text)) => file.gid = Some(owner(text)?),
+            Some(("uid", text)) => file.uid = Some(parse_id(text)?),
+            Some(("gid", text)) => file.gid = Some(parse_id(text)?),
             Some(("env", name)) => file.env = Some(name.to_owned()),
             _ => return Err(format!("{part:?} is not valid: write env, mode, uid or gid")),
         }

@@ -57,10 +57,10 @@ impl GateFlags {
         self.apply_switch_approval(settings)?;
 
         let hooks = &mut settings.hooks;
-        let same = |hook: &Hook, other: &Hook| hook.on == other.on && hook.url == other.url;
-        for named in &self.hook {
-            if !hooks.iter().any(|existing| same(existing, named)) {
-                hooks.push(named.clone());
+        let is_same_hook = |hook: &Hook, other: &Hook| hook.on == other.on && hook.url == other.url;
+        for flag_hook in &self.hook {
+            if !hooks.iter().any(|existing| is_same_hook(existing, flag_hook)) {
+                hooks.push(flag_hook.clone());
             }
         }
 
@@ -70,8 +70,11 @@ impl GateFlags {
                 return Err(Error::usage("--hook-key-file: there is no hook to sign for")
                     .hint("add one with --hook ON=URL"));
             }
+            // The key is for the hooks given with --hook, or for every hook if none is given.
             for hook in hooks {
-                if self.hook.is_empty() || self.hook.iter().any(|named| same(hook, named)) {
+                if self.hook.is_empty()
+                    || self.hook.iter().any(|flag_hook| is_same_hook(hook, flag_hook))
+                {
                     hook.key = Some(key.clone());
                 }
             }
@@ -124,16 +127,16 @@ impl GateFlags {
             (_, None | Some(_)) => {}
         }
 
-        let mut new = rule.take().unwrap_or(ApprovalRule { roles: Vec::new(), min: 1 });
+        let mut new_rule = rule.take().unwrap_or(ApprovalRule { roles: Vec::new(), min: 1 });
         if !self.approve_roles.is_empty() {
-            new.roles.clone_from(&self.approve_roles);
+            new_rule.roles.clone_from(&self.approve_roles);
         }
-        if new.roles.is_empty() {
+        if new_rule.roles.is_empty() {
             let why = "--approve-min needs the roles that may approve";
             return refuse(why, "add --approve-roles, as in --approve-roles release-captain");
         }
-        set(&mut new.min, self.approve_min);
-        *rule = Some(new);
+        set(&mut new_rule.min, self.approve_min);
+        *rule = Some(new_rule);
         Ok(())
     }
 }

@@ -51,6 +51,7 @@ impl HealthFlags {
     /// A header, a time or a count is given, but there is no check that uses it.
     pub fn apply_to(&self, check: &mut Option<HealthCheck>) -> Result {
         if let Some(health) = &self.health {
+            // `none` is stored as a check without a probe. Any other value clears the setting.
             *check = (health == "none").then(|| HealthCheck::new(Probe::None));
         }
         let probes = [&self.health_http, &self.health_tcp, &self.health_exec, &self.health_grpc];

@@ -220,6 +220,7 @@ impl SpecFlags {
     /// # Errors
     /// A value is invalid, flags contradict each other, or a file cannot be read.
     pub fn apply_to(&self, spec: &mut ServiceSpec) -> Result {
+        // --schedule implies a job, unless a mode is given.
         let mode = self.tasks.mode.or_else(|| self.tasks.schedule.as_ref().map(|_| ModeName::Job));
         spec.mode = spec.mode.changed(mode, self.tasks.replicas).map_err(invalid)?;
 

@@ -59,10 +59,10 @@ fn docker_syntax_hint(text: &str) -> Option<String> {
         return Some(format!("write {port}:{target}{protocol}{mode}"));
     }
 
-    let (place, rest) = text.split_at(text.find(['/', ',']).unwrap_or(text.len()));
+    let (mapping, rest) = text.split_at(text.find(['/', ',']).unwrap_or(text.len()));
     let is_address = |text: &str| text.parse::<IpAddr>().is_ok();
     let is_number = |text: &str| text.split('-').all(|end| end.parse::<u16>().is_ok());
-    let parts: Vec<&str> = place.split(':').collect();
+    let parts: Vec<&str> = mapping.split(':').collect();
     match parts[..] {
         [port] if is_number(port) => {
             Some(format!("{text:?} names no port of the tasks: write {port}:{port}{rest}"))
@@ -89,8 +89,11 @@ pub fn apply_to(given: &[Publish], spec: &mut ServiceSpec) -> Result {
     for Publish { port: new, .. } in given {
         let transport = new.app_in(template).transport();
         publish.retain(|old| {
-            let apart = matches!((old.address, new.address), (Some(a), Some(b)) if a != b);
-            apart || old.port != new.port || old.app_in(template).transport() != transport
+            let addresses_differ =
+                matches!((old.address, new.address), (Some(a), Some(b)) if a != b);
+            addresses_differ
+                || old.port != new.port
+                || old.app_in(template).transport() != transport
         });
         for old in &mut template.ports {
             if old.host == Some(new.port) && old.protocol == transport {
@@ -99,14 +102,14 @@ pub fn apply_to(given: &[Publish], spec: &mut ServiceSpec) -> Result {
         }
     }
 
-    let mut taken = BTreeSet::new();
+    let mut host_port_targets = BTreeSet::new();
     for Publish { port, is_host_port } in given {
         if !is_host_port {
             publish.push(port.clone());
             continue;
         }
         let (container, protocol) = open_host_port(port, template)?;
-        if !taken.insert((container, protocol)) {
+        if !host_port_targets.insert((container, protocol)) {
             let why = format!("--publish: port {container}/{protocol} is named twice: keep one");
             return Err(Error::usage(why));
         }

@@ -29,7 +29,7 @@ pub async fn check_unchanged(
         return Ok(());
     }
 
-    // Whoever has just opened a port is quicker than its node, which has to notice and report that.
+    // The user may have just opened the port, so give its node time to notice and report that.
     let mut service = service.clone();
     for _ in 0..FIREWALL_WAIT_SECONDS {
         if !is_firewalled(&service) {
@@ -96,7 +96,7 @@ fn fault(service: &v1::Service) -> Option<String> {
             let shown: Vec<_> = service.closed_ports.iter().take(NODES_SHOWN).cloned().collect();
             Some(format!("can't be reached from outside:\n  {}", shown.join("\n  ")))
         }
-        _ => Some(format!("lacks a port: {}", service.closed_ports.first()?)),
+        _ => service.closed_ports.first().map(|problem| format!("lacks a port: {problem}")),
     }
 }
 

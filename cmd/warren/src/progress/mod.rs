@@ -69,24 +69,26 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
 
     let timeout = wait.wait_timeout.unwrap_or(WAIT_TIMEOUT);
     let mut display = ProgressLines::new();
-    let mut last = v1::WatchServiceResponse::default();
-    let reached = Box::pin(until_reached(client, name, goal, &mut display, &mut last));
-    let end = tokio::select! {
-        end = crate::runs::with_steps(client, name, None, wait.started_at, reached) => end,
+    let mut last_snapshot = v1::WatchServiceResponse::default();
+    let watching = Box::pin(until_reached(client, name, goal, &mut display, &mut last_snapshot));
+    let result = tokio::select! {
+        result = crate::runs::with_steps(client, name, None, wait.started_at, watching) => result,
         () = tokio::time::sleep(wait.left().unwrap_or(timeout)) => {
             let time = output::duration(timeout);
-            Err(stopped_waiting(name, goal, &last, &format!("not done after {time}")))
+            Err(stopped_waiting(name, goal, &last_snapshot, &format!("not done after {time}")))
         }
-        _ = tokio::signal::ctrl_c() => Err(stopped_waiting(name, goal, &last, "stopped watching")),
+        _ = tokio::signal::ctrl_c() => {
+            Err(stopped_waiting(name, goal, &last_snapshot, "stopped watching"))
+        }
     };
     display.end();
 
-    if last.service.as_ref().is_some_and(is_one_off) {
-        task_output::show(client, &last).await;
+    if last_snapshot.service.as_ref().is_some_and(is_one_off) {
+        task_output::show(client, &last_snapshot).await;
     }
 
-    let line = end?;
-    if let Some(service) = &last.service {
+    let line = result?;
+    if let Some(service) = &last_snapshot.service {
         check_working(client, name, service).await?;
     }
     output::say(line);
@@ -108,7 +110,7 @@ async fn until_reached(
     name: &str,
     goal: Goal,
     display: &mut ProgressLines,
-    last: &mut v1::WatchServiceResponse,
+    last_snapshot: &mut v1::WatchServiceResponse,
 ) -> Result<String> {
     let mut watch = client.watch(v1::WatchServiceRequest { service_id: name.to_owned() });
     loop {
@@ -129,16 +131,18 @@ async fn until_reached(
             Err(failure) => return Err(failure),
         };
 
-        *last = snapshot;
-        let snapshot = &*last;
+        *last_snapshot = snapshot;
+        let snapshot = &*last_snapshot;
         match goal_status(snapshot, goal) {
-            GoalStatus::Reached => return Ok(reached(name, snapshot, goal)),
+            GoalStatus::Reached => return Ok(success_message(name, snapshot, goal)),
             GoalStatus::Stuck(why) => {
                 let mut message = format!("{name}: {why}");
-                // The whole output of a one-off service is shown later.
-                if let Some(service) =
-                    snapshot.service.as_ref().filter(|service| !is_one_off(service))
-                    && let Some(output) = last_output(client, name, service.revision, 0).await
+                let since_unix_ms = 0;
+                // Skip this for a one-off service, because `wait` shows its whole output.
+                if let Some(service) = &snapshot.service
+                    && !is_one_off(service)
+                    && let Some(output) =
+                        last_output(client, name, service.revision, since_unix_ms).await
                 {
                     message += &format!("\n{output}");
                 }
@@ -151,7 +155,7 @@ async fn until_reached(
     }
 }
 
-fn reached(name: &str, snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
+fn success_message(name: &str, snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
     match &snapshot.service {
         None => format!("{name} is deleted"),
         Some(service) if service.status() == ServiceStatus::Completed => {
@@ -200,9 +204,9 @@ fn goal_status(snapshot: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
         return GoalStatus::InProgress;
     }
 
-    let restarted =
+    let restarted_tasks =
         || snapshot.tasks.iter().filter(|task| task.restarts() > 1 && !task.has_ended());
-    let is_up_again = restarted().next().is_some() && restarted().all(v1::Task::ready);
+    let is_up_again = restarted_tasks().next().is_some() && restarted_tasks().all(v1::Task::ready);
     match service.status() {
         ServiceStatus::Completed => GoalStatus::Reached,
         ServiceStatus::Stopped => GoalStatus::Stuck("its app was stopped".into()),
@@ -293,17 +297,17 @@ fn summary(snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
     match &snapshot.service {
         None => "the cluster has not responded yet".into(),
         Some(service) if goal == Goal::Gone || service.status() == ServiceStatus::Deleting => {
-            let live = snapshot.tasks.iter().filter(|task| !task.has_ended()).count();
-            let live = u32::try_from(live).unwrap_or(u32::MAX);
-            format!("{} to stop", counted(live, "task"))
+            let live_count = snapshot.tasks.iter().filter(|task| !task.has_ended()).count();
+            let live_count = u32::try_from(live_count).unwrap_or(u32::MAX);
+            format!("{} to stop", counted(live_count, "task"))
         }
         Some(service) if is_one_off(service) => {
             format!("waiting for {} to finish", counted(service.desired, "task"))
         }
         Some(service) => {
-            // While tasks are replaced, there are more of them for a moment.
-            let have = filled_slots(service, &snapshot.tasks, goal).min(service.desired);
-            let ready = format!("{have} of {} ready", counted(service.desired, "task"));
+            // Cap the count, because there are extra tasks for a moment while they are replaced.
+            let ready_count = filled_slots(service, &snapshot.tasks, goal).min(service.desired);
+            let ready = format!("{ready_count} of {} ready", counted(service.desired, "task"));
             if matches!(goal, Goal::Serving { .. }) {
                 return ready;
             }
@@ -351,9 +355,9 @@ fn lines(
     lines.extend(task_lines);
 
     if lines.len() > LINES_MAX {
-        let rest = lines.len() - LINES_MAX;
+        let omitted_count = lines.len() - LINES_MAX;
         lines.truncate(LINES_MAX);
-        lines.push(format!("and {rest} more"));
+        lines.push(format!("and {omitted_count} more"));
     }
     lines.insert(0, format!("{name}: {}", summary(snapshot, goal)));
     lines
@@ -468,7 +472,7 @@ mod tests {
         let mut done = seen(ServiceStatus::Completed, vec![task(1, 2, Completed, false)]);
         done.service.as_mut().unwrap().desired = 1;
         assert_eq!(goal_status(&done, GOAL), GoalStatus::Reached);
-        assert_eq!(reached("job", &done, GOAL), "job has completed: 1 task succeeded");
+        assert_eq!(success_message("job", &done, GOAL), "job has completed: 1 task succeeded");
         let mut failed = task(1, 2, Failed, false);
         failed.detail = "exit code 3".into();
         let GoalStatus::Stuck(why) = goal_status(&seen(ServiceStatus::Failed, vec![failed]), GOAL)
@@ -486,7 +490,7 @@ mod tests {
         let mut none = seen(ServiceStatus::Running, Vec::new());
         none.service.as_mut().unwrap().desired = 0;
         assert_eq!(goal_status(&none, GOAL), GoalStatus::Reached);
-        assert_eq!(reached("web", &none, GOAL), "web has no tasks");
+        assert_eq!(success_message("web", &none, GOAL), "web has no tasks");
     }
 
     #[test]

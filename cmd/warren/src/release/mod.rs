@@ -40,11 +40,11 @@ pub async fn get(client: &Client, app: &str) -> Result<v1::App> {
 
 /// Waits for a release. It fails unless the release succeeds.
 pub async fn follow(client: &Client, app: &str, number: u32, wait: &WaitArgs) -> Result {
-    let continues = format!(
+    let continue_hint = format!(
         "release {number} continues; see `warren why {app}` and `warren app history {app}`"
     );
     if wait.detach {
-        output::say(&continues);
+        output::say(&continue_hint);
         return Ok(());
     }
 
@@ -52,12 +52,12 @@ pub async fn follow(client: &Client, app: &str, number: u32, wait: &WaitArgs) ->
     let mut watcher = ReleaseWatcher::new(client, app);
     let result = tokio::select! {
         result = Box::pin(watcher.until_end(number, wait)) => result,
-        () = tokio::time::sleep(timeout) => Err(Error::new(Exit::Unfinished, continues)),
-        _ = tokio::signal::ctrl_c() => Err(Error::new(Exit::Unfinished, continues)),
+        () = tokio::time::sleep(timeout) => Err(Error::new(Exit::Unfinished, continue_hint)),
+        _ = tokio::signal::ctrl_c() => Err(Error::new(Exit::Unfinished, continue_hint)),
     };
 
-    if let Some(live) = &watcher.live {
-        live.end();
+    if let Some(display) = &watcher.display {
+        display.end();
     }
     result
 }
@@ -97,7 +97,7 @@ struct ReleaseWatcher<'a> {
     client: &'a Client,
     app: &'a str,
     /// The lines that are redrawn in place. `None` without a terminal.
-    live: Option<ProgressLines>,
+    display: Option<ProgressLines>,
     /// The width of the column of service names.
     name_width: usize,
     /// The steps as they were last printed, by service.
@@ -135,7 +135,7 @@ impl<'a> ReleaseWatcher<'a> {
         Self {
             client,
             app,
-            live: output::live().then(ProgressLines::new),
+            display: output::live().then(ProgressLines::new),
             name_width: 0,
             previous_steps: BTreeMap::new(),
             printed_stages: BTreeSet::new(),
@@ -186,14 +186,14 @@ impl<'a> ReleaseWatcher<'a> {
 
             if last_rollout_poll.elapsed() > ROLLOUT_POLL_INTERVAL {
                 let stages = poll_rollouts(client, &release, &mut self.migration_log).await?;
-                if self.live.is_none() {
+                if self.display.is_none() {
                     self.print_new_stages(stages);
                 }
                 last_rollout_poll = Instant::now();
             }
 
-            if let Some(live) = &mut self.live {
-                live.show(in_progress(client, self.app, &release, self.name_width).await);
+            if let Some(display) = &mut self.display {
+                display.show(progress_lines(client, self.app, &release, self.name_width).await);
             } else if self.last_report.elapsed() > EXPLAIN_AFTER {
                 self.explain_delay().await;
             }
@@ -226,7 +226,7 @@ impl<'a> ReleaseWatcher<'a> {
             }
 
             let has_progressed = previous.is_none_or(|old| old.progress() != step.progress());
-            let has_live_line = self.live.is_some() && step.progress() == StepProgress::Updating;
+            let has_live_line = self.display.is_some() && step.progress() == StepProgress::Updating;
             if has_progressed
                 && !has_live_line
                 && let Some(line) = describe_step(self.client, step).await
@@ -290,14 +290,14 @@ async fn poll_rollouts(
     for step in release.steps.iter().filter(|step| step.progress() == StepProgress::Updating) {
         let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
         if release.failure.is_empty()
-            && let Some(error) = migration::held(client, &rollout).await
+            && let Some(error) = migration::data_hold_error(client, &rollout).await
         {
             return Err(error);
         }
         log.update(client, &rollout).await;
 
-        let failure = Pause::FailureAction.to_string();
-        let pause = rollout.pauses.iter().find(|pause| pause.starts_with(&failure));
+        let failure_prefix = Pause::FailureAction.to_string();
+        let pause = rollout.pauses.iter().find(|pause| pause.starts_with(&failure_prefix));
         if rollout.id == step.rollout_id
             && let Some(pause) = pause
         {
@@ -324,7 +324,7 @@ async fn poll_rollouts(
 }
 
 /// One line for each service that the release is working on or hasn't reached yet.
-async fn in_progress(
+async fn progress_lines(
     client: &Client,
     app: &str,
     release: &v1::Release,
@@ -350,7 +350,8 @@ async fn in_progress(
         lines.push(format!("  {:width$}  {text}", short_name(app, &step.service)));
 
         if let Some(rollout) = &rollout {
-            for note in rollout::notes(rollout, false) {
+            let is_verbose = false;
+            for note in rollout::notes(rollout, is_verbose) {
                 lines.push(format!("    {note}"));
             }
         }
@@ -361,22 +362,23 @@ async fn in_progress(
 /// The line for a step that has just made progress, if that's worth one.
 async fn describe_step(client: &Client, step: &v1::ReleaseStep) -> Option<StepLine> {
     let image_change = images(&step.old_image, &step.image);
+    let has_run = step.run != 0;
 
     Some(match step.progress() {
         StepProgress::Stopped => StepLine::new('→', "stopped until its migration has run"),
         StepProgress::Updating if step.rollout_id.is_empty() => return None,
         StepProgress::Updating => StepLine::new('→', image_change),
-        StepProgress::Done if step.run != 0 => StepLine::new('✓', run_result(client, step).await),
+        StepProgress::Done if has_run => StepLine::new('✓', run_result(client, step).await),
         StepProgress::Done => match update_result(client, step).await {
             Some(StepLine { sign, text }) => {
                 StepLine::new(sign, format!("{image_change}   {text}"))
             }
             None => StepLine::new('✓', image_change),
         },
-        StepProgress::Reverted if step.old_image.is_empty() && step.run == 0 => {
+        StepProgress::Reverted if step.old_image.is_empty() && !has_run => {
             StepLine::new('↩', "removed")
         }
-        StepProgress::Reverted if step.run == 0 => StepLine::new('↩', "rolled back"),
+        StepProgress::Reverted if !has_run => StepLine::new('↩', "rolled back"),
         StepProgress::Kept => StepLine::new('!', format!("keeps {}: {}", step.image, step.detail)),
         _ => return None,
     })

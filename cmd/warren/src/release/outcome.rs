@@ -59,21 +59,24 @@ pub async fn warn_of_nodes(client: &Client) {
 
 /// Adds the advice about the rollout that made the release fail.
 async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -> Error {
-    let Ok(failed) = rollout::one(client, &release.failed_service).await else { return error };
-    let is_ours = release.steps.iter().any(|step| step.rollout_id == failed.id);
+    let Ok(failed_rollout) = rollout::one(client, &release.failed_service).await else {
+        return error;
+    };
+    let is_ours = release.steps.iter().any(|step| step.rollout_id == failed_rollout.id);
     if !is_ours {
         return error;
     }
 
-    let mut all = rollout::explain::advice(&failed);
+    let mut hints = rollout::explain::advice(&failed_rollout);
 
     // A page of another service can fail the release after this rollout has passed.
     let page_failure = format!("{}GET ", warren_core::smoke::PREFIX);
-    if release.failure.contains(&page_failure) && !all.contains(&rollout::explain::RELEASE_ANYWAY) {
-        all.push(rollout::explain::RELEASE_ANYWAY);
+    if release.failure.contains(&page_failure) && !hints.contains(&rollout::explain::RELEASE_ANYWAY)
+    {
+        hints.push(rollout::explain::RELEASE_ANYWAY);
     }
 
-    for advice in all {
+    for advice in hints {
         if !error.hint.is_empty() {
             error.hint += "; ";
         }
@@ -85,14 +88,15 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
 fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
     let name = &app.name;
     let number = release.number;
-    let failure = |exit, outcome: &str| {
+    let release_error = |exit, outcome: &str| {
         let service = &release.failed_service;
         let cause = release.failure.split(". ").next().unwrap_or_default();
         let why =
             format!("release {number} of {name} {outcome}, because {service} failed: {cause}");
         Error::new(exit, why)
     };
-    let rollback = |outcome: &str| failure(Exit::RolledBack, outcome).hint(migration_hint(release));
+    let rollback_error =
+        |outcome: &str| release_error(Exit::RolledBack, outcome).hint(migration_hint(release));
 
     match release.status() {
         ReleaseStatus::Succeeded => {
@@ -105,13 +109,13 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
             ));
             Ok(())
         }
-        ReleaseStatus::RolledBack => Err(rollback("was rolled back")),
-        ReleaseStatus::PartlyRolledBack => Err(rollback("was partly rolled back")),
+        ReleaseStatus::RolledBack => Err(rollback_error("was rolled back")),
+        ReleaseStatus::PartlyRolledBack => Err(rollback_error("was partly rolled back")),
         ReleaseStatus::Failed => {
             let hint = format!(
                 "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"
             );
-            Err(failure(Exit::Failed, "has stopped").hint(hint))
+            Err(release_error(Exit::Failed, "has stopped").hint(hint))
         }
         _ => {
             let why = format!("another change has replaced release {number} of {name}");

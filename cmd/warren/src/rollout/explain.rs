@@ -115,14 +115,18 @@ pub fn figures(rollout: &v1::Rollout) -> Option<String> {
     let analysis = rollout.analysis.as_ref()?;
     let old = analysis.stable_figures?;
     let new = analysis.new_figures.filter(|new| new.requests > 0)?;
-    let both = [old, new];
+    let old_and_new = [old, new];
 
-    let mut errors = both.map(|side| format!("{} of {}", side.errors, side.requests));
-    let mut rejected = both.map(|side| format!("{} of {}", side.rejected, side.requests));
+    let mut errors = old_and_new.map(|side| format!("{} of {}", side.errors, side.requests));
+    let mut rejected = old_and_new.map(|side| format!("{} of {}", side.rejected, side.requests));
+
+    // Append the HTTP status, if there is one, to the new version's cell.
+    let [_, new_errors] = &mut errors;
+    let [_, new_rejected] = &mut rejected;
     match analysis.status {
         0 => {}
-        status @ 500.. => errors[1] += &format!(" ({status})"),
-        status => rejected[1] += &format!(" ({status})"),
+        status @ 500.. => *new_errors += &format!(" ({status})"),
+        status => *new_rejected += &format!(" ({status})"),
     }
 
     let from = format!("v{}", rollout.from_revision);
@@ -141,8 +145,8 @@ pub fn figures(rollout: &v1::Rollout) -> Option<String> {
     if old.rejected + new.rejected > 0 {
         table += &row("4xx and redirects", rejected);
     }
-    table += &row("median latency", both.map(|side| latency_cell(side.median_us)));
-    table += &row("p95 latency", both.map(|side| latency_cell(side.p95_us)));
+    table += &row("median latency", old_and_new.map(|side| latency_cell(side.median_us)));
+    table += &row("p95 latency", old_and_new.map(|side| latency_cell(side.p95_us)));
     Some(table)
 }
 
@@ -177,19 +181,19 @@ pub async fn last_output(
 
     // Whatever has arrived before an error or the timeout is still worth showing.
     let mut logs = Vec::new();
-    let read = async {
+    let read_logs = async {
         let Ok(response) = client.tasks().logs(request).await else { return };
         let mut stream = response.into_inner();
         while let Ok(Some(log)) = stream.message().await {
             logs.push(log);
         }
     };
-    let _ = timeout(LOGS_TIMEOUT, read).await;
+    let _ = timeout(LOGS_TIMEOUT, read_logs).await;
     logs.retain(|log| log.problem.is_empty());
 
-    let last = logs.iter().max_by_key(|log| (log.stderr, log.at_unix_ns))?;
-    let mut text = format!("  Last output of {} (v{}):", last.task, last.revision);
-    for log in logs.iter().filter(|log| log.task_id == last.task_id) {
+    let last_line = logs.iter().max_by_key(|log| (log.stderr, log.at_unix_ns))?;
+    let mut text = format!("  Last output of {} (v{}):", last_line.task, last_line.revision);
+    for log in logs.iter().filter(|log| log.task_id == last_line.task_id) {
         let line: String = String::from_utf8_lossy(&log.line).chars().take(LINE_MAX).collect();
         text += &format!("\n    {}", safe_text::line(&line));
     }

@@ -73,9 +73,9 @@ pub async fn follow(
     }
 
     let mut screen = Screen::new(show);
-    let ended = Box::pin(until_end(client, name, awaited, wait, &mut screen));
-    let end = tokio::select! {
-        end = runs::with_steps(client, name, Some(&awaited.id), wait.started_at, ended) => end,
+    let watching = Box::pin(until_end(client, name, awaited, wait, &mut screen));
+    let result = tokio::select! {
+        end = runs::with_steps(client, name, Some(&awaited.id), wait.started_at, watching) => end,
         () = expire_after(wait.left()) => {
             let time = output::duration(wait.wait_timeout.unwrap_or_default());
             Err(stopped_waiting(name, &screen, &format!("not done after {time}")))
@@ -83,7 +83,7 @@ pub async fn follow(
         _ = tokio::signal::ctrl_c() => Err(stopped_waiting(name, &screen, "stopped watching")),
     };
     screen.end();
-    let end = end?;
+    let end = result?;
 
     let line = match verdict(&end, awaited) {
         Ok(line) => line,
@@ -191,7 +191,7 @@ async fn until_end(
             AwaitedStatus::Queued(current) => screen.show_queued(&current),
             AwaitedStatus::InProgress(rollout) => {
                 if screen.show == Show::Stderr
-                    && let Some(error) = migration::held(client, &rollout).await
+                    && let Some(error) = migration::data_hold_error(client, &rollout).await
                 {
                     return Err(error);
                 }
@@ -250,12 +250,12 @@ enum AwaitedStatus {
 }
 
 /// Evaluates a message about the rollouts of the service `name`. It has no rollout if the service was deleted. With
-/// `early`, the rollout counts as ended once its outcome is certain.
+/// `ends_early`, the rollout counts as ended once its outcome is certain.
 fn awaited_status(
     name: &str,
     rollout: Option<v1::Rollout>,
     awaited: &AwaitedRollout,
-    early: bool,
+    ends_early: bool,
 ) -> AwaitedStatus {
     let Some(mut rollout) = rollout.map(Box::new) else {
         return AwaitedStatus::Ended(Box::new(v1::Rollout {
@@ -276,11 +276,11 @@ fn awaited_status(
         };
     }
 
-    if !rollout.has_ended() && early {
+    if !rollout.has_ended() && ends_early {
         rollout.outcome = rollout.expected_outcome;
     }
-    let is_held = early && rollout.action_needed() == ActionNeeded::Advance;
-    let is_over = is_held
+    let awaits_advance = ends_early && rollout.action_needed() == ActionNeeded::Advance;
+    let is_over = awaits_advance
         || rollout.has_ended()
         || awaited.step.is_some_and(|step| has_passed(&rollout, step));
     if is_over { AwaitedStatus::Ended(rollout) } else { AwaitedStatus::InProgress(rollout) }
@@ -324,45 +324,46 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
         return Ok(format!("{name}: step {step} is over; {}", super::brief(end)));
     }
 
-    if end.outcome() == RolloutOutcome::Completed
+    let has_failed_probation = end.outcome() == RolloutOutcome::Completed
         && end.phase() == RolloutPhase::Probation
-        && !end.reason.is_empty()
-    {
+        && !end.reason.is_empty();
+    if has_failed_probation {
         return Err(explain::probation_error(end, &end.reason));
     }
 
-    let reached = match end.outcome() {
+    let final_version = match end.outcome() {
         RolloutOutcome::Completed => end.to_revision,
         RolloutOutcome::RolledBack | RolloutOutcome::Cancelled => end.from_revision,
         _ => 0,
     };
-    let wanted = if awaited.version == 0 { end.to_revision } else { awaited.version };
-    if reached != 0 && reached == wanted {
-        Ok(success_message(end, reached))
+    let wanted_version = if awaited.version == 0 { end.to_revision } else { awaited.version };
+    if final_version != 0 && final_version == wanted_version {
+        Ok(success_message(end, final_version))
     } else {
-        Err(outcome_error(end, reached))
+        Err(outcome_error(end, final_version))
     }
 }
 
-/// The last line about a rollout that has left its service on the wanted version, `reached`.
-fn success_message(end: &v1::Rollout, reached: u32) -> String {
+/// The last line about a rollout that has left its service on the wanted version, `final_version`.
+fn success_message(end: &v1::Rollout, final_version: u32) -> String {
     let name = &end.service;
     if end.outcome() == RolloutOutcome::Cancelled {
         return format!("{name}: {} was cancelled before anything changed", end.id);
     }
 
-    let image = image(if reached == end.to_revision { &end.to_image } else { &end.from_image });
+    let image =
+        image(if final_version == end.to_revision { &end.to_image } else { &end.from_image });
     let after = span(end.duration_ms);
     let acceptance = explain::acceptance(end);
-    let kept = kept(end, reached);
+    let kept = kept_tasks_note(end, final_version);
     let probation = explain::probation(end.probation.iter());
-    format!("{name}: v{reached} ({image}) is live after {after}{acceptance}{kept}{probation}")
+    format!("{name}: v{final_version} ({image}) is live after {after}{acceptance}{kept}{probation}")
 }
 
-/// The error for any other outcome. `reached` is 0 if that outcome doesn't determine the service's version.
-fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
+/// The error for any other outcome. `final_version` is 0 if that outcome doesn't determine the service's version.
+fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
     let name = &end.service;
-    let after = span(end.duration_ms);
+    let duration = span(end.duration_ms);
     let rollout = match end.to_revision {
         0 => format!("rollout {}", end.id),
         _ => format!("the rollout {}", versions(end)),
@@ -370,7 +371,7 @@ fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
 
     let (exit, what) = match end.outcome() {
         RolloutOutcome::RolledBack => {
-            (Exit::RolledBack, format!("{rollout} was rolled back after {after}"))
+            (Exit::RolledBack, format!("{rollout} was rolled back after {duration}"))
         }
         // A queued update that was dropped has no version.
         RolloutOutcome::Superseded if end.to_revision == 0 => {
@@ -380,10 +381,10 @@ fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
             (Exit::Superseded, format!("{rollout} was {}", end.outcome()))
         }
         RolloutOutcome::Completed => (Exit::Superseded, format!("{rollout} completed instead")),
-        _ => (Exit::Failed, format!("{rollout} failed after {after}")),
+        _ => (Exit::Failed, format!("{rollout} failed after {duration}")),
     };
     let reason = if end.reason.is_empty() { String::new() } else { format!(": {}", end.reason) };
-    let kept = kept(end, reached);
+    let kept = kept_tasks_note(end, final_version);
 
     let mut hint = format!("`warren rollout timeline {name}` shows what happened");
     if exit == Exit::RolledBack {
@@ -396,11 +397,11 @@ fn outcome_error(end: &v1::Rollout, reached: u32) -> Error {
 }
 
 /// Mentions the tasks that still run without traffic, if the command does not wait for their end.
-fn kept(end: &v1::Rollout, reached: u32) -> String {
+fn kept_tasks_note(end: &v1::Rollout, final_version: u32) -> String {
     if end.expected_outcome() == RolloutOutcome::Unspecified {
         return String::new();
     }
-    let others = end.tasks.iter().filter(|tasks| tasks.revision != reached && tasks.live > 0);
+    let others = end.tasks.iter().filter(|tasks| tasks.revision != final_version && tasks.live > 0);
     let others: Vec<_> = others
         .map(|tasks| format!("{} of v{}", counted(tasks.live, "task"), tasks.revision))
         .collect();

@@ -11,8 +11,8 @@ const MOMENTS_SHOWN: usize = 8;
 
 /// Formats the page.
 pub fn page(rollout: &v1::Rollout) -> String {
-    let tasks = rollout.tasks.iter();
-    let tasks = tasks.map(|tasks| format!("v{} {}", tasks.revision, view::ready(tasks)));
+    let tasks =
+        rollout.tasks.iter().map(|tasks| format!("v{} {}", tasks.revision, view::ready(tasks)));
     let mut text = output::pairs(&[
         ("rollout", format!("{} of {}, {}", rollout.id, rollout.service, rollout.kind())),
         ("versions", format!("{}, {}", versions(rollout), strategy_label(rollout))),
@@ -30,7 +30,7 @@ pub fn page(rollout: &v1::Rollout) -> String {
     list(&mut text, "requests", requests(rollout, output::is_verbose()).into_iter());
     list(&mut text, "metrics", metrics(rollout).into_iter());
 
-    // If the plan already knows about the pause, its text says how to continue.
+    // Omit the pauses if a wait already mentions one, because its text also says how to continue.
     let is_pause_explained = rollout.waits.iter().any(|wait| wait.starts_with("paused"));
     if !is_pause_explained {
         list(&mut text, "paused", rollout.pauses.iter().cloned());
@@ -42,8 +42,12 @@ pub fn page(rollout: &v1::Rollout) -> String {
 
     list(&mut text, "failed", rollout.failures.iter().cloned());
     list(&mut text, "hook responses", rollout.hook_responses.iter().cloned());
-    let from = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
-    list(&mut text, "recent events", rollout.timeline.iter().skip(from).map(view::timeline_entry));
+    let older_count = rollout.timeline.len().saturating_sub(MOMENTS_SHOWN);
+    list(
+        &mut text,
+        "recent events",
+        rollout.timeline.iter().skip(older_count).map(view::timeline_entry),
+    );
     text
 }
 

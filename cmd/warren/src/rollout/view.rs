@@ -149,8 +149,9 @@ impl Log {
 
         if self.is_verbose {
             let is_last_logged = |moment: &v1::Moment| Some(moment) == self.moment.as_ref();
-            let logged = rollout.timeline.iter().rposition(is_last_logged).map_or(0, |at| at + 1);
-            lines.extend(rollout.timeline.iter().skip(logged).map(timeline_entry));
+            let logged_count =
+                rollout.timeline.iter().rposition(is_last_logged).map_or(0, |at| at + 1);
+            lines.extend(rollout.timeline.iter().skip(logged_count).map(timeline_entry));
             self.moment = rollout.timeline.last().cloned();
         }
 

@@ -80,7 +80,7 @@ impl Model {
     pub fn press(&mut self, key: KeyEvent) {
         let has_goto_prefix = std::mem::take(&mut self.has_goto_prefix);
         if key.modifiers.contains(KeyModifiers::CONTROL) {
-            // In raw mode, the terminal doesn't send a signal.
+            // Handle Ctrl-C here, because a terminal in raw mode doesn't send SIGINT.
             self.should_quit |= key.code == KeyCode::Char('c');
             return;
         }
@@ -106,8 +106,9 @@ impl Model {
             KeyCode::PageUp => self.cursor = self.cursor.saturating_sub(PAGE_ROWS),
             KeyCode::Enter => {
                 let sheet = self.sheet(u16::MAX);
-                let chosen = sheet.rows().iter().filter(|row| row.is_selectable).nth(self.cursor);
-                if let Some(page) = chosen.and_then(|row| row.opens.clone()) {
+                let selected_row =
+                    sheet.rows().iter().filter(|row| row.is_selectable).nth(self.cursor);
+                if let Some(page) = selected_row.and_then(|row| row.opens.clone()) {
                     self.open(page);
                 }
             }

@@ -73,13 +73,14 @@ impl Page {
             Self::Rollout(name) => {
                 let rollout = Box::new(rollout::one(client, name).await?);
 
-                let history = v1::GetTrafficHistoryRequest { service_id: name.clone() };
-                let all = v1::ListTasksRequest { service_id: name.clone(), ..Default::default() };
+                let history_request = v1::GetTrafficHistoryRequest { service_id: name.clone() };
+                let tasks_request =
+                    v1::ListTasksRequest { service_id: name.clone(), ..Default::default() };
                 let mut services = client.services();
                 let mut tasks = client.tasks();
                 let (history, tasks) = tokio::try_join!(
-                    services.get_traffic_history(request(history)),
-                    tasks.list_tasks(request(all)),
+                    services.get_traffic_history(request(history_request)),
+                    tasks.list_tasks(request(tasks_request)),
                 )?;
 
                 let samples = history.into_inner().samples;

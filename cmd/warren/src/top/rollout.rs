@@ -139,9 +139,9 @@ fn slots(sheet: &mut Sheet, rollout: &v1::Rollout, tasks: &[v1::Task]) {
 fn states(tasks: &[&v1::Task], version: u32) -> String {
     let states = tasks.iter().map(|task| {
         let is_other = task.revision != version;
-        let version = if is_other { format!("v{} ", task.revision) } else { String::new() };
+        let prefix = if is_other { format!("v{} ", task.revision) } else { String::new() };
         let node = if task.node.is_empty() { String::new() } else { format!(" on {}", task.node) };
-        format!("{version}{}{node}", task_state(task))
+        format!("{prefix}{}{node}", task_state(task))
     });
     if tasks.is_empty() { "–".to_owned() } else { states.collect::<Vec<_>>().join(", ") }
 }

@@ -77,17 +77,20 @@ fn page(frame: &mut Frame<'_>, model: &Model, area: Rect) -> usize {
     let scroll_max = rows.len().saturating_sub(height);
 
     // The cursor selects a row, which is kept in the middle. Without selectable rows, it scrolls the page.
-    let selectable =
-        rows.iter().enumerate().filter(|(_, row)| row.is_selectable).map(|(index, _)| index);
-    let selectable: Vec<usize> = selectable.collect();
+    let selectable: Vec<usize> = rows
+        .iter()
+        .enumerate()
+        .filter(|(_, row)| row.is_selectable)
+        .map(|(index, _)| index)
+        .collect();
     let cursor_max = if selectable.is_empty() { scroll_max } else { selectable.len() - 1 };
     let selected = selectable.get(model.cursor.min(cursor_max)).copied();
-    let start = selected
+    let scroll_offset = selected
         .map_or(model.cursor, |selected| selected.saturating_sub(height / 2))
         .min(scroll_max);
 
-    let shown = rows.iter().enumerate().skip(start).take(height);
-    for ((index, row), y) in shown.zip(area.y..) {
+    let visible_rows = rows.iter().enumerate().skip(scroll_offset).take(height);
+    for ((index, row), y) in visible_rows.zip(area.y..) {
         let area = Rect { y, height: 1, ..area };
         frame.render_widget(&row.line, area);
         if selected == Some(index) {

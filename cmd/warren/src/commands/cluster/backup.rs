@@ -162,20 +162,20 @@ async fn fetch(client: &ClientArgs) -> Result<(Header, Contents)> {
     let first = parts.message().await?;
     let head = first.and_then(|part| part.head);
     let head = head.ok_or_else(|| invalid("its header is missing".into()))?;
-    let expected = usize::try_from(head.state_bytes).unwrap_or(usize::MAX);
-    if expected > FILE_BYTES_MAX {
-        return Err(invalid(format!("{expected} bytes exceed the limit of {FILE_BYTES_MAX}")));
+    let state_bytes = usize::try_from(head.state_bytes).unwrap_or(usize::MAX);
+    if state_bytes > FILE_BYTES_MAX {
+        return Err(invalid(format!("{state_bytes} bytes exceed the limit of {FILE_BYTES_MAX}")));
     }
 
-    let mut state = Zeroizing::new(Vec::with_capacity(expected));
+    let mut state = Zeroizing::new(Vec::with_capacity(state_bytes));
     while let Some(part) = parts.message().await? {
         state.extend_from_slice(&part.state);
-        if state.len() > expected {
+        if state.len() > state_bytes {
             break;
         }
     }
-    if state.len() != expected {
-        return Err(invalid(format!("{} of {expected} bytes arrived", state.len())));
+    if state.len() != state_bytes {
+        return Err(invalid(format!("{} of {state_bytes} bytes arrived", state.len())));
     }
 
     let seal_key = SealKey::parse(&Zeroizing::new(head.seal_key));

@@ -69,6 +69,7 @@ impl Run for Leave {
 
         if let Some((pid, _)) = warren_node::running_process(&dir)? {
             let target = i32::try_from(pid).map_err(|e| anyhow::anyhow!("process {pid}: {e}"))?;
+            // As with `warren down`, SIGUSR1 makes the node stop its tasks before it exits.
             kill(Pid::from_raw(target), Signal::SIGUSR1).map_err(|error| {
                 Error::new(Exit::Failed, format!("cannot stop process {pid}: {error}"))
             })?;
@@ -87,11 +88,11 @@ impl Run for Leave {
             ));
         }
 
-        let shown = match retire_data_dir(&dir, self.remove_data)? {
+        let data_note = match retire_data_dir(&dir, self.remove_data)? {
             Some(path) => format!("its data is now in {}", path.display()),
             None => format!("{} was deleted", dir.display()),
         };
-        output::say(format_args!("{node} has left; {shown}"));
+        output::say(format_args!("{node} has left; {data_note}"));
         Ok(())
     }
 }
@@ -100,21 +101,22 @@ impl Leave {
     /// Waits until the node has no tasks and no vote.
     async fn await_drained(&self, leader: &mut LeaderClient) -> Result {
         let started_at = Instant::now();
-        let mut reported = None;
+        let mut last_progress = None;
         loop {
             let response = leader.leave(Stage::Draining).await?;
             nodes::warn(&response.warning);
-            if response.tasks == 0 && !response.counted {
+            let has_vote = response.counted;
+            if response.tasks == 0 && !has_vote {
                 return Ok(());
             }
 
-            let progress = (response.tasks, response.counted);
-            if reported != Some(progress) {
+            let progress = (response.tasks, has_vote);
+            if last_progress != Some(progress) {
                 output::say(match progress {
                     (0, _) => "no tasks are left; waiting until the node has no vote".to_owned(),
                     (tasks, _) => format!("{} to go", counted(tasks, "task")),
                 });
-                reported = Some(progress);
+                last_progress = Some(progress);
             }
 
             if started_at.elapsed() > self.wait_timeout {

@@ -39,18 +39,18 @@ impl Run for Restore {
     async fn run(self, client: &ClientArgs) -> Result {
         let dir = client.data_dir();
         warren_node::check_empty(&dir)?;
-        let opened = backup::open(&self.file, &self.passphrase)?;
+        let backup = backup::open(&self.file, &self.passphrase)?;
 
         let options = RestoreOptions {
-            seal_key: opened.seal_key,
-            node_key: opened.node_key,
-            term: opened.header.term,
+            seal_key: backup.seal_key,
+            node_key: backup.node_key,
+            term: backup.header.term,
             node: self.node,
-            from: opened.header.node,
+            from: backup.header.node,
             epoch: self.epoch,
             store: self.store,
         };
-        let restored = warren_node::restore(&dir, opened.state, options).await?;
+        let restored = warren_node::restore(&dir, backup.state, options).await?;
 
         let flag = data_dir_flag(&dir);
         output::say(format_args!(
@@ -59,7 +59,7 @@ impl Run for Restore {
              --detach --join HOST:7400`\n\
              check `warren node ls` and `warren token ls`: nodes and tokens that were removed after the backup are \
              back; join tokens are invalid, so create new ones",
-            restored.cluster, restored.epoch, restored.node, opened.header.index
+            restored.cluster, restored.epoch, restored.node, backup.header.index
         ));
         Ok(())
     }

@@ -73,7 +73,7 @@ impl RotateCa {
         mut rotation: v1::RotateCaResponse,
     ) -> Result<v1::RotateCaResponse> {
         let started_at = Instant::now();
-        let mut reported = String::new();
+        let mut last_report = String::new();
         while !is_done(&rotation) {
             let remaining_work = remaining_work(&rotation);
             if started_at.elapsed() > self.wait_timeout {
@@ -84,13 +84,13 @@ impl RotateCa {
                 ));
             }
 
-            if reported != remaining_work {
+            if last_report != remaining_work {
                 output::say(&remaining_work);
-                reported = remaining_work;
+                last_report = remaining_work;
             }
 
             sleep(POLL_INTERVAL).await;
-            // The leader may change meanwhile.
+            // Keep polling while no manager is reachable, because the leader may be changing.
             match poll(client).await {
                 Ok(next) => rotation = next,
                 Err(failure) if failure.exit == Exit::Unreachable as u8 => {}

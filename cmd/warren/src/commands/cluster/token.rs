@@ -68,12 +68,12 @@ impl Run for Token {
         if self.revoke {
             let message = v1::RevokeJoinTokensRequest { role: role.into() };
             let response = client.clusters().revoke_join_tokens(change(message)?).await?;
-            let tokens = match response.into_inner().revoked {
+            let summary = match response.into_inner().revoked {
                 0 => format!("there was no join token for {role}s"),
                 1 => format!("revoked 1 join token for {role}s"),
                 count => format!("revoked {count} join tokens for {role}s"),
             };
-            output::say(tokens);
+            output::say(summary);
             return Ok(());
         }
 

@@ -268,7 +268,7 @@ impl Deploy {
     async fn prepare_compose(&self, client: &ClientArgs) -> Result<PreparedRelease> {
         let loaded = self.load()?;
 
-        // Without a cluster, the files can still be checked.
+        // Defer a connection error, so that the files are checked even without a cluster.
         let connection = client.connect().await;
         let deployed = match &connection {
             Ok(client) => self.deployed(client, &loaded).await?,
@@ -288,7 +288,7 @@ impl Deploy {
             warren_compose::release(&loaded, &inputs).map_err(project::invalid)
         };
 
-        // Mistakes in the files show before anything is built.
+        // Convert without the images first, so that mistakes in the files show before anything is built.
         let draft = convert(&ImageConfigs::new())?.plan;
         project::warn_of_untracked(&draft);
         for warning in &draft.warnings {

@@ -27,7 +27,7 @@ impl InstallPaths {
     }
 
     /// Whether this is the running system.
-    pub fn live(&self) -> bool {
+    pub fn is_running_system(&self) -> bool {
         self.root == Path::new("/")
     }
 
@@ -52,7 +52,7 @@ impl InstallPaths {
     }
 
     /// Whether a distribution package installed Warren. This command does not change the files of a package.
-    pub fn packaged(&self) -> bool {
+    pub fn is_packaged(&self) -> bool {
         self.at(PACKAGED).exists() && self.at(PACKAGED_UNIT).exists()
     }
 

@@ -70,29 +70,29 @@ impl Install {
         }
 
         let paths = InstallPaths::below(&self.root);
-        let start = paths.live() && !self.no_start;
-        check_prerequisites(&paths, start)?;
+        let should_start = paths.is_running_system() && !self.no_start;
+        check_prerequisites(&paths, should_start)?;
         check_single_installation(&paths)?;
 
         // Do not install settings that the node would refuse.
-        let given = settings(&self.node, client, |name| std::env::var(name).ok())?;
-        let node = node_config(&given)?;
-        if start {
+        let node_settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
+        let node = node_config(&node_settings)?;
+        if should_start {
             block_on(doctor::preflight(&node))?;
         }
 
-        let config = paths.config();
-        let text = config::with(&config, &given)?;
-        let mut changed = Vec::new();
+        let config_path = paths.config();
+        let text = config::with(&config_path, &node_settings)?;
+        let mut changed_paths = Vec::new();
         let mut put = |path: PathBuf, content: &[u8], mode| -> Result {
             if files::put(&path, content, mode)? {
-                changed.push(path.display().to_string());
+                changed_paths.push(path.display().to_string());
             }
             Ok(())
         };
 
-        put(config, text.as_bytes(), MODE_SECRET)?;
-        if paths.packaged() {
+        put(config_path, text.as_bytes(), MODE_SECRET)?;
+        if paths.is_packaged() {
             output::say("a package installed the binary and its unit, so they are not changed");
         } else {
             put(paths.binary(), &own_binary()?, MODE_RUN)?;
@@ -102,14 +102,14 @@ impl Install {
             }
         }
 
-        if changed.is_empty() {
+        if changed_paths.is_empty() {
             output::say("all files are up to date");
         } else {
-            output::say(format_args!("wrote {}", changed.join(", ")));
+            output::say(format_args!("wrote {}", changed_paths.join(", ")));
         }
 
-        if start {
-            return start_node(!changed.is_empty());
+        if should_start {
+            return start_node(!changed_paths.is_empty());
         }
         output::say("Warren was not started; to start it: systemctl enable --now warren");
         Ok(())
@@ -117,12 +117,12 @@ impl Install {
 }
 
 /// Checks whether the command can work, before it changes anything.
-fn check_prerequisites(paths: &InstallPaths, start: bool) -> Result {
-    if paths.live() && !geteuid().is_root() {
+fn check_prerequisites(paths: &InstallPaths, should_start: bool) -> Result {
+    if paths.is_running_system() && !geteuid().is_root() {
         return Err(Error::new(Exit::Failed, "only root may install or uninstall a node")
             .hint("run the same command with sudo"));
     }
-    if start && !systemd::runs() {
+    if should_start && !systemd::is_running() {
         return Err(Error::new(Exit::Failed, "this machine does not run systemd").hint(
             "start the node with `warren up --detach`, or only write the files with --no-start",
         ));
@@ -132,7 +132,7 @@ fn check_prerequisites(paths: &InstallPaths, start: bool) -> Result {
 
 fn check_single_installation(paths: &InstallPaths) -> Result {
     let binary = paths.binary();
-    if paths.packaged() && binary.exists() {
+    if paths.is_packaged() && binary.exists() {
         let why = format!("Warren is installed twice: by a package, and as {}", binary.display());
         let unit = paths.unit();
         let hint = format!(

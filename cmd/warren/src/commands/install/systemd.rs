@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 /// Whether systemd runs this machine (sd_booted(3) looks for the same directory).
-pub fn runs() -> bool {
+pub fn is_running() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 

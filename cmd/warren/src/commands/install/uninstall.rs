@@ -38,27 +38,28 @@ impl Uninstall {
     /// The user declined, the node does not stop, or a file cannot be deleted.
     pub async fn run(self, client: &ClientArgs, tree: clap::Command) -> Result {
         let paths = InstallPaths::below(&self.root);
-        check_prerequisites(&paths, false)?;
-        let dir = if paths.live() {
+        let should_start = false;
+        check_prerequisites(&paths, should_start)?;
+        let dir = if paths.is_running_system() {
             client.data_dir()
         } else {
             paths.at(&client.data_dir().to_string_lossy())
         };
 
         confirm(self.yes, &question(&dir, self.purge))?;
-        if paths.live() {
+        if paths.is_running_system() {
             self.stop(client).await?;
         }
 
-        let mut removed = Vec::new();
+        let mut removed_paths = Vec::new();
         let mut remove = |path: PathBuf| -> Result {
             if files::remove(&path)? {
-                removed.push(path.display().to_string());
+                removed_paths.push(path.display().to_string());
             }
             Ok(())
         };
 
-        if paths.packaged() {
+        if paths.is_packaged() {
             output::say("a package installed the binary and its unit: remove the package as well");
         }
         remove(paths.unit())?;
@@ -71,13 +72,13 @@ impl Uninstall {
             remove(dir.clone())?;
             remove(warren_node::tasks_dir(&dir))?;
         }
-        if paths.live() && systemd::runs() {
+        if paths.is_running_system() && systemd::is_running() {
             systemd::systemctl(&["daemon-reload"])?;
         }
 
-        if !removed.is_empty() {
-            output::say(format_args!("removed {}", removed.join(", ")));
-        } else if !paths.packaged() {
+        if !removed_paths.is_empty() {
+            output::say(format_args!("removed {}", removed_paths.join(", ")));
+        } else if !paths.is_packaged() {
             output::say("nothing was installed here");
             return Ok(());
         }
@@ -95,7 +96,7 @@ impl Uninstall {
         if warren_node::running_process(&client.data_dir())?.is_some() {
             Down::quietly(self.keep_tasks).run(client).await?;
         }
-        if systemd::runs() && InstallPaths::below(std::path::Path::new("/")).unit().exists() {
+        if systemd::is_running() && InstallPaths::below(std::path::Path::new("/")).unit().exists() {
             systemd::systemctl(&["disable", "--now", "warren"])?;
         }
         warren_node::end_data_plane(&client.data_dir()).await?;

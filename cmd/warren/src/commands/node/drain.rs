@@ -65,18 +65,18 @@ impl Run for Drain {
             return Ok(());
         }
 
-        let mut remaining = node.tasks;
-        let unfinished = |why: &str, remaining: u32| {
-            Error::new(Exit::Unfinished, format!("{why}; {} to go", counted(remaining, "task")))
+        let mut tasks_left = node.tasks;
+        let unfinished = |why: &str, tasks_left: u32| {
+            Error::new(Exit::Unfinished, format!("{why}; {} to go", counted(tasks_left, "task")))
                 .hint(format!("the drain continues; see `warren service ps --node {}`", self.name))
         };
         tokio::select! {
-            result = await_drained(&client, &node.id, &mut remaining) => result?,
+            result = await_drained(&client, &node.id, &mut tasks_left) => result?,
             () = tokio::time::sleep(self.wait_timeout) => {
                 let time = output::duration(self.wait_timeout);
-                return Err(unfinished(&format!("not drained after {time}"), remaining));
+                return Err(unfinished(&format!("not drained after {time}"), tasks_left));
             }
-            _ = tokio::signal::ctrl_c() => return Err(unfinished("stopped watching", remaining)),
+            _ = tokio::signal::ctrl_c() => return Err(unfinished("stopped watching", tasks_left)),
         }
 
         output::say(format_args!("{} is drained: it has no tasks", node.hostname));

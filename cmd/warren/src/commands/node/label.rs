@@ -32,6 +32,7 @@ impl Run for Label {
         let mut set = BTreeMap::new();
         let mut remove = Vec::new();
         for argument in &self.labels {
+            // `KEY-` removes a label, and `KEY=VALUE` sets one, even if the value ends in a dash.
             let key = match argument.strip_suffix('-').filter(|key| !key.contains('=')) {
                 Some(key) => {
                     remove.push(key.to_owned());

@@ -160,9 +160,9 @@ fn describe(page: &mut String, entry: &Entry<'_>, shared: &[&Arg]) {
         lines.push(format!("For example: {examples}"));
     }
 
-    let is_known = |option: &&Arg| shared.iter().any(|known| is_same(known, option));
+    let is_shared_option = |option: &&Arg| shared.iter().any(|other| is_same(other, option));
     let mut links: Vec<String> = Vec::new();
-    for option in options(command).filter(is_known) {
+    for option in options(command).filter(is_shared_option) {
         let link = match heading(option) {
             EVERYWHERE => continue,
             COMMON => name(option),
@@ -182,8 +182,8 @@ fn describe(page: &mut String, entry: &Entry<'_>, shared: &[&Arg]) {
         let _ = writeln!(page, "\n{}", markdown(more));
     }
 
-    let own = options(command).filter(|option| !is_known(option));
-    table(page, command.get_positionals().filter(|arg| !arg.is_hide_set()).chain(own));
+    let own_options = options(command).filter(|option| !is_shared_option(option));
+    table(page, command.get_positionals().filter(|arg| !arg.is_hide_set()).chain(own_options));
 }
 
 fn table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {

@@ -99,31 +99,34 @@ impl Cp {
         if to.is_dir() {
             to.push(last_part(&from.path));
         }
-        // An earlier copy from the same task could have planted it.
+        // Refuse a symlink, because an earlier copy from the same task could have planted it.
         if to.is_symlink() {
             return Err(Error::usage(format!("{} is a symbolic link", to.display()))
                 .hint("choose another destination"));
         }
         let unwritable = || format!("can't write {}", to.display());
 
-        // Only its owner can read it, since it may be a key or a dump.
+        // Spool to a file that only its owner can read, since the content may be a key or a dump.
         let spool = tempfile::NamedTempFile::new_in(directory);
         let mut download = Download { kind: None, spool: spool.with_context(unwritable)? };
         run_script(client, self.script(from, DOWNLOAD, &[]), None, &mut download).await?;
 
         let Download { kind, mut spool } = download;
         let metadata = spool.as_file().metadata()?;
-        if kind == Some(b'd') {
+        let is_directory = kind == Some(b'd');
+        if is_directory {
             spool.rewind()?;
             unpack(spool.as_file(), &to).with_context(unwritable)?;
             return Ok(metadata.len());
         }
 
-        let mode = metadata.permissions().mode() | if kind == Some(b'x') { 0o100 } else { 0 };
-        let mode = to.metadata().map_or(mode, |old| old.permissions().mode());
+        // An existing file keeps its mode. A new one stays private, and is executable if the source is.
+        let owner_execute = if kind == Some(b'x') { 0o100 } else { 0 };
+        let new_file_mode = metadata.permissions().mode() | owner_execute;
+        let mode = to.metadata().map_or(new_file_mode, |old| old.permissions().mode());
         spool.as_file().set_permissions(Permissions::from_mode(mode))?;
 
-        // Renaming would replace a device such as /dev/null.
+        // Write into a special file such as /dev/null, because renaming would replace it.
         if to.symlink_metadata().is_ok_and(|old| !old.is_file()) {
             spool.rewind()?;
             io::copy(&mut spool, &mut File::create(&to).with_context(unwritable)?)?;
@@ -224,7 +227,7 @@ async fn run_script(
 
     let mut sending = std::pin::pin!(send_file(&requests, input));
     let mut is_sent = false;
-    let mut errors = Vec::new();
+    let mut stderr = Vec::new();
     let code = loop {
         let response = tokio::select! {
             response = responses.message() => response?,
@@ -237,15 +240,15 @@ async fn run_script(
         match response.context("the connection closed before the copy was complete")?.message {
             Some(Received::Stdout(bytes)) => output.write_all(&bytes)?,
             Some(Received::Stderr(bytes)) => {
-                errors.extend(bytes);
-                errors.truncate(ERROR_BYTES_MAX);
+                stderr.extend(bytes);
+                stderr.truncate(ERROR_BYTES_MAX);
             }
             Some(Received::ExitCode(code)) => break code,
             None => {}
         }
     };
 
-    let errors = String::from_utf8_lossy(&errors);
+    let stderr = String::from_utf8_lossy(&stderr);
     match code {
         0 => Ok(()),
         NOT_FOUND => {
@@ -254,7 +257,7 @@ async fn run_script(
         }
         _ => Err(Error::new(
             Exit::Failed,
-            format!("the copy failed in {task}: {}", safe_text::line(errors.trim())),
+            format!("the copy failed in {task}: {}", safe_text::line(stderr.trim())),
         )),
     }
 }

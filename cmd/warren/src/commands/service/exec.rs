@@ -66,7 +66,7 @@ impl Run for Exec {
         // Dying of the signal would leave the terminal in raw mode.
         let mut terminated = signal(SignalKind::terminate())?;
         tokio::select! {
-            code = relay(&client, start) => ended(code?),
+            code = relay(&client, start) => exit_result(code?),
             _ = terminated.recv() => Err(Error::code(143)),
         }
     }
@@ -97,16 +97,16 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
         send_input(requests.clone());
     }
 
-    let mut resized = signal(SignalKind::window_change())?;
-    let resizes = async {
+    let mut sigwinch = signal(SignalKind::window_change())?;
+    let forward_resizes = async {
         loop {
-            resized.recv().await;
+            sigwinch.recv().await;
             if let Some(size) = window_size() {
                 send(&requests, Sent::Resize(size)).await;
             }
         }
     };
-    tokio::pin!(resizes);
+    tokio::pin!(forward_resizes);
 
     // The command may block on its output before it reads input, so sending must never block this loop.
     loop {
@@ -122,7 +122,7 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
                     return Err(Error::new(Exit::Failed, why));
                 }
             },
-            () = &mut resizes, if tty => {}
+            () = &mut forward_resizes, if tty => {}
         }
     }
 }
@@ -147,7 +147,7 @@ fn print(response: v1::ExecResponse) -> Result<Option<i32>> {
 }
 
 /// Turns a command's exit code into that of this process.
-pub fn ended(code: i32) -> Result {
+pub fn exit_result(code: i32) -> Result {
     match u8::try_from(code) {
         Ok(0) => Ok(()),
         Ok(code) => Err(Error::code(code)),

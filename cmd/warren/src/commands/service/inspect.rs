@@ -81,9 +81,11 @@ fn table(details: &v1::GetServiceResponse) -> Result<String> {
         0 => "none yet".to_owned(),
         number => format!("v{number}"),
     };
-    let split = service.split.iter();
-    let split = split.map(|part| format!("v{} {}", part.revision, rollout::share(part.per_mille)));
-    let split: Vec<String> = split.collect();
+    let split: Vec<String> = service
+        .split
+        .iter()
+        .map(|part| format!("v{} {}", part.revision, rollout::share(part.per_mille)))
+        .collect();
     let queued = service.rollout.as_ref().and_then(|rollout| rollout.queued.as_ref());
     let tasks = format!("{} ready", super::ls::ready(&service));
     let ports = service.spec.as_ref().map(super::ls::ports).unwrap_or_default();

@@ -43,22 +43,22 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
         matches!(plan.strategy(), DeploymentStrategy::Rolling | DeploymentStrategy::Recreate)
             && read_spec(plan.spec.clone())
                 .is_ok_and(|spec| spec.is_analysed() && spec.update.monitor.is_none());
-    let unless = if may_skip { ", unless it gets few requests" } else { "" };
+    let caveat = if may_skip { ", unless it gets few requests" } else { "" };
     let mut text = output::pairs(&[
         ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
         ("image", images(image, plan.spec.as_ref().map_or(image, |spec| &spec.image))),
         ("strategy", plan.strategy().to_string()),
         ("tasks", format!("{}, up to {} during the rollout", plan.replicas, plan.tasks_max)),
-        ("takes", format!("at least {}{unless}", span(plan.at_least_ms))),
+        ("takes", format!("at least {}{caveat}", span(plan.at_least_ms))),
     ]);
 
     text.push_str("\nsteps:\n");
     for (i, step) in plan.steps.iter().enumerate() {
-        let least = match step.at_least_ms {
+        let min_duration = match step.at_least_ms {
             0 => String::new(),
             ms => format!(" (at least {})", span(ms)),
         };
-        text.push_str(&format!("  {}. {}{least}\n", i + 1, step.text));
+        text.push_str(&format!("  {}. {}{min_duration}\n", i + 1, step.text));
     }
 
     text.push_str(&list("rolls back if", &plan.triggers));

@@ -130,9 +130,10 @@ fn table(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
         ]
     });
 
-    let (unit, rate) =
+    let (unit, rate_heading) =
         if are_connections(traffic) { ("connections", "CONN/S") } else { ("requests", "REQ/S") };
-    let header = ["VERSION", "TRAFFIC", rate, "ERR/S", "ERRORS", "P50", "P95", "P99", "IN FLIGHT"];
+    let header =
+        ["VERSION", "TRAFFIC", rate_heading, "ERR/S", "ERRORS", "P50", "P95", "P99", "IN FLIGHT"];
     let nodes = counted(traffic.nodes, "node");
     format!("{name}: {unit} through {nodes}\n{}", output::table(&header, rows))
 }

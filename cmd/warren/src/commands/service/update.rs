@@ -105,11 +105,11 @@ pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     let spec = response.service.as_ref().and_then(|service| read_spec(service.spec.clone()).ok());
     if let Some(mut settings) = spec.map(|spec| spec.update) {
         let usual_checks = settings.profile.map(profile).unwrap_or_default().safety();
-        let weakened = settings.restore_weakened(usual_checks);
-        if !weakened.is_empty() {
+        let weakening_flags = settings.restore_weakened(usual_checks);
+        if !weakening_flags.is_empty() {
             lines.push(format!(
                 "{name}: note: its settings weaken every rollout: {}",
-                weakened.join(", ")
+                weakening_flags.join(", ")
             ));
         }
     }
@@ -148,7 +148,7 @@ impl AcceptedUpdate<'_> {
 
     async fn await_outcome(self, client: &Client, wait: &WaitArgs) -> Result {
         let Self { name, response } = self;
-        if is_in_use(&response) {
+        if is_already_stable(&response) {
             output::say(format_args!("{name}: v{} stays the stable version", response.revision));
             return Ok(());
         }
@@ -167,19 +167,22 @@ impl AcceptedUpdate<'_> {
         }
         rollout::follow(client, name, &awaited, Show::Stderr, wait).await?;
 
-        // The rollout of a one-off service is over when its tasks have started, not when they've succeeded.
-        match response.service.filter(|service| progress::is_one_off(service) && !wait.detach) {
-            Some(service) => progress::wait(client, name, Goal::of(&service), wait).await,
-            None => Ok(()),
+        // Also wait for a one-off service's tasks to succeed, because its rollout ends once they've started.
+        if let Some(service) = response.service
+            && progress::is_one_off(&service)
+            && !wait.detach
+        {
+            progress::wait(client, name, Goal::of(&service), wait).await?;
         }
+        Ok(())
     }
 }
 
 /// Whether the service already was as requested, and its last rollout only keeps tasks without traffic for a while.
-fn is_in_use(response: &v1::UpdateServiceResponse) -> bool {
-    let live = response.service.as_ref().and_then(|service| service.rollout.as_ref());
+fn is_already_stable(response: &v1::UpdateServiceResponse) -> bool {
+    let rollout = response.service.as_ref().and_then(|service| service.rollout.as_ref());
     !response.changed
-        && live.is_some_and(|live| live.expected_outcome() != RolloutOutcome::Unspecified)
+        && rollout.is_some_and(|rollout| rollout.expected_outcome() != RolloutOutcome::Unspecified)
 }
 
 #[cfg(test)]
@@ -217,12 +220,15 @@ mod tests {
             let service = v1::Service { rollout: Some(rollout), ..Default::default() };
             v1::UpdateServiceResponse { service: Some(service), changed, ..Default::default() }
         };
-        assert!(is_in_use(&response(false, RolloutOutcome::RolledBack)));
-        assert!(!is_in_use(&response(false, RolloutOutcome::Unspecified)), "it is in progress");
+        assert!(is_already_stable(&response(false, RolloutOutcome::RolledBack)));
         assert!(
-            !is_in_use(&response(true, RolloutOutcome::Completed)),
+            !is_already_stable(&response(false, RolloutOutcome::Unspecified)),
+            "it is in progress"
+        );
+        assert!(
+            !is_already_stable(&response(true, RolloutOutcome::Completed)),
             "this update started another"
         );
-        assert!(!is_in_use(&v1::UpdateServiceResponse::default()));
+        assert!(!is_already_stable(&v1::UpdateServiceResponse::default()));
     }
 }

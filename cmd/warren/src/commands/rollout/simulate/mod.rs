@@ -92,8 +92,8 @@ fn fault(text: &str) -> Result<(String, Fault), String> {
 impl Run for Simulate {
     async fn run(self, client: &ClientArgs) -> Result {
         let setup = match &self.file {
-            Some(file) => self.of_file(file)?,
-            None => self.of_cluster(&client.connect().await?).await?,
+            Some(file) => self.setup_from_file(file)?,
+            None => self.setup_from_cluster(&client.connect().await?).await?,
         };
         let Setup { running, templates, stable_version, last_version, nodes, mut notes } = setup;
 
@@ -101,12 +101,15 @@ impl Run for Simulate {
         self.change.apply_to(&mut next)?;
         let name = running.name.to_string();
 
-        let stable = stable_version.max(1);
+        let stable_version = stable_version.max(1);
         let simulation = Simulation {
-            stable: model(running, &templates, &mut notes),
-            next: model(next, &templates, &mut notes),
+            stable: simplify_spec(running, &templates, &mut notes),
+            next: simplify_spec(next, &templates, &mut notes),
             templates,
-            numbers: (RevisionNumber(stable), RevisionNumber(last_version.max(stable))),
+            numbers: (
+                RevisionNumber(stable_version),
+                RevisionNumber(last_version.max(stable_version)),
+            ),
             nodes: self.nodes.unwrap_or(nodes),
             seed: self.seed,
             faults: self.fault,
@@ -118,8 +121,8 @@ impl Run for Simulate {
         })?;
 
         // Most notes were added once for each version, so remove the duplicates.
-        let mut known = BTreeSet::new();
-        notes.retain(|note| known.insert(note.clone()));
+        let mut seen_notes = BTreeSet::new();
+        notes.retain(|note| seen_notes.insert(note.clone()));
         check_versions(&simulation.faults, &trace)?;
         notes.extend(unused(&simulation, &trace));
 
@@ -130,7 +133,7 @@ impl Run for Simulate {
 }
 
 impl Simulate {
-    fn of_file(&self, file: &std::path::Path) -> Result<Setup> {
+    fn setup_from_file(&self, file: &std::path::Path) -> Result<Setup> {
         let source = file.display();
         let specs: Vec<_> =
             manifest::services(file)?.services.into_iter().map(|(_, spec)| spec).collect();
@@ -159,7 +162,7 @@ impl Simulate {
         })
     }
 
-    async fn of_cluster(&self, client: &Client) -> Result<Setup> {
+    async fn setup_from_cluster(&self, client: &Client) -> Result<Setup> {
         let name = self.name.clone().unwrap_or_default();
         let service = client.service(&name).await?.service.unwrap_or_default();
 
@@ -171,8 +174,8 @@ impl Simulate {
 
         let message = v1::ListNodesRequest {};
         let nodes = client.nodes().list_nodes(request(message)).await?.into_inner().nodes;
-        let nodes = nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
-        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
+        let up_count = nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
+        let node_count = u32::try_from(up_count).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
 
         let mut notes = Vec::new();
         if service.active_rollout().is_some() {
@@ -191,7 +194,7 @@ impl Simulate {
             templates,
             stable_version: service.stable_revision,
             last_version,
-            nodes,
+            nodes: node_count,
             notes,
         })
     }
@@ -207,15 +210,15 @@ async fn templates_of(client: &Client, spec: &ServiceSpec) -> Result<Vec<Analysi
 }
 
 /// Converts a spec to what the simulation supports.
-fn model(
+fn simplify_spec(
     mut spec: ServiceSpec,
     templates: &[AnalysisTemplate],
     notes: &mut Vec<String>,
 ) -> ServiceSpec {
-    let used = &mut spec.update.analysis.metrics.templates;
-    let count = used.len();
-    used.retain(|used| templates.iter().any(|template| template.name == used.name));
-    if used.len() < count {
+    let references = &mut spec.update.analysis.metrics.templates;
+    let old_count = references.len();
+    references.retain(|reference| templates.iter().any(|template| template.name == reference.name));
+    if references.len() < old_count {
         notes.push(
             "analysis templates are not simulated with --file: they are in the cluster".into(),
         );
@@ -272,11 +275,11 @@ fn unused(simulation: &Simulation, trace: &Trace) -> Vec<String> {
 
 /// The exit code that the real rollout would have.
 fn verdict(name: &str, trace: &Trace) -> Result {
-    let after = output::duration(trace.lasted);
+    let duration = output::duration(trace.lasted);
     let error = |exit, what: String| Error::new(exit, format!("{name}: simulated: {what}"));
     let with_reason = |what: &str, reason: &str| match reason {
-        "" => format!("{what} after {after}"),
-        reason => format!("{what} after {after}: {reason}"),
+        "" => format!("{what} after {duration}"),
+        reason => format!("{what} after {duration}: {reason}"),
     };
 
     Err(match &trace.finish {
@@ -292,11 +295,11 @@ fn verdict(name: &str, trace: &Trace) -> Result {
             error(Exit::Unfinished, format!("it waits for an operator: {}", waits.join("; ")))
         }
         Finish::TimeUp(waits) => {
-            let why = format!("not over after {after}: {}", waits.join("; "));
+            let why = format!("not over after {duration}: {}", waits.join("; "));
             error(Exit::Unfinished, why).hint("to simulate more time, use --for")
         }
         Finish::TooMuch => {
-            let why = format!("too many events after {after}");
+            let why = format!("too many events after {duration}");
             error(Exit::Unfinished, why).hint("simulate it with fewer tasks")
         }
         Finish::Broken(invariant) => {

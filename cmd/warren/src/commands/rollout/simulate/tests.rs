@@ -19,7 +19,7 @@ fn simulate_with(faults: &[&str]) -> (SimulationReport, Trace) {
     let spec = |notes: &mut Vec<String>| {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), MANIFEST).unwrap();
-        model(manifest::services(file.path()).unwrap().services.remove(0).1, &[], notes)
+        simplify_spec(manifest::services(file.path()).unwrap().services.remove(0).1, &[], notes)
     };
     let mut notes = Vec::new();
     let simulation = Simulation {
