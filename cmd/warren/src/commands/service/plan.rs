@@ -1,5 +1,6 @@
 //! `warren service update --dry-run`
 
+use super::diff;
 use crate::client::{Client, of_service, read_spec, request};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
@@ -22,8 +23,19 @@ pub async fn preview(
     let plan = response.into_inner();
 
     let image = service.spec.as_ref().map_or("", |spec| &spec.image);
-    output::ignore_broken_pipe(output::print(format, &plan, |plan| page(plan, image)))?;
+    let text = changed_settings(service, &plan)? + &page(&plan, image);
+    output::ignore_broken_pipe(output::print(format, &plan, |_| text))?;
     if plan.changes || plan.differs { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
+}
+
+/// A diff of everything but the image, which has its own line on the page.
+fn changed_settings(service: &v1::Service, plan: &v1::PlanUpdateResponse) -> Result<String> {
+    let old = read_spec(service.spec.clone())?;
+    let mut new = read_spec(plan.spec.clone())?;
+    new.template.image = old.template.image.clone();
+
+    let lines = diff::changes(Some(&old), &new)?;
+    Ok(if lines.is_empty() { String::new() } else { diff::text(&lines) + "\n" })
 }
 
 fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {

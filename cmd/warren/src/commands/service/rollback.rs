@@ -17,7 +17,8 @@ use warren_wire::v1;
 /// (update.rollback_window), this happens immediately, without steps. A rollback works in every state, even during a
 /// freeze, and is never rolled back itself. To reverse one, name the version with --to.
 ///
-/// The exit code is 0 once the earlier version has all traffic.
+/// The exit code is 0 once the earlier version has all traffic. In a script, use --to: if Warren has just rolled back
+/// by itself, the service would otherwise go back one version further.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service rollback web --reason 'errors at checkout'",

@@ -44,6 +44,8 @@ pub struct Update {
     #[arg(long, short)]
     yes: bool,
     /// Print what would change, and change nothing. The exit code is 8 if there are changes
+    ///
+    /// No node looks the image up, so --image always counts as a change: its tag may have moved.
     #[arg(long)]
     dry_run: bool,
     /// Output format of the dry run
@@ -63,6 +65,9 @@ impl Run for Update {
 
         let (message, note) = self.change.request(&service)?;
         if self.dry_run {
+            if let Some(note) = note {
+                output::say(note);
+            }
             return Box::pin(plan::preview(&client, &service, message, self.output)).await;
         }
 
