@@ -59,7 +59,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 fn name_enums(mut config: Builder, file: &FileDescriptorProto) -> Builder {
     for enumeration in &file.enum_type {
         let path = format!(".warren.v1.{}", enumeration.name());
-        let derive = r#"#[derive(strum::Display)] #[strum(serialize_all = "kebab-case")]"#;
+        // The causes of rollbacks are also the label values of a Prometheus metric.
+        let case = if enumeration.name() == "RollbackCause" { "snake_case" } else { "kebab-case" };
+        let derive = format!(r#"#[derive(strum::Display)] #[strum(serialize_all = "{case}")]"#);
         config = config.enum_attribute(&path, derive);
 
         let zero = enumeration.value[0].name();

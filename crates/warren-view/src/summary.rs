@@ -99,7 +99,7 @@ fn final_state(rollout: &v1::Rollout) -> RolloutState {
     match rollout.outcome() {
         RolloutOutcome::Completed => RolloutState::Completed,
         _ if is_requested_rollback(rollout) => RolloutState::Returned,
-        RolloutOutcome::Superseded | RolloutOutcome::Cancelled if rollout.trigger.is_empty() => {
+        RolloutOutcome::Superseded | RolloutOutcome::Cancelled if !rollout.has_trigger() => {
             RolloutState::Dropped
         }
         _ => RolloutState::Failed,
@@ -108,7 +108,7 @@ fn final_state(rollout: &v1::Rollout) -> RolloutState {
 
 /// Whether a person asked for the rollback, so that it says nothing against the new version.
 fn is_requested_rollback(rollout: &v1::Rollout) -> bool {
-    ["manual", "reverted"].contains(&rollout.trigger.as_str())
+    matches!(rollout.trigger(), v1::RollbackCause::Manual | v1::RollbackCause::Reverted)
 }
 
 /// How the new version is doing.
@@ -252,7 +252,7 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
 
 /// Says what a person has to do. Empty if nobody has to do anything.
 fn to_do(rollout: &v1::Rollout) -> String {
-    if rollout.action_needed == i32::from(ActionNeeded::Unspecified) {
+    if !rollout.needs_action() {
         return String::new();
     }
 
@@ -376,7 +376,7 @@ mod tests {
     fn automatic_rollback_is_a_failure() {
         let back = v1::Rollout {
             phase: RolloutPhase::RollingBack.into(),
-            trigger: "error_rate".into(),
+            trigger: v1::RollbackCause::ErrorRate.into(),
             reason: "25 of 52 failed".into(),
             ..canary()
         };
@@ -394,7 +394,7 @@ mod tests {
     fn manual_rollback_is_not_a_failure() {
         let back = v1::Rollout {
             phase: RolloutPhase::RollingBack.into(),
-            trigger: "manual".into(),
+            trigger: v1::RollbackCause::Manual.into(),
             reason: "ann asked for it".into(),
             ..canary()
         };
@@ -409,7 +409,7 @@ mod tests {
     fn superseded_update_is_not_a_failure() {
         let over = v1::Rollout { outcome: RolloutOutcome::Superseded.into(), ..canary() };
         assert_eq!(Summary::of(&over).state.words(), "Ended early");
-        let failed = v1::Rollout { trigger: "error_rate".into(), ..over };
+        let failed = v1::Rollout { trigger: v1::RollbackCause::ErrorRate.into(), ..over };
         assert_eq!(Summary::of(&failed).state, RolloutState::Failed);
     }
 }

@@ -1,6 +1,6 @@
 //! Questions that several clients ask about the API's messages.
 
-use crate::v1::{self, RolloutOutcome, RolloutPhase, TaskPhase};
+use crate::v1::{self, ActionNeeded, RollbackCause, RolloutOutcome, RolloutPhase, TaskPhase};
 
 impl v1::Rollout {
     /// Whether it has an outcome, even one that only a newer version knows.
@@ -9,11 +9,23 @@ impl v1::Rollout {
         self.outcome != i32::from(RolloutOutcome::Unspecified)
     }
 
+    /// Whether something has triggered its rollback.
+    #[must_use]
+    pub fn has_trigger(&self) -> bool {
+        self.trigger != i32::from(RollbackCause::Unspecified)
+    }
+
+    /// Whether it only continues once a person has done something.
+    #[must_use]
+    pub fn needs_action(&self) -> bool {
+        self.action_needed != i32::from(ActionNeeded::Unspecified)
+    }
+
     /// Whether it's returning to the old version, or has done so.
     #[must_use]
     pub fn is_aborted(&self) -> bool {
         matches!(self.phase(), RolloutPhase::RollingBack | RolloutPhase::RollbackStalled)
-            || !self.trigger.is_empty()
+            || self.has_trigger()
     }
 }
 

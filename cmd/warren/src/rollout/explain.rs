@@ -22,7 +22,7 @@ const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
 /// What follows `v2 is live` on the last line of an accepted update.
 pub fn acceptance(rollout: &v1::Rollout) -> String {
     let mut text = String::new();
-    if !rollout.smoke_test.is_empty() && rollout.trigger.is_empty() {
+    if !rollout.smoke_test.is_empty() && !rollout.has_trigger() {
         text += &format!("; {}", rollout.smoke_test);
     }
 
@@ -77,7 +77,7 @@ pub(super) fn probation_error(rollout: &v1::Rollout, reason: &str) -> Error {
     if reason.starts_with(PROBATION_CUT_SHORT) {
         return Error::new(Exit::Superseded, format!("{name}: {reason}"));
     }
-    let exit = if rollout.trigger.is_empty() { Exit::Failed } else { Exit::RolledBack };
+    let exit = if !rollout.has_trigger() { Exit::Failed } else { Exit::RolledBack };
     Error::new(exit, format!("{name} didn't pass its probation: {reason}"))
 }
 
@@ -101,14 +101,17 @@ fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
     let is_waivable =
         problem.is_some_and(|problem| rollout.from_revision == 0 || !problem.contains("on port"));
 
-    let is_judged =
-        matches!(rollout.trigger.as_str(), "error_rate" | "latency" | "analysis") || is_waivable;
+    let is_judged = matches!(
+        rollout.trigger(),
+        v1::RollbackCause::ErrorRate | v1::RollbackCause::Latency | v1::RollbackCause::Analysis
+    ) || is_waivable;
     is_judged.then_some(RELEASE_ANYWAY)
 }
 
 /// A table of both versions' requests, if they caused a rollback.
 pub fn figures(rollout: &v1::Rollout) -> Option<String> {
-    let is_cause = matches!(rollout.trigger.as_str(), "error_rate" | "latency");
+    let is_cause =
+        matches!(rollout.trigger(), v1::RollbackCause::ErrorRate | v1::RollbackCause::Latency);
     if !is_cause {
         return None;
     }
@@ -156,7 +159,10 @@ fn latency_cell(micros: Option<u64>) -> String {
 
 /// The [last output](last_output) of the new version, if its tasks were to blame for a rollback.
 pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
-    if !matches!(rollout.trigger.as_str(), "error_rate" | "latency" | "health_check") {
+    if !matches!(
+        rollout.trigger(),
+        v1::RollbackCause::ErrorRate | v1::RollbackCause::Latency | v1::RollbackCause::HealthCheck
+    ) {
         return None;
     }
     last_output(client, &rollout.service, rollout.to_revision, rollout.started_unix_ms).await
@@ -227,7 +233,9 @@ mod tests {
         let (from_image, to_image) = ("shop:41".into(), "shop:42".into());
         let rollout = v1::Rollout { analysis: Some(analysis), from_image, to_image, ..canary() };
         assert_eq!(figures(&rollout), None, "requests didn't cause a rollback");
-        let table = figures(&v1::Rollout { trigger: "error_rate".into(), ..rollout }).unwrap();
+        let table =
+            figures(&v1::Rollout { trigger: v1::RollbackCause::ErrorRate.into(), ..rollout })
+                .unwrap();
         let expected = "  POST /checkout, on v1 (shop:41) and v2 (shop:42)
                       v1            v2
     errors            0 of 52       6 of 6 (500)

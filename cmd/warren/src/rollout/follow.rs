@@ -559,7 +559,7 @@ mod tests {
         sample("<!-- sample: accepted", verdict(&good, &awaiting(0)).unwrap());
         let bad = v1::Rollout {
             outcome: RolloutOutcome::RolledBack.into(),
-            trigger: "error_rate".into(),
+            trigger: v1::RollbackCause::ErrorRate.into(),
             duration_ms: 58_000,
             reason: "after 26s at 25%, POST /checkout is failing. …".into(),
             ..good
@@ -615,7 +615,7 @@ mod tests {
         ];
         if outcome == RolloutOutcome::RolledBack {
             way.push(v1::Rollout {
-                trigger: "health_check".into(),
+                trigger: v1::RollbackCause::HealthCheck.into(),
                 ..phase(RolloutPhase::RollingBack)
             });
         }
@@ -665,7 +665,8 @@ mod tests {
         let approval_wanted = "step 2 needs 1 approval".to_owned();
         assert_eq!(code(v1::Rollout { approval_wanted, ..gating }), Some(0));
         assert_eq!(code(v1::Rollout { step: 3, ..canary() }), Some(0));
-        let back = v1::Rollout { step: 3, trigger: "error_rate".into(), ..canary() };
+        let back =
+            v1::Rollout { step: 3, trigger: v1::RollbackCause::ErrorRate.into(), ..canary() };
         assert_eq!(code(back), None, "its end says whether the service has the old version again");
         assert_eq!(
             code(ended(RolloutOutcome::RolledBack, RolloutKind::Update)),
@@ -677,7 +678,7 @@ mod tests {
     fn command_returns_once_traffic_is_back_and_mentions_remaining_tasks() {
         let mut back = canary();
         back.set_phase(RolloutPhase::RollingBack);
-        back.trigger = "health_check".into();
+        back.trigger = v1::RollbackCause::HealthCheck.into();
         let awaited_status = |seen: &v1::Rollout, early| {
             awaited_status("web", Some(seen.clone()), &awaiting(2), early)
         };

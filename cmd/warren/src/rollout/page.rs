@@ -234,7 +234,7 @@ waiting:
     fn rolled_back_page_shows_the_reason() {
         let rollout = v1::Rollout {
             outcome: RolloutOutcome::RolledBack.into(),
-            trigger: "health_check".into(),
+            trigger: v1::RollbackCause::HealthCheck.into(),
             reason: "slot 2: exited with 1".into(),
             ended_unix_ms: 2_000_000,
             waits: Vec::new(),

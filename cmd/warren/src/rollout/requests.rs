@@ -10,7 +10,7 @@ const EVIDENCE_SHOWN: f64 = 1e6;
 /// compare the requests. Empty in a rollback, too, because its reason has newer numbers. `is_verbose` adds the e-value.
 pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let Some(analysis) = &rollout.analysis else { return Vec::new() };
-    if !rollout.trigger.is_empty() {
+    if rollout.has_trigger() {
         return Vec::new();
     }
     if analysis.new_requests == 0 && analysis.finding.is_empty() {
@@ -124,7 +124,7 @@ pub mod tests {
             seen.evidence = None;
         });
         assert_eq!(ended, ["25 of 52 to the new version failed"]);
-        let back = v1::Rollout { trigger: "error_rate".into(), ..failing(3.4) };
+        let back = v1::Rollout { trigger: v1::RollbackCause::ErrorRate.into(), ..failing(3.4) };
         assert!(requests(&back).is_empty(), "the reason says more");
     }
 }

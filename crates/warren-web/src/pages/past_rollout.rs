@@ -75,7 +75,7 @@ pub(super) fn facts(rollout: &v1::Rollout) -> Vec<(&'static str, String)> {
         ("Duration", duration(Duration::from_millis(rollout.duration_ms))),
         ("Image", image),
         ("Digest", rollout.to_digest.clone()),
-        ("Rolled back because of", rollout.trigger.clone()),
+        ("Rolled back because of", rollout.trigger().to_string()),
         ("Approvals", rollout.approvals.join("; ")),
         ("Failed tasks", rollout.failures.join("; ")),
         ("Hook responses", rollout.hook_responses.join("; ")),
@@ -141,7 +141,7 @@ mod tests {
         let rollout = v1::Rollout {
             outcome: RolloutOutcome::RolledBack.into(),
             reason: "25 of 52 failed".into(),
-            trigger: "error_rate".into(),
+            trigger: v1::RollbackCause::ErrorRate.into(),
             timeline: vec![event],
             ..canary()
         };

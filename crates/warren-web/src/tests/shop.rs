@@ -308,7 +308,7 @@ impl Shop {
             outcome: RolloutOutcome::RolledBack.into(),
             phase: RolloutPhase::RollingBack.into(),
             reason: self.text("25 of 52 requests to the new version failed"),
-            trigger: "error_rate".to_owned(),
+            trigger: v1::RollbackCause::ErrorRate.into(),
             ended_unix_ms: NOON_MS + MINUTE_MS,
             duration_ms: MINUTE_MS,
             ..self.rollout()

@@ -8,7 +8,7 @@ use warren_core::objects::node::{Availability, Role};
 use warren_core::objects::run::RunOutcome;
 use warren_core::objects::task::TaskPhase;
 use warren_core::report::ServiceStatus;
-use warren_core::rollout::{ActionNeeded, Kind, Outcome, Phase};
+use warren_core::rollout::{ActionNeeded, Kind, Outcome, Phase, Trigger};
 use warren_core::spec::{FieldError, FileKind, Strategy};
 
 /// Converts core's enums to those of the API, which have the same variants and possibly more.
@@ -79,6 +79,9 @@ from_core! {
     }
     v1::RunStatus = RunOutcome {
         Succeeded, Failed, TimedOut, Stopped, Lost, Skipped, Missed
+    }
+    v1::RollbackCause = Trigger {
+        HealthCheck, Deadline, Hook, PreStart, ErrorRate, Latency, Analysis, Manual, Reverted
     }
     v1::NodeRole = Role { Worker, Manager }
     v1::NodeAvailability = Availability { Active, Drain }

@@ -83,7 +83,7 @@ impl Sources<'_> {
         let end = rollout.end.as_ref();
         let until = end.map_or(self.now, |end| end.at);
         let is_live = end.is_none();
-        let abort = rollout.abort.as_ref();
+        let trigger = rollout.abort.as_ref().map(|abort| v1::RollbackCause::from(abort.trigger));
         let evidence = self.evidence(rollout);
         let action = if is_live { self.action_needed(service) } else { ActionNeeded::Unspecified };
 
@@ -129,7 +129,7 @@ impl Sources<'_> {
             approval_wanted: if is_live { approval_wanted(rollout) } else { String::new() },
             cause: rollout.cause.clone(),
             timeline: timeline(rollout),
-            trigger: abort.map(|abort| abort.trigger.to_string()).unwrap_or_default(),
+            trigger: trigger.unwrap_or_default().into(),
             duration_ms: millis(until.since(rollout.started)),
             from_image: image_name(rollout.from_image.as_ref()),
             to_image: image_name(rollout.to_image.as_ref()),

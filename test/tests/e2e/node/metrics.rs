@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::rollout::Web;
-use warren_wire::v1::RolloutOutcome;
+use warren_wire::v1::{RollbackCause, RolloutOutcome};
 
 use super::on_each_runtime;
 
@@ -59,7 +59,7 @@ async fn is_rolled_back(
     let web = Web::of(node, "web", image);
     let ended = web.end().await?;
     ensure!(
-        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "analysis",
+        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger() == RollbackCause::Analysis,
         "{ended:#?}"
     );
     let (metric, most) = limit.split_once(" > ").unwrap_or_default();

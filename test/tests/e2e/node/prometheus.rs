@@ -7,7 +7,7 @@ use warren_test::load::Load;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{pool, wait};
-use warren_wire::v1::{DeploymentStrategy, Measuring, MetricCheck, RolloutOutcome};
+use warren_wire::v1::{DeploymentStrategy, Measuring, MetricCheck, RollbackCause, RolloutOutcome};
 
 use super::SOON;
 
@@ -58,7 +58,8 @@ async fn measured() -> anyhow::Result<()> {
         };
         let ended = web.roll_out(&canary(version, fault, check)).await?;
         ensure!(
-            ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "analysis",
+            ended.outcome() == RolloutOutcome::RolledBack
+                && ended.trigger() == RollbackCause::Analysis,
             "{ended:#?}"
         );
         ensure!(ended.reason.contains(&format!("above {limit}")), "{}", ended.reason);

@@ -7,7 +7,7 @@ use warren_test::cluster::{Node, REAL_WAITS, Runtime};
 use warren_test::load::PortLoad;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Web};
-use warren_wire::v1::RolloutOutcome;
+use warren_wire::v1::{RollbackCause, RolloutOutcome};
 
 use super::{PORT, dashboards};
 
@@ -26,7 +26,8 @@ async fn errors() -> anyhow::Result<()> {
     let faults = vec![("ERROR_RATE", "0.5")];
     let ended = web.roll_out(&Change { version: "v2", faults, ..Change::default() }).await?;
     ensure!(
-        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "error_rate",
+        ended.outcome() == RolloutOutcome::RolledBack
+            && ended.trigger() == RollbackCause::ErrorRate,
         "{ended:#?}"
     );
     let seen = ended.analysis.as_ref().is_some_and(|seen| seen.new_errors > 0);

@@ -13,7 +13,7 @@ use warren_test::cluster::{Node, Runtime};
 use warren_test::http::{self, Client, Site};
 use warren_test::rollout::Web;
 use warren_test::{tree, wait};
-use warren_wire::v1::{Rollout, RolloutOutcome};
+use warren_wire::v1::{RollbackCause, Rollout, RolloutOutcome};
 
 use super::{PORT, leads_to};
 use crate::node::SOON;
@@ -62,7 +62,7 @@ async fn judge() -> anyhow::Result<()> {
     };
     let bad = BAD.iter().zip(PORT + 1..).map(|((name, fault, metric), port)| async move {
         let (web, ended) = roll_out(node, name, port, *fault, &[SHORT; 6]).await?;
-        let is_found = ended.trigger == "analysis" && ended.reason.contains(metric);
+        let is_found = ended.trigger() == RollbackCause::Analysis && ended.reason.contains(metric);
         ensure!(ended.outcome() == RolloutOutcome::RolledBack && is_found, "{name}: {ended:#?}");
         web.runs_only(1).await
     });

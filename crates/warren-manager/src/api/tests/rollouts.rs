@@ -94,7 +94,10 @@ async fn a_rollout_is_shown_while_it_runs_and_afterwards() {
     let request = v1::RollbackServiceRequest { reason: "errors".into(), ..back("web") };
     let response = cluster.rollouts().rollback_service(request).await.unwrap().into_inner();
     let turned = response.rollout.unwrap();
-    assert_eq!((turned.phase(), turned.trigger.as_str()), (RolloutPhase::RollingBack, "manual"));
+    assert_eq!(
+        (turned.phase(), turned.trigger()),
+        (RolloutPhase::RollingBack, v1::RollbackCause::Manual)
+    );
     cluster.moved(&service, Transition::Finish).await;
     let list = v1::ListRolloutsRequest { service_id: "web".into() };
     let list = cluster.rollouts().list_rollouts(list).await.unwrap().into_inner().rollouts;
@@ -318,7 +321,10 @@ async fn an_update_during_a_rollout_replaces_waits_or_is_refused() {
     assert_eq!(reverted.revision, 1);
     let last = cluster.rollout("web").await;
     // The rollout doesn't end until v2's leftovers are gone.
-    assert_eq!((last.trigger.as_str(), last.phase()), ("reverted", RolloutPhase::RollingBack));
+    assert_eq!(
+        (last.trigger(), last.phase()),
+        (v1::RollbackCause::Reverted, RolloutPhase::RollingBack)
+    );
     let same = cluster.update(update("web", "web:v1")).await;
     assert!(!same.changed, "equal to the stable revision");
     cluster.update(on("queue", "web:v5")).await;

@@ -191,7 +191,7 @@ fn steps(rollout: &v1::Rollout) -> Markup {
     let class_of = |number: usize| {
         if number < current_step {
             Some("done")
-        } else if number == current_step && !rollout.trigger.is_empty() {
+        } else if number == current_step && rollout.has_trigger() {
             Some("failed")
         } else {
             None

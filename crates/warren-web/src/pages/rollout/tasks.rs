@@ -15,7 +15,7 @@ const DEAD_SHOWN: usize = 5;
 /// Warren stops these, even if they have crashed before. A rejected task has never run, and the node of a lost one is
 /// gone.
 pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a v1::Task> {
-    let is_rollback = !rollout.trigger.is_empty();
+    let is_rollback = rollout.has_trigger();
     let was_rolled_back = |task: &v1::Task| {
         let has_run = task.phase() == TaskPhase::Stopped && task.exit_code.is_some();
         is_rollback && has_run && task.revision == rollout.to_revision
@@ -207,7 +207,7 @@ mod tests {
             task("t1", 1, 1, TaskPhase::Stopped),
         ];
         assert!(dead_ids(&tasks, &canary()).is_empty(), "tasks that were replaced have no fault");
-        let back = v1::Rollout { trigger: "health_check".into(), ..canary() };
+        let back = v1::Rollout { trigger: v1::RollbackCause::HealthCheck.into(), ..canary() };
         assert_eq!(dead_ids(&tasks, &back), ["t3"]);
     }
 

@@ -19,7 +19,7 @@ use tokio::time::{interval, sleep};
 use warren_test::cluster::{Node, PORT, Runtime};
 use warren_test::http::{self, Client};
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::{DeploymentStrategy, RolloutOutcome};
+use warren_wire::v1::{DeploymentStrategy, RollbackCause, RolloutOutcome};
 
 use crate::{Figure, Unit, median, row, scale};
 
@@ -95,7 +95,8 @@ async fn roll_back(web: &Web, version: &'static str, responses: &Answers) -> any
     };
     let ended = web.roll_out(&change).await?;
     ensure!(
-        ended.outcome() == RolloutOutcome::RolledBack && ended.trigger == "error_rate",
+        ended.outcome() == RolloutOutcome::RolledBack
+            && ended.trigger() == RollbackCause::ErrorRate,
         "{ended:#?}"
     );
     let responses = responses.lock().unwrap_or_else(PoisonError::into_inner);

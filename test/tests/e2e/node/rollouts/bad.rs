@@ -9,7 +9,7 @@ use warren_test::cluster::{PORT, Runtime};
 use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{http, wait};
 use warren_wire::v1::{
-    DeploymentStrategy, DesiredState, Hook, Measuring, MetricCheck, Moment, Rollout,
+    DeploymentStrategy, DesiredState, Hook, Measuring, MetricCheck, Moment, RollbackCause, Rollout,
     RolloutOutcome, RolloutPhase,
 };
 
@@ -65,7 +65,7 @@ async fn rolls_back(
     let change = Change { version: "v2", faults, strategy, config, ..Change::default() };
     let rollout = web.roll_out(&change).await?;
     ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
-    ensure!(rollout.trigger == "health_check", "{rollout:#?}");
+    ensure!(rollout.trigger() == RollbackCause::HealthCheck, "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
     let seen = stage.load.all_succeeded(&web.name, &format!("{fault:?}, back in {took}ms"))?;
@@ -92,7 +92,7 @@ async fn is_refused(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     asker.write_all(b"HTTP/1.1 409 Conflict\r\nContent-Length: 8\r\n\r\ntoo soon").await?;
     let rollout = web.end().await?;
     ensure!(
-        rollout.outcome() == RolloutOutcome::RolledBack && rollout.trigger == "hook",
+        rollout.outcome() == RolloutOutcome::RolledBack && rollout.trigger() == RollbackCause::Hook,
         "{rollout:#?}"
     );
     ensure!(rollout.reason.ends_with("returned 409 Conflict"), "{rollout:#?}");
@@ -134,7 +134,8 @@ async fn falls_behind(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     }
     let rollout = web.end().await?;
     ensure!(
-        rollout.outcome() == RolloutOutcome::RolledBack && rollout.trigger == "analysis",
+        rollout.outcome() == RolloutOutcome::RolledBack
+            && rollout.trigger() == RollbackCause::Analysis,
         "{rollout:#?}"
     );
     let why = &rollout.reason;
@@ -163,7 +164,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
 
     let rollout = web.end().await?;
     ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
-    ensure!(rollout.trigger == "health_check", "{rollout:#?}");
+    ensure!(rollout.trigger() == RollbackCause::HealthCheck, "{rollout:#?}");
     // Traffic returns in the same moment as the decision, before any task stops.
     let actions = rollout.timeline.iter().map(|moment| moment.action.as_str());
     let after: Vec<&str> = actions.skip_while(|action| *action != "monitoring").collect();

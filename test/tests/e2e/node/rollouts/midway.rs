@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use warren_test::cluster::Runtime;
 use warren_test::rollout::{Change, Settings, Web, steps};
-use warren_wire::v1::{DeploymentStrategy, Rollout, RolloutOutcome, RolloutPhase};
+use warren_wire::v1::{DeploymentStrategy, RollbackCause, Rollout, RolloutOutcome, RolloutPhase};
 
 use super::Stage;
 use crate::node::on_each_runtime;
@@ -50,7 +50,7 @@ async fn reverted(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     web.update(&Change { version: "v1", ..Change::default() }).await?;
     let ended = web.end().await?;
     ensure!(ended.id == first.id && ended.outcome() == RolloutOutcome::RolledBack, "{ended:#?}");
-    ensure!(ended.trigger == "reverted", "{ended:#?}");
+    ensure!(ended.trigger() == RollbackCause::Reverted, "{ended:#?}");
     web.runs_only(1).await?;
     stage.load.all_succeeded(&web.name, "v1 asked for again in a canary of v2")?;
     Ok(())
