@@ -22,6 +22,11 @@ pub trait Watched: Clone {
 
     /// Sends the request.
     async fn open(self, client: &Client) -> Result<Response<Streaming<Self::Seen>>, Status>;
+
+    /// Turns a refusal into an error with a hint.
+    fn error(status: Status) -> Error {
+        of_service(status)
+    }
 }
 
 impl Watched for v1::WatchServiceRequest {
@@ -53,6 +58,10 @@ impl Watched for v1::WatchReleaseRequest {
 
     async fn open(self, client: &Client) -> Result<Response<Streaming<Self::Seen>>, Status> {
         client.apps().watch_release(self).await
+    }
+
+    fn error(status: Status) -> Error {
+        status.into()
     }
 }
 
@@ -112,7 +121,7 @@ impl<R: Watched> Watch<'_, R> {
 
             self.stream = None;
             if is_final(&status) {
-                return Err(of_service(status));
+                return Err(R::error(status));
             }
 
             let Some(disconnected_at) = self.disconnected_at else {

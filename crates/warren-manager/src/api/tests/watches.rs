@@ -1,4 +1,4 @@
-//! Watching one service.
+//! Watching one service or release.
 
 use super::*;
 use warren_core::analysis::request_counts::{Counts, RequestOutcome, ServiceCounts, TaskCounts};
@@ -162,4 +162,39 @@ async fn live_traffic_is_shown_by_revision_and_counted_only_while_somebody_watch
     drop(messages);
     timeout(SOON, names.wait_for(|names| names.is_empty())).await.unwrap().unwrap();
     cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_watch_follows_its_number_or_the_newest_and_ends_with_the_app() {
+    let cluster = Cluster::start().await;
+    cluster.node("one").await;
+    let apps = || v1::apps_client::AppsClient::new(cluster.channel.clone());
+    let deploy = async |image: &str| {
+        cluster.nodes.has(image, &format!("sha256:{:064x}", image.len()));
+        let spec =
+            v1::ServiceSpec { name: "shop-web".into(), image: image.into(), ..Default::default() };
+        let members = vec![v1::Member { spec: Some(spec), ..Default::default() }];
+        let request = v1::ReleaseRequest { app: "shop".into(), members, ..Default::default() };
+        apps().apply_release(request).await.unwrap();
+    };
+    let request = |number| v1::WatchReleaseRequest { app: "shop".into(), number };
+    let next_status = async |stream: &mut tonic::Streaming<v1::WatchReleaseResponse>| {
+        let release = next(stream).await.unwrap().unwrap().release?;
+        Some((release.number, release.status()))
+    };
+
+    deploy("web:v1").await;
+    assert_eq!(apps().watch_release(request(2)).await.unwrap_err().code(), Code::NotFound);
+    let mut first = apps().watch_release(request(1)).await.unwrap().into_inner();
+    let mut newest = apps().watch_release(request(0)).await.unwrap().into_inner();
+    assert_eq!(next_status(&mut first).await, Some((1, v1::ReleaseStatus::Deploying)));
+    assert_eq!(next_status(&mut newest).await, Some((1, v1::ReleaseStatus::Deploying)));
+
+    deploy("web:v10").await;
+    assert_eq!(next_status(&mut first).await, Some((1, v1::ReleaseStatus::Superseded)));
+    assert_eq!(next_status(&mut newest).await, Some((2, v1::ReleaseStatus::Deploying)));
+
+    apps().delete_app(v1::DeleteAppRequest { app: "shop".into() }).await.unwrap();
+    assert_eq!(next_status(&mut first).await, None);
+    assert!(matches!(first.message().await, Ok(None)));
 }
