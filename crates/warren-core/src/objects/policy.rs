@@ -220,8 +220,8 @@ impl PolicyRule {
         let refuse = |key: &str, problem: &str| Err(FieldError::new(key, problem));
 
         if index >= RULES_MAX
-            || self.keys.len() >= RULES_MAX
-            || self.attestations.len() >= RULES_MAX
+            || self.keys.len() > RULES_MAX
+            || self.attestations.len() > RULES_MAX
             || self.pattern.len() > PATTERN_BYTES_MAX
         {
             return refuse("", "is too large: write at most 64 rules, keys and attestations");
