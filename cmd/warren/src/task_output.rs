@@ -70,10 +70,8 @@ pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
 
 /// Prints `line` and then a task's line, to the stream that the task wrote it to.
 pub fn write_line(mut line: Vec<u8>, log: &v1::LogsResponse, raw: bool) -> Result {
-    let on_terminal = match log.stderr {
-        true => std::io::stderr().is_terminal(),
-        false => std::io::stdout().is_terminal(),
-    };
+    let on_terminal =
+        if log.stderr { std::io::stderr().is_terminal() } else { std::io::stdout().is_terminal() };
     // Prefixed lines are for people, wherever they go. Without a prefix, a pipe gets every byte.
     let is_escaped = !raw && (on_terminal || !line.is_empty());
     line.extend_from_slice(&written(&log.line, is_escaped));

@@ -124,9 +124,10 @@ impl Sessions {
     /// Creates a session without registering it.
     fn create(&self, visitor: Visitor) -> Result<NewSession, Failure> {
         let secret = TokenSecret::generate().map_err(rng_failure)?;
-        let base = match self.has_one_base {
-            true => "/".to_owned(),
-            false => format!("/s/{}/", hex(&random::<16>().map_err(rng_failure)?)),
+        let base = if self.has_one_base {
+            "/".to_owned()
+        } else {
+            format!("/s/{}/", hex(&random::<16>().map_err(rng_failure)?))
         };
         let session = Arc::new(Session {
             base,

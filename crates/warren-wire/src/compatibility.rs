@@ -45,7 +45,8 @@ fn surface() -> BTreeSet<String> {
 #[test]
 fn api_has_no_breaking_change() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/released.txt");
-    let (released, current) = (std::fs::read_to_string(path).unwrap(), surface());
+    let released = std::fs::read_to_string(path).unwrap();
+    let current = surface();
     let broken: Vec<_> = released.lines().filter(|line| !current.contains(*line)).collect();
     assert!(broken.is_empty(), "removed, renamed, renumbered or retyped: {broken:#?}");
     if std::env::var_os("UPDATE_EXPECT").is_some() {

@@ -6,6 +6,7 @@
 mod alerts;
 mod crates;
 mod dashboards;
+mod dense;
 mod imports;
 mod layers;
 mod layout;

@@ -83,11 +83,12 @@ pub struct ClientArgs {
 
 /// Parses a directory path. An empty string is an error, since it may come from an unset variable in a script.
 fn directory_parser() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().try_map(|text| match text.is_empty() {
-        true => {
+    OsStringValueParser::new().try_map(|text| {
+        if text.is_empty() {
             Err("it is empty: set --data-dir or WARREN_DATA_DIR to a directory, or leave both out")
+        } else {
+            Ok(PathBuf::from(text))
         }
-        false => Ok(PathBuf::from(text)),
     })
 }
 

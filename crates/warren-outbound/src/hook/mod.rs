@@ -114,9 +114,10 @@ impl HookError {
 
     /// Creates the error for a response with this status and body.
     fn refused(host: &str, status: hyper::StatusCode, body: &[u8]) -> Self {
-        let note = match status.is_redirection() {
-            true => ": Warren does not follow redirects, so write the final address",
-            false => "",
+        let note = if status.is_redirection() {
+            ": Warren does not follow redirects, so write the final address"
+        } else {
+            ""
         };
         let status_text = status.canonical_reason().map_or_else(
             || status.as_u16().to_string(),

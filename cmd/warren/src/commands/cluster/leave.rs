@@ -53,12 +53,13 @@ impl Run for Leave {
         let member = files.member.clone();
         let node = member.node;
 
-        let question = match self.force {
-            true => format!(
+        let question = if self.force {
+            format!(
                 "Remove {node} even if the cluster refuses? Its tasks stop. If too few managers remain, nobody can \
-                 change the cluster any more."
-            ),
-            false => format!("Remove {node} from cluster {}?", files.member.cluster),
+             change the cluster any more."
+            )
+        } else {
+            format!("Remove {node} from cluster {}?", files.member.cluster)
         };
         confirm(self.yes, &question)?;
 

@@ -300,7 +300,7 @@ proptest! {
         let mut steps = 0;
         loop {
             let Some(change) = next(&world.candidates, &world.raft) else {
-                if world.catch_up() { continue } else { break }
+                if world.catch_up() { continue; } break;
             };
             prop_assert!(begun_with, "nothing can be committed without quorum: {change:?}");
             steps += 1;

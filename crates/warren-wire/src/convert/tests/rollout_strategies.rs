@@ -76,9 +76,12 @@ fn rule() -> impl Strategy<Value = ApprovalRule> {
 }
 
 fn match_rule() -> impl Strategy<Value = TrafficRule> {
-    let source = ("[a-z-]{1,9}", any::<bool>()).prop_map(|(name, is_header)| match is_header {
-        true => RuleSource::header(&name).unwrap(),
-        false => RuleSource::cookie(&name).unwrap(),
+    let source = ("[a-z-]{1,9}", any::<bool>()).prop_map(|(name, is_header)| {
+        if is_header {
+            RuleSource::header(&name).unwrap()
+        } else {
+            RuleSource::cookie(&name).unwrap()
+        }
     });
     let value = "[a-z0-9]{1,9}[*]?|~[a-z]{1,9}[+]";
     let value = value.prop_map(|text| text.parse::<RuleValue>().unwrap());
