@@ -17,7 +17,7 @@ use warren_core::objects::node::{NodeFacts, Role};
 use warren_core::objects::service::Actor;
 use warren_core::timings::Timings;
 use warren_raft::{
-    Alone, Leadership, Options, ProposeError, Raft, SnapshotPolicy, StoreKind, TIMERS,
+    Leadership, Options, ProposeError, Raft, SingleNodeTransport, SnapshotPolicy, StoreKind, TIMERS,
 };
 
 /// The leader election timeout. It allows for a busy machine with a stalling disk.
@@ -48,7 +48,7 @@ impl Lone {
             address: String::new(),
             timers: TIMERS,
             snapshots: SnapshotPolicy { entries, bytes: 64 << 20, keep: entries / 4 },
-            transport: Arc::new(Alone),
+            transport: Arc::new(SingleNodeTransport),
         };
         let (raft, runner) = warren_raft::start(options).await?;
         let stop = CancellationToken::new();

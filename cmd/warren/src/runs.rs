@@ -1,6 +1,6 @@
 //! Starts and follows runs, for `warren job`, `warren run` and the `pre_start` steps of rollouts.
 
-use crate::client::{Client, change, of_service, request};
+use crate::client::{Client, change, request, service_error};
 use crate::commands::service::exec;
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -34,7 +34,7 @@ pub fn has_ended(run: &v1::Run) -> bool {
 }
 
 pub async fn start(client: &Client, message: v1::StartRunRequest) -> Result<v1::Run> {
-    let response = client.jobs().start_run(change(message)?).await.map_err(of_service)?;
+    let response = client.jobs().start_run(change(message)?).await.map_err(service_error)?;
     Ok(response.into_inner().run.unwrap_or_default())
 }
 
@@ -47,13 +47,13 @@ pub async fn stop(client: &Client, run: &v1::Run) -> Result {
 /// Reads a run, and keeps it alive if this client is attached to it.
 pub async fn get(client: &Client, name: &str, number: u32) -> Result<v1::Run> {
     let message = v1::GetRunRequest { service_id: name.to_owned(), number, keep_alive: true };
-    let response = client.jobs().get_run(request(message)).await.map_err(of_service)?;
+    let response = client.jobs().get_run(request(message)).await.map_err(service_error)?;
     Ok(response.into_inner().run.unwrap_or_default())
 }
 
 pub async fn list(client: &Client, name: &str) -> Result<Vec<v1::Run>> {
     let message = v1::ListRunsRequest { service_id: name.to_owned() };
-    Ok(client.jobs().list_runs(request(message)).await.map_err(of_service)?.into_inner().runs)
+    Ok(client.jobs().list_runs(request(message)).await.map_err(service_error)?.into_inner().runs)
 }
 
 /// Prints the number of a run that nobody waits for.

@@ -77,7 +77,7 @@ pub(crate) fn container(listed: &Container) -> converge::Container {
 /// Converts a runtime error to core's type.
 pub(crate) fn failure(error: &RuntimeError) -> Failure {
     let kind = match error {
-        RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. } => FailureKind::Passing,
+        RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. } => FailureKind::Transient,
         RuntimeError::Conflict { .. } => FailureKind::Conflict,
         RuntimeError::ImageMissing { .. } | RuntimeError::Refused { .. } => FailureKind::Fatal,
         RuntimeError::VolumeMissing { name } => FailureKind::VolumeMissing(name.clone()),

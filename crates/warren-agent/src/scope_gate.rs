@@ -44,7 +44,7 @@ impl ScopeGate {
         let Ok(Some(scope)) = timeout(TIMEOUT, enforced).await else {
             let message = "this node doesn't enforce the service's networks yet. That needs Docker, nftables and \
                            br_netfilter: see `warren node inspect`";
-            return Err(Failure { kind: FailureKind::Passing, message: message.to_owned() });
+            return Err(Failure { kind: FailureKind::Transient, message: message.to_owned() });
         };
 
         if task.run.is_some() {

@@ -53,7 +53,7 @@ impl Started {
 
 fn failure(error: &io::Error) -> Failure {
     Failure {
-        kind: FailureKind::Passing,
+        kind: FailureKind::Transient,
         message: format!("can't record the start of a run: {error}"),
     }
 }

@@ -171,7 +171,7 @@ impl TaskFiles {
 }
 
 fn transient(message: String) -> Failure {
-    Failure { kind: FailureKind::Passing, message }
+    Failure { kind: FailureKind::Transient, message }
 }
 
 fn failure(error: &FileError) -> Failure {

@@ -223,7 +223,7 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
 
     let mut uses = Vec::new();
     if let Some(user) = user
-        && image.may_be_program()
+        && image.may_be_executable()
     {
         uses.push(HostUse {
             field: "user".to_owned(),

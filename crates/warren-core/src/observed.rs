@@ -45,7 +45,7 @@ pub struct Observed {
     pub since: ClusterTime,
     /// When this leader starts to publish traffic views to DNS servers. This is later than `since`, and an estimate
     /// until it has started. DNS servers may not know about earlier changes.
-    pub told_from: ClusterTime,
+    pub publishes_from: ClusterTime,
 }
 
 /// What the autoscaler says about one service.
@@ -321,7 +321,7 @@ impl Observed {
             || self.past_requests != before.past_requests
             || !self.scaling().eq(before.scaling())
             || self.since != before.since
-            || self.told_from != before.told_from
+            || self.publishes_from != before.publishes_from
             || !self.vouched().eq(before.vouched())
             || self.nodes.len() != before.nodes.len()
             || !self.nodes.iter().all(same_node)

@@ -241,7 +241,7 @@ impl fmt::Display for WaitReason {
             Self::Volume { name, node, obstacle } => {
                 write!(f, "volume {name} is on {node}{}", at_volume(name, node, obstacle))
             }
-            Self::MissingVolume { name, node } => f.write_str(&volume::restore(name, node)),
+            Self::MissingVolume { name, node } => f.write_str(&volume::restore_advice(name, node)),
             Self::BackOff { failures, last } => {
                 let times = counted(*failures, "time");
                 write!(f, "failed {times} in a row, last: {last}")

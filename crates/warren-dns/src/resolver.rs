@@ -12,7 +12,7 @@ use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseI
 use hickory_server::zone_handler::MessageResponseBuilder;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use warren_core::traffic::dns::{Answer, Data, QueryType, Question, Room};
+use warren_core::traffic::dns::{Answer, AnswerLimit, Data, QueryType, Question};
 
 /// Answers authoritatively for the cluster's names, choosing among versions by their traffic weights. It forwards
 /// other names, but only for the cluster's own clients.
@@ -95,7 +95,11 @@ impl Resolver {
         let question = Question {
             labels: index.unalias_labels(request.src().ip(), query.name().iter().collect()),
             kind: query_type(query.query_type()),
-            room: if request.protocol() == Protocol::Udp { Room::Packet } else { Room::Stream },
+            room: if request.protocol() == Protocol::Udp {
+                AnswerLimit::Packet
+            } else {
+                AnswerLimit::Stream
+            },
         };
 
         let draw = self.shared.next_draw.fetch_add(1, Ordering::Relaxed);

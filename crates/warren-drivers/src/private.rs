@@ -56,7 +56,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// Something can't be read or changed. A file that disappears concurrently isn't an error.
-pub fn close(path: &Path) -> io::Result<()> {
+pub fn restrict_to_owner(path: &Path) -> io::Result<()> {
     let metadata = match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata?,
@@ -69,7 +69,7 @@ pub fn close(path: &Path) -> io::Result<()> {
     set_mode(path, mode & OWN)?;
     if metadata.is_dir() {
         for entry in std::fs::read_dir(path)? {
-            close(&entry?.path())?;
+            restrict_to_owner(&entry?.path())?;
         }
     }
     Ok(())
@@ -108,12 +108,12 @@ mod tests {
         for path in [inside.join("log"), elsewhere.clone()] {
             std::fs::set_permissions(path, Permissions::from_mode(0o644)).unwrap();
         }
-        close(&inside).unwrap();
+        restrict_to_owner(&inside).unwrap();
         assert_eq!((mode(&inside), mode(&inside.join("log"))), (0o700, 0o600));
         assert_eq!(mode(&elsewhere), 0o644);
         directory(&inside, 0o711).unwrap();
         assert_eq!(mode(&inside), 0o711);
-        close(&base.path().join("nothing")).unwrap();
+        restrict_to_owner(&base.path().join("nothing")).unwrap();
     }
 
     #[test]

@@ -168,7 +168,8 @@ impl Secrets {
         let name: FileName = text("name", &request.name)?;
         let version = FileVersion(request.version);
 
-        let content = node.and_then(|node| state.handed_out(node, task, kind, &name, version));
+        let content =
+            node.and_then(|node| state.content_for_task(node, task, kind, &name, version));
         let content = content.ok_or_else(|| {
             let why =
                 format!("no live task {task} of this node uses {kind} {name}, version {version}");

@@ -45,7 +45,7 @@ pub use crate::storage::data_dir::{RunInfo, assigned_tasks, down_problem, runnin
 pub use crate::storage::recovery::{
     Restore, Restored, Survivor, check_empty, has_cluster, inspect_manager, restore,
 };
-pub use data_plane::{end_data_plane, set_traffic};
+pub use data_plane::{set_traffic, stop_data_plane};
 pub use identity::{Member, NodeFiles, managers_of};
 pub use logging::start as start_logging;
 pub use network::clear_network;

@@ -4,7 +4,7 @@ use crate::runtime::supervisor;
 use std::io;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;
-use warren_drivers::runtime::process::end_listeners;
+use warren_drivers::runtime::process::kill_listeners;
 
 /// Maximum attempts to bind a port. Each attempt kills the tasks that hold it.
 const TRIES: u32 = 100;
@@ -27,7 +27,7 @@ pub(crate) fn reclaim<T, E>(
 
 /// Kills the tasks that listen on `port`. Returns whether there were any.
 fn kill_tasks_on(port: u16) -> bool {
-    match end_listeners(port, &supervisor()) {
+    match kill_listeners(port, &supervisor()) {
         Ok(ended) => {
             if ended {
                 tracing::warn!(port, "killed a task that used a port of this node");

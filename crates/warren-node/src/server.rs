@@ -169,8 +169,8 @@ pub(crate) fn serve_liveness_probes(
 /// flood the log.
 fn close_idle(connections: &OpenConnections) {
     let mut limiter = connections.lock();
-    let idle = limiter.cut_idle(Instant::now());
-    let displaced = limiter.take_displaced();
+    let idle = limiter.close_idle(Instant::now());
+    let displaced = limiter.take_evictions();
     let (nodes, guests) = limiter.count();
     drop(limiter);
 
@@ -232,7 +232,7 @@ impl Handshaker {
             && is_node(&peer.key)
         {
             // Identify the node by its key, since a certificate's owner could put any name in it.
-            slot.connections.lock().is_node(slot.id, &peer.key.to_string());
+            slot.connections.lock().mark_as_node(slot.id, &peer.key.to_string());
         }
 
         let closed = Box::pin(connection.ends().clone().cancelled_owned());

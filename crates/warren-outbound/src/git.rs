@@ -177,7 +177,7 @@ impl Repository {
     }
 
     /// Allows another minute, from now.
-    pub fn restart_clock(&self) {
+    pub fn reset_deadline(&self) {
         *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + TIMEOUT;
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct Reports {
     counted_at: Instant,
     problems: Problems,
     /// The problems last reported to the node process, or `None` if it hasn't been told yet.
-    reported_problems: Option<Vec<String>>,
+    record_problems: Option<Vec<String>>,
 }
 
 impl Reports {
@@ -49,7 +49,7 @@ impl Reports {
             wanted: BTreeMap::new(),
             counted_at: now,
             problems: Problems::default(),
-            reported_problems: Some(Vec::new()),
+            record_problems: Some(Vec::new()),
         }
     }
 
@@ -68,8 +68,8 @@ impl Reports {
     pub(crate) fn reconnected(&mut self) {
         self.wanted.clear();
         // It knows of no problems yet, so any current ones must be reported again.
-        if self.reported_problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
-            self.reported_problems = None;
+        if self.record_problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
+            self.record_problems = None;
         }
     }
 
@@ -129,11 +129,11 @@ impl Reports {
     /// Reports the current problems, if they have changed.
     pub(crate) fn problems(&mut self, report: &Report, now: Instant) -> Option<Message> {
         let texts = self.problems.update(report, now);
-        if self.reported_problems.as_ref() == Some(&texts) {
+        if self.record_problems.as_ref() == Some(&texts) {
             return None;
         }
 
-        self.reported_problems = Some(texts.clone());
+        self.record_problems = Some(texts.clone());
         Some(Message::Problems(internal::DataPlaneProblems { texts }))
     }
 

@@ -53,7 +53,7 @@ pub use recovery::{
 };
 pub use shared::Leadership;
 pub use start::{open_engine, start};
-pub use transport::{Alone, Rpc, Transport, TransportError};
+pub use transport::{Rpc, SingleNodeTransport, Transport, TransportError};
 
 #[cfg(test)]
 mod tests;

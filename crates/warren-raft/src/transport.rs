@@ -89,10 +89,10 @@ pub trait Transport: Send + Sync + 'static {
 
 /// The transport of a cluster with a single manager.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Alone;
+pub struct SingleNodeTransport;
 
 #[async_trait]
-impl Transport for Alone {
+impl Transport for SingleNodeTransport {
     async fn call(
         &self,
         node: NodeId,

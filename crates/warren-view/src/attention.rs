@@ -1,6 +1,6 @@
 //! Everything in the cluster that needs attention, as shown on the home page and in `warren top`.
 
-use crate::format::{counted, way};
+use crate::format::{counted, version_change};
 use crate::summary::{RolloutState, Summary};
 use std::collections::BTreeSet;
 use warren_wire::v1::{self, NodeStatus, RunStatus, ServiceStatus};
@@ -104,7 +104,7 @@ impl ClusterData {
 }
 
 fn of_rollout(rollout: &v1::Rollout, text: String) -> AttentionItem {
-    let subject = format!("{} {}", rollout.service, way(rollout));
+    let subject = format!("{} {}", rollout.service, version_change(rollout));
     AttentionItem { subject, about: About::Rollout(rollout.service.clone()), text }
 }
 

@@ -69,7 +69,7 @@ pub fn size(bytes: u64) -> String {
 
 /// Formats the versions of a rollout: `v1 → v2`, or `v1` for a first deployment.
 #[must_use]
-pub fn way(rollout: &v1::Rollout) -> String {
+pub fn version_change(rollout: &v1::Rollout) -> String {
     match rollout.from_revision {
         0 => format!("v{}", rollout.to_revision),
         from => format!("v{from} → v{}", rollout.to_revision),
@@ -110,8 +110,8 @@ pub fn versions(rollout: &v1::Rollout) -> String {
         Some((old, new)) => {
             format!("v{} ({old}) → v{} ({new})", rollout.from_revision, rollout.to_revision)
         }
-        None if images.is_empty() => way(rollout),
-        None => format!("{} ({images})", way(rollout)),
+        None if images.is_empty() => version_change(rollout),
+        None => format!("{} ({images})", version_change(rollout)),
     }
 }
 

@@ -26,7 +26,7 @@ pub enum RolloutState {
     /// The new version failed, and is being or has been rolled back.
     Failed,
     /// Rolled back at a user's request.
-    Returned,
+    RolledBack,
     /// Superseded or cancelled. This says nothing about the new version.
     Dropped,
     /// Completed successfully.
@@ -36,13 +36,13 @@ pub enum RolloutState {
 impl RolloutState {
     /// The state in one or two words.
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Fine => "In progress",
             Self::Suspicious => "Suspicious",
             Self::Waiting => "Needs you",
             Self::Failed => "Failed",
-            Self::Returned => "Rolled back",
+            Self::RolledBack => "Rolled back",
             Self::Dropped => "Ended early",
             Self::Completed => "Completed",
         }
@@ -98,7 +98,7 @@ impl Summary {
 fn final_state(rollout: &v1::Rollout) -> RolloutState {
     match rollout.outcome() {
         RolloutOutcome::Completed => RolloutState::Completed,
-        _ if is_requested_rollback(rollout) => RolloutState::Returned,
+        _ if is_requested_rollback(rollout) => RolloutState::RolledBack,
         RolloutOutcome::Superseded | RolloutOutcome::Cancelled if !rollout.has_trigger() => {
             RolloutState::Dropped
         }
@@ -401,14 +401,14 @@ mod tests {
         assert_eq!(Summary::of(&back).state, RolloutState::Fine);
         let summary =
             Summary::of(&v1::Rollout { outcome: RolloutOutcome::RolledBack.into(), ..back });
-        assert_eq!(summary.state.words(), "Rolled back");
+        assert_eq!(summary.state.label(), "Rolled back");
         assert_eq!(summary.health, "v2 was rolled back: ann asked for it.");
     }
 
     #[test]
     fn superseded_update_is_not_a_failure() {
         let over = v1::Rollout { outcome: RolloutOutcome::Superseded.into(), ..canary() };
-        assert_eq!(Summary::of(&over).state.words(), "Ended early");
+        assert_eq!(Summary::of(&over).state.label(), "Ended early");
         let failed = v1::Rollout { trigger: v1::RollbackCause::ErrorRate.into(), ..over };
         assert_eq!(Summary::of(&failed).state, RolloutState::Failed);
     }

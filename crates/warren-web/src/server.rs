@@ -93,7 +93,7 @@ impl Dashboard {
     ///
     /// # Errors
     /// The cluster is unavailable or doesn't recognize the caller.
-    pub async fn link_to_look(&self, api: Api, lifetime: Duration) -> Result<String, StartError> {
+    pub async fn read_only_link(&self, api: Api, lifetime: Duration) -> Result<String, StartError> {
         self.link_for(api.read_only(), lifetime, LinkUse::Shared).await
     }
 

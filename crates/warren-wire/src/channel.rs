@@ -206,7 +206,7 @@ impl Dialer {
         &self,
         node: NodeId,
         address: &str,
-    ) -> Result<(Channel, HangUp), DialError> {
+    ) -> Result<(Channel, ShutdownGuard), DialError> {
         let key = self.key_of(node)?;
         let own = self.credentials.borrow().clone();
         let (_, stream) = connect_by_key(address, [key].into(), own.as_ref()).await?;
@@ -217,7 +217,7 @@ impl Dialer {
         let address = address.to_owned();
         let credentials = self.credentials.clone();
         let channel = reconnecting(address, [key].into(), credentials, Some(stream));
-        Ok((channel, HangUp(socket.into())))
+        Ok((channel, ShutdownGuard(socket.into())))
     }
 
     fn key_of(&self, node: NodeId) -> Result<Fingerprint, DialError> {
@@ -266,9 +266,9 @@ impl Dialer {
 
 /// Shuts a connection down on drop, even with data in flight.
 #[derive(Debug)]
-pub struct HangUp(std::net::TcpStream);
+pub struct ShutdownGuard(std::net::TcpStream);
 
-impl Drop for HangUp {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         // This fails if the connection is closed already.
         let _ = self.0.shutdown(std::net::Shutdown::Both);

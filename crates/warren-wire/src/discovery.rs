@@ -46,7 +46,7 @@ struct ManagerResponse {
 
 /// Asks all `known` managers at the same time. `ca` is the known certificate of the CA, DER. `credentials` are those of
 /// the caller, if it is a node. `extra_addresses` has other addresses where the managers may be.
-pub async fn ask_managers(
+pub async fn discover_managers(
     known: &[KnownManager],
     ca: &[u8],
     credentials: &CurrentCredentials,

@@ -247,7 +247,7 @@ impl Log {
         let change =
             AppChange::Release { members, node: None, prune: false, reason: "launch".to_owned() };
         self.ok(ChangeApp { name: parse("shop"), change, by: ann() });
-        let seq = self.state.apps().next().unwrap().live().unwrap().seq;
+        let seq = self.state.apps().next().unwrap().active_release().unwrap().seq;
         let to = app::Transition::Step(0, Progress::Updating);
         self.ok(ChangeApp {
             name: parse("shop"),

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use warren_core::cluster::known_managers::{Conclusion, KnownManager};
 use warren_node::NodeFiles;
 use warren_wire::channel::connect_known;
-use warren_wire::discovery::ask_managers;
+use warren_wire::discovery::discover_managers;
 use warren_wire::pki::{Fingerprint, from_pem, to_pem};
 
 /// The source of the list of managers.
@@ -32,7 +32,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
         .map_err(|error| Error::new(Exit::Failed, error).hint("log in again: `warren login`"))?;
     let no_credentials = watch::channel(None).1;
     let discovery =
-        ask_managers(&context.managers, &ca, &no_credentials, &context.reached_at).await;
+        discover_managers(&context.managers, &ca, &no_credentials, &context.reached_at).await;
 
     let trusted = match discovery.conclusion {
         Conclusion::Changed { managers, .. } => {
@@ -83,7 +83,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
 pub async fn of_node(path: &Path) -> Option<Channel> {
     let NodeFiles { member, credentials, .. } = NodeFiles::read(path).ok()?;
     let ca = credentials.borrow().as_ref()?.authority_der().ok()?;
-    let discovery = ask_managers(&member.managers, &ca, &credentials, &[]).await;
+    let discovery = discover_managers(&member.managers, &ca, &credentials, &[]).await;
     let trusted = match discovery.conclusion {
         Conclusion::Changed { managers, .. } => managers,
         Conclusion::Unchanged | Conclusion::Unconfirmed { .. } => member.managers,

@@ -318,7 +318,7 @@ impl Client {
     /// There is no service with this name. The error suggests a similar name.
     pub async fn service(&self, name: &str) -> Result<v1::GetServiceResponse> {
         let request = request(v1::GetServiceRequest { service_id: name.to_owned() });
-        let response = self.services().get_service(request).await.map_err(of_service)?;
+        let response = self.services().get_service(request).await.map_err(service_error)?;
         Ok(response.into_inner())
     }
 }
@@ -335,12 +335,12 @@ fn not_found_hint(status: tonic::Status, hint: &str) -> Error {
 }
 
 /// The error of a call that named a service or one of its tasks.
-pub fn of_service(status: tonic::Status) -> Error {
+pub fn service_error(status: tonic::Status) -> Error {
     not_found_hint(status, "`warren service ls` and `warren service ps` show what there is")
 }
 
 /// The error of a call that named a node.
-pub fn of_node(status: tonic::Status) -> Error {
+pub fn node_error(status: tonic::Status) -> Error {
     not_found_hint(status, "`warren node ls` shows what there is")
 }
 

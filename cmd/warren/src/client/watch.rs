@@ -1,7 +1,7 @@
 //! Watches something in the cluster. If a manager fails, the watch continues through another one.
 
 use super::connection::{FAILOVER_TIMEOUT, retrying};
-use super::{Client, of_service};
+use super::{Client, service_error};
 use crate::error::{Error, Exit, Result, is_disconnect};
 use crate::output;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub trait Watched: Clone {
 
     /// Turns a refusal into an error with a hint.
     fn error(status: Status) -> Error {
-        of_service(status)
+        service_error(status)
     }
 }
 

@@ -1,6 +1,6 @@
 //! `warren analysis template`
 
-use crate::client::{Client, ClientArgs, change, of_service, read_template, request};
+use crate::client::{Client, ClientArgs, change, read_template, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
@@ -102,7 +102,7 @@ impl Run for Test {
             args: self.arg.into_iter().collect(),
         });
         let response = client.analysis_templates().test_analysis_template(request).await;
-        let metrics = response.map_err(of_service)?.into_inner().metrics;
+        let metrics = response.map_err(service_error)?.into_inner().metrics;
 
         output::ignore_broken_pipe(output::print(self.output.output, &metrics, |metrics| {
             let rows = metrics.iter().map(|metric| {

@@ -1,7 +1,7 @@
 //! `warren app stop`, `start` and `restart`. The cluster knows which services are stopped, and these commands supply
 //! the order. After an interruption, they can simply be repeated.
 
-use crate::client::{Client, ClientArgs, change, of_service};
+use crate::client::{Client, ClientArgs, change, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::progress::{self, Goal, WaitArgs};
@@ -109,7 +109,8 @@ impl Run for Restart {
             }
 
             let request = change(v1::RestartServiceRequest { service_id: name.clone() })?;
-            let response = client.services().restart_service(request).await.map_err(of_service)?;
+            let response =
+                client.services().restart_service(request).await.map_err(service_error)?;
             let service = response.into_inner().service.unwrap_or_default();
             progress::wait(&client, name, Goal::of(&service), &wait).await?;
         }

@@ -88,7 +88,7 @@ impl Audit {
         let entries = log.into_iter().map(parse).collect::<Result<Vec<AuditEntry>, _>>();
         let entries = entries.map_err(invalid)?;
 
-        if let Some(number) = audit::broken(&entries) {
+        if let Some(number) = audit::first_broken_entry(&entries) {
             let why = format!(
                 "entry {number} was changed, or an entry of the same user before it was added or removed"
             );

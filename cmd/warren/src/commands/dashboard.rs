@@ -40,7 +40,7 @@ impl Run for Dashboard {
         let link = format!("http://{address}{link}");
         output::line(&link)?;
         if let Some(lifetime) = self.share {
-            let shared = dashboard.link_to_look(api, lifetime).await.map_err(failed)?;
+            let shared = dashboard.read_only_link(api, lifetime).await.map_err(failed)?;
             output::say(format_args!("for others, for {}:", output::duration(lifetime)));
             output::line(format_args!("http://{address}{shared}"))?;
         }

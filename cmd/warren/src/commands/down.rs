@@ -42,7 +42,7 @@ impl Run for Down {
         let dir = client.data_dir();
         let shown = dir.display();
         let Some((pid, _)) = warren_node::running_process(&dir)? else {
-            if !self.keep_tasks && warren_node::end_data_plane(&dir).await? {
+            if !self.keep_tasks && warren_node::stop_data_plane(&dir).await? {
                 output::say(format_args!(
                     "Warren was not running on {shown}, but its data plane was; it is now stopped"
                 ));

@@ -1,6 +1,6 @@
 //! `warren events`
 
-use crate::client::{Client, ClientArgs, Update, of_service};
+use crate::client::{Client, ClientArgs, Update, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, Format, OutputArgs};
@@ -37,7 +37,7 @@ impl Run for Events {
             return follow(&client, request, format).await;
         }
 
-        let stream = client.events().watch_events(request).await.map_err(of_service)?;
+        let stream = client.events().watch_events(request).await.map_err(service_error)?;
         let mut stream = stream.into_inner();
         while let Some(batch) = stream.message().await? {
             print(&batch, format)?;

@@ -1,6 +1,6 @@
 //! `warren freeze`
 
-use crate::client::{Client, ClientArgs, StaleArgs, change, of_service, request};
+use crate::client::{Client, ClientArgs, StaleArgs, change, request, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -121,7 +121,7 @@ impl Run for Status {
 
 /// Starts or ends a freeze of one service, or of all if none is named.
 async fn set(client: &Client, message: v1::SetFreezeRequest) -> Result<v1::SetFreezeResponse> {
-    let response = client.rollouts().set_freeze(change(message)?).await.map_err(of_service)?;
+    let response = client.rollouts().set_freeze(change(message)?).await.map_err(service_error)?;
     Ok(response.into_inner())
 }
 

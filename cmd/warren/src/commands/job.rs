@@ -1,6 +1,6 @@
 //! `warren job`
 
-use crate::client::{Client, ClientArgs, change, of_service, request};
+use crate::client::{Client, ClientArgs, change, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
@@ -248,7 +248,7 @@ impl Run for Resume {
 
 async fn set_paused(client: &ClientArgs, name: String, paused: bool) -> Result {
     let message = v1::PauseScheduleRequest { service_id: name.clone(), paused };
-    client.connect().await?.jobs().pause_schedule(change(message)?).await.map_err(of_service)?;
+    client.connect().await?.jobs().pause_schedule(change(message)?).await.map_err(service_error)?;
     output::say(format_args!(
         "{} the schedule of {name}",
         if paused { "paused" } else { "resumed" }

@@ -114,7 +114,7 @@ pub fn confirm(yes: bool, question: &str) -> Result {
 /// As for [`confirm`].
 pub async fn confirm_interruption(client: &Client, service: &str, yes: bool) -> Result {
     // If there's no such service or rollout, there's nothing to interrupt. The command reports other errors itself.
-    let Ok(rollout) = crate::rollout::one(client, service).await else { return Ok(()) };
+    let Ok(rollout) = crate::rollout::latest(client, service).await else { return Ok(()) };
     if yes || !rollout.may_be_migrating {
         return Ok(());
     }

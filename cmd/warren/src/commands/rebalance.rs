@@ -1,6 +1,6 @@
 //! `warren rebalance`
 
-use crate::client::{ClientArgs, of_service, request};
+use crate::client::{ClientArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
@@ -34,7 +34,7 @@ impl Run for Rebalance {
         } else {
             services.rebalance(request(v1::RebalanceRequest { service_id })).await
         };
-        let plan = plan.map_err(of_service)?.into_inner();
+        let plan = plan.map_err(service_error)?.into_inner();
 
         output::ignore_broken_pipe(output::print(self.output.output, &plan, table))?;
         for skipped in &plan.left {

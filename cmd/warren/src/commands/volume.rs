@@ -1,6 +1,6 @@
 //! `warren volume`
 
-use crate::client::{ClientArgs, change, of_node, request};
+use crate::client::{ClientArgs, change, node_error, request};
 use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -61,7 +61,7 @@ impl Run for Create {
             all_nodes: self.all_nodes,
             adopt: self.adopt,
         };
-        let created = client.volumes().create_volume(change(message)?).await.map_err(of_node)?;
+        let created = client.volumes().create_volume(change(message)?).await.map_err(node_error)?;
         let created = created.into_inner().volume.unwrap_or_default();
         output::print(self.output.output, &created, |created| {
             format!("volume {} belongs to {}\n", created.name, home(created))

@@ -1,6 +1,6 @@
 //! `warren why`
 
-use crate::client::{ClientArgs, StaleArgs, of_service, request};
+use crate::client::{ClientArgs, StaleArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format, OutputArgs};
@@ -30,7 +30,7 @@ impl Run for Why {
             None => {
                 let message = v1::ExplainServiceRequest { service_id: name.to_owned() };
                 let response = client.services().explain_service(request(message)).await;
-                response.map_err(of_service)?.into_inner().waits
+                response.map_err(service_error)?.into_inner().waits
             }
         };
 

@@ -32,7 +32,7 @@ const FREEZE_WINDOWS_MAX: usize = 64;
 const METRICS_PREFIX_BYTES_MAX: usize = 40;
 
 /// The allowed lifetimes of certificates. A node needs time to renew its certificate, and no certificate lasts forever.
-const CERTIFICATE_LIFE: std::ops::RangeInclusive<Duration> =
+const CERTIFICATE_LIFETIME: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(366 * 24 * 3_600);
 
 /// The allowed prefix lengths of a pool. It has room for at least two nodes, and is no larger than a private network.
@@ -196,7 +196,7 @@ fn prometheus(text: &str) -> Result<Option<HookUrl>, String> {
 
 fn certificate_life(text: &str) -> Result<Duration, String> {
     let life = parse::duration(text)?;
-    if CERTIFICATE_LIFE.contains(&life) {
+    if CERTIFICATE_LIFETIME.contains(&life) {
         return Ok(life);
     }
     Err(format!("{text} is not a lifetime for certificates: write 10s to 366d"))

@@ -99,7 +99,7 @@ impl RemoveFlags {
     fn remove_routing(&self, spec: &mut ServiceSpec) -> Result {
         for route in &self.route_rm {
             let found = remove_if(&mut spec.routes, |other| other.is_at(&route.host, &route.path));
-            ensure_found("--route-rm", format!("route {}", route.place()), found)?;
+            ensure_found("--route-rm", format!("route {}", route.host_and_path()), found)?;
         }
         for name in &self.match_rm {
             let found = remove_if(&mut spec.update.match_rules, |rule| match &rule.source {

@@ -288,7 +288,7 @@ async fn poll_rollouts(
 ) -> Result<Vec<ServiceStage>> {
     let mut stages = Vec::new();
     for step in release.steps.iter().filter(|step| step.progress() == StepProgress::Updating) {
-        let Ok(rollout) = rollout::one(client, &step.service).await else { continue };
+        let Ok(rollout) = rollout::latest(client, &step.service).await else { continue };
         if release.failure.is_empty()
             && let Some(error) = migration::data_hold_error(client, &rollout).await
         {
@@ -336,7 +336,7 @@ async fn progress_lines(
             StepProgress::Unchanged | StepProgress::Done if step.detail.is_empty() => continue,
             StepProgress::Reverted | StepProgress::Kept => continue,
             StepProgress::Updating | StepProgress::Reverting => {
-                rollout::one(client, &step.service).await.ok()
+                rollout::latest(client, &step.service).await.ok()
             }
             _ => None,
         };
@@ -410,7 +410,7 @@ async fn update_result(client: &Client, step: &v1::ReleaseStep) -> Option<StepLi
     if step.rollout_id.is_empty() {
         return Some(StepLine::new('✓', ready));
     }
-    let latest = rollout::one(client, &step.service).await.ok()?;
+    let latest = rollout::latest(client, &step.service).await.ok()?;
     Some(StepLine::new('✓', format!("{ready}   {}", rollout::explain::checks(&latest))))
 }
 

@@ -59,7 +59,7 @@ pub async fn warn_of_nodes(client: &Client) {
 
 /// Adds the advice about the rollout that made the release fail.
 async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -> Error {
-    let Ok(failed_rollout) = rollout::one(client, &release.failed_service).await else {
+    let Ok(failed_rollout) = rollout::latest(client, &release.failed_service).await else {
         return error;
     };
     let is_ours = release.steps.iter().any(|step| step.rollout_id == failed_rollout.id);

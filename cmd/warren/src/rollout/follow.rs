@@ -2,7 +2,7 @@
 
 use super::migration::{self, MigrationLog};
 use super::{explain, page, span, view};
-use crate::client::{Client, Update, of_service, request};
+use crate::client::{Client, Update, request, service_error};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::progress::{ProgressLines, WaitArgs, check_working};
@@ -212,9 +212,9 @@ async fn until_end(
 ///
 /// # Errors
 /// There is no such service, or it has had no rollout.
-pub async fn one(client: &Client, name: &str) -> Result<v1::Rollout> {
+pub async fn latest(client: &Client, name: &str) -> Result<v1::Rollout> {
     let message = v1::GetRolloutRequest { service_id: name.to_owned() };
-    let response = client.rollouts().get_rollout(request(message)).await.map_err(of_service)?;
+    let response = client.rollouts().get_rollout(request(message)).await.map_err(service_error)?;
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
@@ -230,7 +230,7 @@ pub async fn until_begun(client: &Client, name: &str) {
             && rollout.waits.iter().all(|wait| wait.starts_with("the smoke test"))
     };
     let polling = async {
-        while one(client, name).await.is_ok_and(is_about_to_begin) {
+        while latest(client, name).await.is_ok_and(is_about_to_begin) {
             sleep(POLL_INTERVAL).await;
         }
     };
@@ -462,7 +462,7 @@ impl Screen {
         if self.live.is_none() {
             return self.age();
         }
-        if let Ok(Ok(rollout)) = timeout(TICK, one(client, name)).await
+        if let Ok(Ok(rollout)) = timeout(TICK, latest(client, name)).await
             && rollout.id == rollout_id
         {
             self.show(&rollout)?;

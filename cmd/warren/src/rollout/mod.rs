@@ -9,11 +9,11 @@ pub mod probation;
 mod requests;
 mod view;
 
-pub use follow::{AwaitedRollout, Show, follow, number, one, until_begun};
+pub use follow::{AwaitedRollout, Show, follow, latest, number, until_begun};
 pub use page::page;
 pub use requests::requests;
 pub use view::{bar, notes, queued, smoke_problem, stage, status, timeline_entry};
-pub use warren_view::format::{share, way};
+pub use warren_view::format::{share, version_change};
 
 use crate::output;
 use std::time::Duration;
@@ -35,8 +35,12 @@ pub fn strategy_label(rollout: &v1::Rollout) -> String {
 
 /// The progress of a running rollout as a short text: `canary v1 → v2: holding, step 2 of 4, 25%`.
 pub fn brief(rollout: &v1::Rollout) -> String {
-    let mut text =
-        format!("{} {}: {}", strategy_label(rollout), way(rollout), phase_summary(rollout));
+    let mut text = format!(
+        "{} {}: {}",
+        strategy_label(rollout),
+        version_change(rollout),
+        phase_summary(rollout)
+    );
     for pause in &rollout.pauses {
         text.push_str(&format!(", paused {pause}"));
     }

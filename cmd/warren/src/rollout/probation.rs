@@ -1,6 +1,6 @@
 //! Follows the probations of a release that has succeeded.
 
-use super::follow::one;
+use super::follow::latest;
 use crate::client::Client;
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -17,7 +17,7 @@ pub async fn rollouts(client: &Client, release: &v1::Release) -> Result<Vec<v1::
     let mut rollouts = Vec::new();
     if release.status() == ReleaseStatus::Succeeded {
         for step in release.steps.iter().filter(|step| !step.rollout_id.is_empty()) {
-            rollouts.push(one(client, &step.service).await?);
+            rollouts.push(latest(client, &step.service).await?);
         }
     }
     Ok(rollouts)

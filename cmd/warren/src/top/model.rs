@@ -5,7 +5,7 @@ use super::sheet::{FAINT, PLAIN, STRONG, Sheet};
 use super::{attention, rollout, rollouts, usage};
 use crate::error::{Error, Result};
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use warren_view::format::way;
+use warren_view::format::version_change;
 
 /// The pages in the menu, each with the key that opens it after `g`. The dashboard has the same.
 pub const MENU: [(Page, &str, char); 3] = [
@@ -167,7 +167,7 @@ impl Model {
             (Page::Usage, _) => "Services and nodes".to_owned(),
             (Page::Rollouts, _) => "Rollouts".to_owned(),
             (Page::Rollout(name), Some(Content::Rollout { rollout, .. })) => {
-                format!("{name} {}", way(rollout))
+                format!("{name} {}", version_change(rollout))
             }
             (Page::Rollout(name), _) => name.clone(),
         }

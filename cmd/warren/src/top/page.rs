@@ -71,7 +71,7 @@ impl Page {
                 Ok(Content::Rollouts(services.into_inner().services))
             }
             Self::Rollout(name) => {
-                let rollout = Box::new(rollout::one(client, name).await?);
+                let rollout = Box::new(rollout::latest(client, name).await?);
 
                 let history_request = v1::GetTrafficHistoryRequest { service_id: name.clone() };
                 let tasks_request =

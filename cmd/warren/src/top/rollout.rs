@@ -48,7 +48,7 @@ fn overview(
     passed_ms: u64,
 ) {
     let Summary { state, health, mut next, next_in_ms, to_do } = Summary::of(rollout);
-    sheet.text(Span::styled(format!("{}  ", state.words()), state_style(state)), &health, PLAIN);
+    sheet.text(Span::styled(format!("{}  ", state.label()), state_style(state)), &health, PLAIN);
     sheet.gap();
     sheet.text("", &bar(rollout), PLAIN);
     sheet.gap();

@@ -3,7 +3,7 @@
 use super::page::Page;
 use super::sheet::{Entry, PLAIN, STRONG, Sheet};
 use ratatui::style::{Color, Style};
-use warren_view::format::{share, way};
+use warren_view::format::{share, version_change};
 use warren_view::summary::{RolloutState, Summary};
 use warren_wire::v1;
 
@@ -28,9 +28,9 @@ pub fn in_progress(sheet: &mut Sheet, rollouts: &[&v1::Rollout]) {
     let entries = rollouts.iter().map(|rollout| {
         let summary = Summary::of(rollout);
         let traffic = format!("v{} {}", rollout.to_revision, share(rollout.weight_per_mille()));
-        let state = summary.state.words().to_owned();
+        let state = summary.state.label().to_owned();
         Entry {
-            cells: vec![rollout.service.clone(), way(rollout), traffic, state],
+            cells: vec![rollout.service.clone(), version_change(rollout), traffic, state],
             style: state_style(summary.state),
             opens: Some(Page::Rollout(rollout.service.clone())),
             note: summary.health,
@@ -54,7 +54,7 @@ fn idle(service: &v1::Service) -> Option<Entry> {
 /// The style of a state. Its text conveys the same without colours.
 pub const fn state_style(state: RolloutState) -> Style {
     match state {
-        RolloutState::Fine | RolloutState::Returned | RolloutState::Dropped => STRONG,
+        RolloutState::Fine | RolloutState::RolledBack | RolloutState::Dropped => STRONG,
         RolloutState::Suspicious | RolloutState::Waiting => STRONG.fg(Color::Yellow),
         RolloutState::Failed => STRONG.fg(Color::Red),
         RolloutState::Completed => STRONG.fg(Color::Green),

@@ -13,7 +13,7 @@ use warren_core::id::TaskId;
 use warren_drivers::runtime::{
     ContainerRuntime, ExecControl, ExecSession, ExecSpec, OutputStream, TtySize,
 };
-use warren_wire::convert::agent_report::PIECE_BYTES_MAX;
+use warren_wire::convert::agent_report::CHUNK_BYTES_MAX;
 use warren_wire::internal;
 use warren_wire::internal::relay_reply::Reply;
 use warren_wire::internal::sessions_client::SessionsClient;
@@ -100,7 +100,7 @@ pub(super) async fn run(
     let copy_output = async {
         while let Some(chunk) = output.next().await {
             let chunk = chunk.map_err(to_status)?;
-            for piece in chunk.bytes.chunks(PIECE_BYTES_MAX) {
+            for piece in chunk.bytes.chunks(CHUNK_BYTES_MAX) {
                 let message = match chunk.stream {
                     OutputStream::Stdout => exec_response::Message::Stdout(piece.to_vec()),
                     OutputStream::Stderr => exec_response::Message::Stderr(piece.to_vec()),

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use warren_core::id::TaskId;
 use warren_drivers::runtime::{ContainerRuntime, LogLine, LogOptions, OutputStream};
-use warren_wire::convert::agent_report::{ERROR_BYTES_MAX, PIECE_BYTES_MAX};
+use warren_wire::convert::agent_report::{CHUNK_BYTES_MAX, ERROR_BYTES_MAX};
 use warren_wire::convert::sanitize;
 use warren_wire::internal;
 use warren_wire::internal::relay_reply::Reply;
@@ -186,7 +186,7 @@ impl Reader {
                 at_unix_ns: unix_nanos(at),
                 stderr: stream == OutputStream::Stderr,
                 // Truncating is only a safeguard, since runtimes split lines far below this limit.
-                line: bytes[..bytes.len().min(PIECE_BYTES_MAX)].to_vec(),
+                line: bytes[..bytes.len().min(CHUNK_BYTES_MAX)].to_vec(),
                 ..self.line(current.title.clone())
             };
             if lines.send(line).await.is_err() {

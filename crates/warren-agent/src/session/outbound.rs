@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use warren_core::id::TaskId;
 use warren_core::time::Tick;
-use warren_wire::convert::agent_report::{DRAINED_MAX, sentences};
+use warren_wire::convert::agent_report::{DRAINED_MAX, sanitize_problems};
 use warren_wire::convert::{request_counts, traffic};
 use warren_wire::internal;
 use warren_wire::internal::AgentMessage;
@@ -74,7 +74,7 @@ impl LeaderSession {
         let runtime_problem = runtime_down.then_some(&runtime_problem);
         // Cap the list: there could be a problem for each of thousands of ports, which wouldn't fit in a message.
         let problems =
-            sentences(runtime_problem.into_iter().chain(&*self.options.problems.borrow()));
+            sanitize_problems(runtime_problem.into_iter().chain(&*self.options.problems.borrow()));
 
         let heartbeat = internal::Heartbeat {
             digest: self.assigned.digest().to_vec(),

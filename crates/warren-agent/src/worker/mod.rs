@@ -283,11 +283,11 @@ impl Worker {
 
         let state = self.task_states.entry(task).or_default();
         for found in scans {
-            state.scanned(found, now);
+            state.record_scan(found, now);
         }
         match result {
-            Ok(()) => state.done(),
-            Err((step, failure)) => state.failed(&step, failure, now),
+            Ok(()) => state.record_success(),
+            Err((step, failure)) => state.record_failure(&step, failure, now),
         }
     }
 
@@ -297,19 +297,19 @@ impl Worker {
         if state.run() != Some(run) {
             return;
         }
-        let Some(status) = status else { return state.undecided(check, detail) };
+        let Some(status) = status else { return state.record_undecided_probe(check, detail) };
 
         tracing::info!(%task, ?check, ?status, detail, "health check changed");
         match (status, check) {
             // Only health checks can fail without a decision about the task.
-            (HealthStatus::Failing, Check::Health) => state.fails(run, detail),
+            (HealthStatus::Failing, Check::Health) => state.probe_failed(run, detail),
             (HealthStatus::Unknown | HealthStatus::Failing, _) => {}
-            (HealthStatus::Healthy, _) => state.checked(run, check, true, detail),
+            (HealthStatus::Healthy, _) => state.record_check(run, check, true, detail),
             (HealthStatus::Unhealthy, _) => {
                 if check == Check::Health {
                     metrics::warren_agent_unhealthy_total().increment(1);
                 }
-                state.checked(run, check, false, detail);
+                state.record_check(run, check, false, detail);
             }
         }
     }
@@ -355,7 +355,7 @@ impl Worker {
             Work::Swept(swept) => self.handle_sweep_result(swept),
             Work::SmokeTested(Attempt { task, run, report }) => {
                 if let (Some(state), Some(report)) = (self.task_states.get_mut(&task), report) {
-                    state.smoke_tested(run, report);
+                    state.record_smoke_test(run, report);
                 }
             }
             Work::Panicked => self.restart_children(now),
@@ -415,7 +415,8 @@ impl Worker {
         let (Some(membership), Some(listing)) = (desired.membership, &self.listing) else {
             self.wake_at = None;
             let why = self.runtime_problem.clone().unwrap_or_default();
-            let statuses = converge::unknown(&assignments, &mut self.task_states, &why, now);
+            let statuses =
+                converge::last_known_statuses(&assignments, &mut self.task_states, &why, now);
             return WorkerState { statuses, hold_reason: None, network };
         };
 

@@ -145,7 +145,7 @@ impl ServiceReader<'_, '_> {
             Some(format!("{host}{path}"))
         });
 
-        of_flags.chain(of_files).any(|text| host_and_path(&text) == Some(route.place()))
+        of_flags.chain(of_files).any(|text| host_and_path(&text) == Some(route.host_and_path()))
     }
 
     fn overlay(&mut self, manifest: &mut Json, key: &str, node: &Node) {
@@ -199,5 +199,5 @@ impl ServiceReader<'_, '_> {
 
 /// The hostname and path of a route, if it's valid.
 fn host_and_path(route: &str) -> Option<String> {
-    Some(route.parse::<IngressRoute>().ok()?.place())
+    Some(route.parse::<IngressRoute>().ok()?.host_and_path())
 }

@@ -226,7 +226,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
             AuditAction::new(by, "certificate renew", host)
         }
         Command::Witness { by, action, target, detail } => {
-            AuditAction::new(by, action.word(), target).with(detail.clone())
+            AuditAction::new(by, action.action_name(), target).with(detail.clone())
         }
         // Reports, plans and bookkeeping are not actions. For a request, the command inside it is recorded.
         Command::Checkpoint

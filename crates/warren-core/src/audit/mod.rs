@@ -60,7 +60,7 @@ impl AuditEntry {
     /// Calculates the hash that this entry must have: SHA-256 of [`Self::before`] and then of each field. Numbers are 8
     /// bytes, big-endian. Strings are their length in bytes, followed by their bytes.
     #[must_use]
-    pub fn chained(&self) -> [u8; 32] {
+    pub fn compute_hash(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
         hash.update(self.before);
         for number in [self.number, self.index.0, self.wall.0] {
@@ -137,7 +137,7 @@ impl AuditLog {
         let chain = self.authors.entry(entry.author().to_owned()).or_default();
         let last = chain.back().and_then(|number| self.entries.get(number));
         entry.before = last.map_or([0; 32], |last| last.hash);
-        entry.hash = entry.chained();
+        entry.hash = entry.compute_hash();
 
         chain.push_back(entry.number);
         self.entries.insert(entry.number, Arc::new(entry));
@@ -173,12 +173,12 @@ fn truncate_line(text: String) -> String {
 /// The number of the first entry that was changed, or that does not continue its author's chain. `entries` are sorted,
 /// oldest first. `None` if all entries are intact.
 #[must_use]
-pub fn broken<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Option<u64> {
+pub fn first_broken_entry<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Option<u64> {
     let mut last_hashes = BTreeMap::new();
     for entry in entries {
         let previous = last_hashes.insert(entry.author(), entry.hash);
         let is_linked = previous.is_none_or(|previous| previous == entry.before);
-        if !is_linked || entry.chained() != entry.hash {
+        if !is_linked || entry.compute_hash() != entry.hash {
             return Some(entry.number);
         }
     }

@@ -55,7 +55,7 @@ proptest! {
             }
         }
         let kept = state.audit().entries().map(AsRef::as_ref);
-        prop_assert_eq!(broken(kept), None);
+        prop_assert_eq!(first_broken_entry(kept), None);
     }
 
     #[test]
@@ -75,7 +75,7 @@ proptest! {
             2 => { kept.remove(at); }
             _ => kept.swap(at, at + 1),
         }
-        prop_assert!(broken(&kept).is_some());
+        prop_assert!(first_broken_entry(&kept).is_some());
     }
 }
 
@@ -103,7 +103,7 @@ fn busiest_author_evicts_only_own_entries() {
     assert_eq!([count("ann"), count("bob"), count("nodes")], [3, 2, 1_001]);
     assert_eq!(log.entries().count(), AUDIT_KEPT);
     assert_eq!(log.count(), AUDIT_KEPT as u64 + 1_011);
-    assert_eq!(broken(log.entries().map(AsRef::as_ref)), None);
+    assert_eq!(first_broken_entry(log.entries().map(AsRef::as_ref)), None);
     let last = log.count();
     assert_eq!(log.from(last).map(|entry| entry.number).collect::<Vec<_>>(), [last]);
     assert_eq!(log.from(last + 1).count(), 0);

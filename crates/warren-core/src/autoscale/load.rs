@@ -240,7 +240,7 @@ impl Meter {
         let tasks = view.state.tasks_of(service.id);
 
         let mut groups = Groups::new();
-        for task in tasks.filter(|task| task.serves() && has_weight(weights, task.revision)) {
+        for task in tasks.filter(|task| task.is_routable() && has_weight(weights, task.revision)) {
             let Some(since) = view.observed.ready_since(task.id) else { continue };
             let key = (!weights.is_empty()).then_some(task.revision);
             let reading = self.tasks.get(&task.id).copied();

@@ -20,7 +20,7 @@ pub enum Witnessed {
 impl Witnessed {
     /// The name of the action in the audit log.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn action_name(self) -> &'static str {
         match self {
             Self::Exec => "service exec",
             Self::Backup => "cluster backup",

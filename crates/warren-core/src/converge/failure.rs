@@ -6,7 +6,7 @@ use crate::spec::VolumeName;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FailureKind {
     /// Transient: the runtime or a registry did not respond in time. Nothing is wrong with the task.
-    Passing,
+    Transient,
     /// Something else uses a resource that the task needs.
     Conflict,
     /// Permanent: a retry would fail again. Examples are a missing image, a missing mount, and a command that cannot

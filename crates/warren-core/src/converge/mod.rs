@@ -219,7 +219,7 @@ pub fn converge(
 
 /// The status of each assigned task while the runtime is unresponsive: the last known status, with the reason.
 #[must_use]
-pub fn unknown(
+pub fn last_known_statuses(
     assignments: &Assignments,
     task_states: &mut BTreeMap<TaskId, TaskState>,
     why: &str,

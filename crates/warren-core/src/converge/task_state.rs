@@ -207,21 +207,21 @@ impl TaskState {
     }
 
     /// Records that all steps of a job succeeded.
-    pub fn done(&mut self) {
+    pub fn record_success(&mut self) {
         self.failures = 0;
         self.kill = false;
         self.due = None;
     }
 
     /// Records that a step failed, and with it the rest of its job.
-    pub fn failed(&mut self, step: &RuntimeStep, failure: Failure, now: Tick) {
+    pub fn record_failure(&mut self, step: &RuntimeStep, failure: Failure, now: Tick) {
         let is_starting = step.phase().is_some();
         let give_up = match failure.kind {
             FailureKind::Moot => {
                 self.due = Some(now.after(RELIST_DELAY));
                 return;
             }
-            FailureKind::Passing => false,
+            FailureKind::Transient => false,
             FailureKind::Conflict => self.failures >= CONFLICTS_MAX,
             FailureKind::Fatal | FailureKind::VolumeMissing(_) | FailureKind::StartedBefore => true,
         };
@@ -289,7 +289,7 @@ impl TaskState {
     }
 
     /// Records the result of a scan of the task's mounts, which is absent if the node can't tell.
-    pub fn scanned(&mut self, found: Option<Fingerprint>, now: Tick) {
+    pub fn record_scan(&mut self, found: Option<Fingerprint>, now: Tick) {
         self.mounts.record(found, now);
     }
 
@@ -302,14 +302,14 @@ impl TaskState {
     }
 
     /// Records an attempt of the smoke test in the run that started at `run`. Those of earlier runs are ignored.
-    pub fn smoke_tested(&mut self, run: u64, report: Report) {
+    pub fn record_smoke_test(&mut self, run: u64, report: Report) {
         if self.run == Some(run) {
             self.smoke.record(report);
         }
     }
 
     /// Records the result of a check of the run that started at `run`. Results of earlier runs are ignored.
-    pub fn checked(&mut self, run: u64, check: Check, passes: bool, detail: String) {
+    pub fn record_check(&mut self, run: u64, check: Check, passes: bool, detail: String) {
         if self.run != Some(run) || self.phase.is_final() {
             return;
         }
@@ -324,7 +324,7 @@ impl TaskState {
 
     /// Records that a health probe of the run that started at `run` failed, which is not enough for a restart. The task
     /// gets no traffic until a probe succeeds, unless it's the last one.
-    pub fn fails(&mut self, run: u64, detail: String) {
+    pub fn probe_failed(&mut self, run: u64, detail: String) {
         if self.run == Some(run) && !self.phase.is_final() {
             self.checks.fail();
             self.detail = detail;
@@ -333,7 +333,7 @@ impl TaskState {
 
     /// Records the result of a probe of the current run while its check has no status yet. If the task was ready before
     /// the agent restarted, a failed health probe takes it out of traffic.
-    pub fn undecided(&mut self, check: Check, detail: String) {
+    pub fn record_undecided_probe(&mut self, check: Check, detail: String) {
         if check == Check::Health && !detail.is_empty() {
             self.checks.fail();
         }

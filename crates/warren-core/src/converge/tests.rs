@@ -114,11 +114,15 @@ impl Node {
             self.memories.entry(task).or_default().begin(step);
             if let Some(kind) = self.broken.clone() {
                 let failure = Failure { kind, message: "broken".to_owned() };
-                return self.memories.entry(task).or_default().failed(step, failure, self.now);
+                return self
+                    .memories
+                    .entry(task)
+                    .or_default()
+                    .record_failure(step, failure, self.now);
             }
             self.step(task, step);
         }
-        self.memories.entry(task).or_default().done();
+        self.memories.entry(task).or_default().record_success();
     }
 
     fn step(&mut self, task: TaskId, step: &RuntimeStep) {
@@ -189,7 +193,7 @@ impl Node {
         if let Some(memory) = self.memories.get_mut(&TaskId(task))
             && let Some(run) = memory.run()
         {
-            memory.checked(run, Check::Health, false, "connection refused".to_owned());
+            memory.record_check(run, Check::Health, false, "connection refused".to_owned());
         }
     }
 
@@ -238,7 +242,7 @@ fn op() -> impl Strategy<Value = Op> {
         Just(Op::RestartAgent),
         prop_oneof![
             Just(None),
-            Just(Some(FailureKind::Passing)),
+            Just(Some(FailureKind::Transient)),
             Just(Some(FailureKind::Conflict)),
             Just(Some(FailureKind::Fatal)),
             Just(Some(FailureKind::Moot)),
@@ -475,7 +479,7 @@ fn an_unhealthy_task_is_stopped_and_started_again() {
     assert!(!node.status(1).ready, "not ready before the first result");
     let run = node.memories[&TaskId(1)].run().unwrap();
     let memory = node.memories.get_mut(&TaskId(1)).unwrap();
-    memory.checked(run, Check::Health, true, String::new());
+    memory.record_check(run, Check::Health, true, String::new());
     assert_eq!((node.status(1).ready, node.status(1).healthy), (true, Some(true)));
 
     node.unhealthy(1);
@@ -488,7 +492,7 @@ fn an_unhealthy_task_is_stopped_and_started_again() {
     assert!(node.is_running(1));
     // A result from the previous run is ignored.
     let memory = node.memories.get_mut(&TaskId(1)).unwrap();
-    memory.checked(run, Check::Health, false, String::new());
+    memory.record_check(run, Check::Health, false, String::new());
     assert!(node.converge().jobs.is_empty());
 }
 
@@ -501,10 +505,10 @@ fn first_failed_probe_stops_traffic_without_restart() {
     let run = node.memories[&TaskId(1)].run().unwrap();
     let pass = |node: &mut Node| {
         let memory = node.memories.get_mut(&TaskId(1)).unwrap();
-        memory.checked(run, Check::Health, true, String::new());
+        memory.record_check(run, Check::Health, true, String::new());
     };
     pass(&mut node);
-    node.memories.get_mut(&TaskId(1)).unwrap().fails(run, "connection refused".to_owned());
+    node.memories.get_mut(&TaskId(1)).unwrap().probe_failed(run, "connection refused".to_owned());
     let status = node.status(1);
     assert_eq!((status.ready, status.healthy), (false, Some(false)));
     assert_eq!(status.detail, "connection refused");
@@ -561,7 +565,7 @@ fn a_task_without_checks_is_ready_when_its_named_tcp_ports_are_open() {
         assert!(!node.status(1).ready);
         assert_eq!(checks_of(&node), [Check::Port(open)]);
         let memory = node.memories.get_mut(&TaskId(1)).unwrap();
-        memory.checked(run, Check::Port(open), true, String::new());
+        memory.record_check(run, Check::Port(open), true, String::new());
     }
     assert!(node.status(1).ready);
     assert_eq!(checks_of(&node), [], "nobody connects again");
@@ -583,10 +587,10 @@ fn readiness_has_its_own_check_and_restarts_nothing() {
     assert!(!node.status(1).ready);
     let memory = node.memories.get_mut(&TaskId(1)).unwrap();
     let run = memory.run().unwrap();
-    memory.checked(run, Check::Readiness, true, String::new());
+    memory.record_check(run, Check::Readiness, true, String::new());
     assert!(node.status(1).ready);
     let memory = node.memories.get_mut(&TaskId(1)).unwrap();
-    memory.checked(run, Check::Readiness, false, "503".to_owned());
+    memory.record_check(run, Check::Readiness, false, "503".to_owned());
     let status = node.status(1);
     assert_eq!((status.ready, status.detail.as_str()), (false, "503"));
     assert!(node.converge().jobs.is_empty());
@@ -628,7 +632,7 @@ fn conflict_is_retried_a_limited_number_of_times() {
 #[test]
 fn unresponsive_runtime_only_delays_tasks() {
     let mut node = Node::new([1]);
-    node.broken = Some(FailureKind::Passing);
+    node.broken = Some(FailureKind::Transient);
     for _ in 0..50 {
         let wake = node.round().wake_at;
         node.now = wake.unwrap_or(node.now);
@@ -645,7 +649,7 @@ fn a_stop_that_takes_too_long_becomes_a_kill() {
     let mut node = Node::new([1]);
     node.settle();
     node.edit(1, |assignment| assignment.want = Want::Stop);
-    node.broken = Some(FailureKind::Passing);
+    node.broken = Some(FailureKind::Transient);
     node.round();
     node.broken = None;
     node.now = node.converge().wake_at.unwrap();
@@ -813,7 +817,8 @@ fn a_busy_task_is_left_alone() {
 fn unresponsive_runtime_is_reported_and_changes_no_phase() {
     let mut node = Node::new([1]);
     node.settle();
-    let statuses = unknown(&node.assignments, &mut node.memories, "docker is silent", node.now);
+    let statuses =
+        last_known_statuses(&node.assignments, &mut node.memories, "docker is silent", node.now);
     let status = &statuses[&TaskId(1)];
     assert_eq!((status.phase, status.ready), (TaskPhase::Running, true));
     assert_eq!((status.unseen, &*status.detail), (true, "docker is silent"));
@@ -877,6 +882,6 @@ fn task_follows_the_owner_of_its_network_without_crashing() {
     assert!(!node.status(1).ready, "it has no network");
 
     let owner = node.memories.get_mut(&TaskId(3)).unwrap();
-    owner.checked(owner.run().unwrap(), Check::Readiness, true, String::new());
+    owner.record_check(owner.run().unwrap(), Check::Readiness, true, String::new());
     assert_eq!(starts(&mut node), 3);
 }

@@ -33,9 +33,9 @@ const DRAINED_KEPT: usize = 1_000;
 #[derive(Clone, Debug)]
 pub struct Observer {
     observed: Observed,
-    /// Whether anything but heartbeat times has changed since [`Self::news`].
+    /// Whether anything but heartbeat times has changed since [`Self::take_changed`].
     changed: bool,
-    /// The services with endpoints whose readiness has changed since [`Self::touched`].
+    /// The services with endpoints whose readiness has changed since [`Self::take_touched`].
     touched: BTreeSet<ServiceId>,
     judges: Judges,
     measurer: Measurer,
@@ -45,10 +45,10 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Starts listening at `since`. The leader will inform DNS servers by `told_from` at the latest.
+    /// Starts listening at `since`. The leader will inform DNS servers by `publishes_from` at the latest.
     #[must_use]
-    pub fn new(since: ClusterTime, told_from: ClusterTime) -> Self {
-        let observed = Observed { since, told_from, ..Observed::default() };
+    pub fn new(since: ClusterTime, publishes_from: ClusterTime) -> Self {
+        let observed = Observed { since, publishes_from, ..Observed::default() };
         Self {
             observed,
             changed: false,
@@ -63,7 +63,7 @@ impl Observer {
 
     /// Records that the leader informs DNS servers about traffic from now on.
     pub fn published_traffic(&mut self, now: ClusterTime) {
-        self.observed.told_from = now;
+        self.observed.publishes_from = now;
         self.changed = true;
     }
 
@@ -74,30 +74,30 @@ impl Observer {
     }
 
     /// Whether anything but heartbeat times has changed since the last call.
-    pub fn news(&mut self) -> bool {
+    pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 
     /// The services with endpoints whose readiness has changed since the last call.
-    pub fn touched(&mut self) -> BTreeSet<ServiceId> {
+    pub fn take_touched(&mut self) -> BTreeSet<ServiceId> {
         std::mem::take(&mut self.touched)
     }
 
     /// Records a message from a node. Any message counts as a heartbeat.
-    pub fn heard(&mut self, id: NodeId, now: ClusterTime) {
+    pub fn record_heartbeat(&mut self, id: NodeId, now: ClusterTime) {
         let node = self.observed.nodes.entry(id).or_default();
         node.heard = node.heard.max(now);
         self.changed |= self.observed.probes.remove(&id).is_some();
     }
 
     /// Records that the leader asked `peers` about a silent node.
-    pub fn asked(&mut self, suspect: NodeId, peers: Vec<NodeId>, now: ClusterTime) {
+    pub fn record_probe_request(&mut self, suspect: NodeId, peers: Vec<NodeId>, now: ClusterTime) {
         self.observed.probes.entry(suspect).or_default().ask(peers, now);
         self.changed = true;
     }
 
     /// Records whether a peer reaches a silent node, as the leader asked at `asked`. Returns whether the result counts.
-    pub fn probed(
+    pub fn record_probe_result(
         &mut self,
         suspect: NodeId,
         (peer, asked): (NodeId, ClusterTime),
@@ -110,7 +110,7 @@ impl Observer {
     }
 
     /// Records whether the node has a session.
-    pub fn connected(&mut self, node: NodeId, connected: bool) {
+    pub fn set_connected(&mut self, node: NodeId, connected: bool) {
         let node = self.observed.nodes.entry(node).or_default();
         if node.connected != connected {
             node.connected = connected;
@@ -155,7 +155,7 @@ impl Observer {
 
     /// Records what the proxy of a node has counted since its last report. It only matters for autoscaling, and
     /// during a rollout whose requests are analysed.
-    pub fn counted(
+    pub fn record_requests(
         &mut self,
         state: &State,
         node: NodeId,
@@ -168,8 +168,8 @@ impl Observer {
 
         let Some(service) = state.service_named(&counts.service) else { return };
         self.measurer.add_requests(view, service, &counts);
-        if service.analysed().is_some()
-            || service.released(now).is_some()
+        if service.analysed_rollout().is_some()
+            || service.watched_rollout(now).is_some()
             || service.baseline.is_some()
         {
             self.judges.add(node, counts);
@@ -177,7 +177,13 @@ impl Observer {
     }
 
     /// Records what a node has read from one of its tasks. It only matters for autoscaling and for rollouts.
-    pub fn read(&mut self, state: &State, node: NodeId, read: TaskMetrics, now: ClusterTime) {
+    pub fn record_task_metrics(
+        &mut self,
+        state: &State,
+        node: NodeId,
+        read: TaskMetrics,
+        now: ClusterTime,
+    ) {
         let task = state.task(read.task).filter(|task| task.node == node);
         if let Some(service) = task.and_then(|task| state.service(task.service)) {
             let view = LeaderView { state, observed: &self.observed, now };
@@ -187,15 +193,15 @@ impl Observer {
     }
 
     /// The queries to metrics servers that are due now, most urgent first. Send each once, and pass the responses to
-    /// [`Observer::answered`].
+    /// [`Observer::record_response`].
     #[must_use]
-    pub fn questions(&self, state: &State, now: ClusterTime) -> Vec<MetricQuery> {
+    pub fn due_queries(&self, state: &State, now: ClusterTime) -> Vec<MetricQuery> {
         let view = LeaderView { state, observed: &self.observed, now };
         self.measurer.queries(view).into_iter().chain(self.autoscalers.queries(view)).collect()
     }
 
     /// Records a metrics server's response, or its failure to respond.
-    pub fn answered(
+    pub fn record_response(
         &mut self,
         state: &State,
         query: &MetricQuery,
@@ -211,7 +217,7 @@ impl Observer {
 
     /// Records a proxy's request history for a service. It only matters at the start of a rollout whose requests are
     /// analysed.
-    pub fn remembered(
+    pub fn record_history(
         &mut self,
         state: &State,
         node: NodeId,
@@ -223,7 +229,7 @@ impl Observer {
         self.past_requests.add(state, service, node, history);
         self.judges.add_history(view, service, node, history);
 
-        if let Some(rollout) = service.analysed()
+        if let Some(rollout) = service.analysed_rollout()
             && self.judges.is_quiet(view, rollout.id)
         {
             self.changed |= self.observed.quiet.insert(rollout.id).is_none();
@@ -258,7 +264,7 @@ impl Observer {
         self.observed.judgements = judgements;
 
         let view = LeaderView { state, observed: &self.observed, now };
-        let analysed = state.services().filter_map(|service| Some(service.analysed()?.id));
+        let analysed = state.services().filter_map(|service| Some(service.analysed_rollout()?.id));
         let quiet: OrdSet<RolloutId> =
             analysed.filter(|id| self.judges.is_quiet(view, *id)).collect();
         self.changed |= quiet != self.observed.quiet;
@@ -276,14 +282,14 @@ impl Observer {
     }
 
     /// Records the results of a node's network probes.
-    pub fn reported_paths(&mut self, node: NodeId, paths: Option<Paths>) {
+    pub fn record_paths(&mut self, node: NodeId, paths: Option<Paths>) {
         let node = self.observed.nodes.entry(node).or_default();
         self.changed |= node.paths != paths;
         node.paths = paths;
     }
 
     /// Records the problems that a node reports. The messages are only for display, so long ones are truncated.
-    pub fn reported_problems(&mut self, node: NodeId, problems: Vec<String>, runtime_down: bool) {
+    pub fn record_problems(&mut self, node: NodeId, problems: Vec<String>, runtime_down: bool) {
         let problems = problems.into_iter().take(PROBLEMS_MAX);
         let problems: Vec<String> = problems.map(truncate).collect();
         let node = self.observed.nodes.entry(node).or_default();
@@ -296,14 +302,14 @@ impl Observer {
     }
 
     /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as news.
-    pub fn used(&mut self, node: NodeId, usage: Usage, tasks: BTreeMap<TaskId, Usage>) {
+    pub fn record_usage(&mut self, node: NodeId, usage: Usage, tasks: BTreeMap<TaskId, Usage>) {
         let node = self.observed.nodes.entry(node).or_default();
         node.usage = usage;
         node.task_usage = tasks.into();
     }
 
     /// Records which CA signed the node's certificate, by the identifier of the CA's key.
-    pub fn signed_by(&mut self, node: NodeId, signer: Vec<u8>) {
+    pub fn record_signer(&mut self, node: NodeId, signer: Vec<u8>) {
         self.observed.nodes.entry(node).or_default().signer = signer;
     }
 
@@ -313,7 +319,7 @@ impl Observer {
     }
 
     /// Records which certificates of routes a node serves, by their digest.
-    pub fn certified(&mut self, node: NodeId, digest: Vec<u8>) {
+    pub fn record_certificates(&mut self, node: NodeId, digest: Vec<u8>) {
         let node = self.observed.nodes.entry(node).or_default();
         self.changed |= node.certificates != digest;
         node.certificates = digest;
@@ -368,7 +374,7 @@ impl Observer {
             if old_ready_since.is_some() != is_ready || was_suspect != new.is_suspect {
                 self.touched.insert(task.service);
             }
-            if task.serves()
+            if task.is_routable()
                 && !status.phase.is_final()
                 && let Some(old) = old
             {
@@ -412,7 +418,7 @@ impl Observer {
     pub fn is_complete(&self, state: &State) -> bool {
         let up = state.nodes().filter(|node| node.up);
         let mut tasks = up.flat_map(|node| state.tasks_on(node.id));
-        tasks.all(|task| !task.serves() || self.observed.tasks.contains_key(&task.id))
+        tasks.all(|task| !task.is_routable() || self.observed.tasks.contains_key(&task.id))
     }
 }
 
@@ -443,15 +449,15 @@ mod tests {
         feed.apply(Command::DrainTasks { service, expect, tasks: leaving, reason }).unwrap();
 
         let mut observer = Observer::new(ClusterTime::START, ClusterTime::START);
-        observer.connected(node, true);
-        assert!(observer.news());
+        observer.set_connected(node, true);
+        assert!(observer.take_changed());
         observer.drained(&feed.state, node, before, &tasks);
-        assert!(!observer.news(), "it had traffic then");
+        assert!(!observer.take_changed(), "it had traffic then");
         observer.drained(&feed.state, node, feed.state.traffic_epoch(), &tasks);
-        assert!(observer.news());
+        assert!(observer.take_changed());
         let known = |observer: &Observer| observer.observed().nodes[&node].drained.clone();
         assert_eq!(known(&observer), OrdSet::unit(tasks[0]), "the other one runs on");
-        observer.connected(node, false);
+        observer.set_connected(node, false);
         assert!(known(&observer).is_empty());
     }
 
@@ -486,14 +492,16 @@ mod tests {
     fn node_problems_are_bounded_and_signalled_once() {
         let mut observer = Observer::new(ClusterTime::START, ClusterTime::START);
         let said = vec!["ü".repeat(PROBLEM_BYTES_MAX); PROBLEMS_MAX + 1];
-        observer.reported_problems(NodeId(1), said.clone(), false);
-        assert!(observer.news());
+        observer.record_problems(NodeId(1), said.clone(), false);
+        assert!(observer.take_changed());
         let kept = &observer.observed().nodes[&NodeId(1)].problems;
         assert_eq!(kept.len(), PROBLEMS_MAX);
         assert!(kept.iter().all(|problem| problem.len() == PROBLEM_BYTES_MAX));
-        observer.reported_problems(NodeId(1), said, false);
-        assert!(!observer.news());
-        observer.reported_problems(NodeId(1), Vec::new(), false);
-        assert!(observer.news() && observer.observed().nodes[&NodeId(1)].problems.is_empty());
+        observer.record_problems(NodeId(1), said, false);
+        assert!(!observer.take_changed());
+        observer.record_problems(NodeId(1), Vec::new(), false);
+        assert!(
+            observer.take_changed() && observer.observed().nodes[&NodeId(1)].problems.is_empty()
+        );
     }
 }

@@ -29,7 +29,7 @@ pub fn decide(state: &State, observed: &Observed, now: ClusterTime) -> Reconcili
     let changes = lease::check_leases(state, observed, now, state.leases());
     // The plan already considers which nodes go up or down in this round. So a lost node gets no tasks, and its tasks
     // do not count as running when the plan decides which others may stop.
-    let after = state.foresee(&changes.commands, now);
+    let after = state.predict(&changes.commands, now);
     let plan = plan(after.as_ref().unwrap_or(state), observed, now);
     Reconciliation { now, changes, plan }
 }

@@ -263,7 +263,7 @@ pub enum AppEvent {
 impl App {
     /// The release in progress.
     #[must_use]
-    pub fn live(&self) -> Option<&Arc<Release>> {
+    pub fn active_release(&self) -> Option<&Arc<Release>> {
         self.releases.last().filter(|release| release.end.is_none())
     }
 
@@ -442,7 +442,7 @@ impl Step {
 impl AppEvent {
     /// What happened, as one word.
     #[must_use]
-    pub fn word(&self) -> String {
+    pub fn code(&self) -> String {
         match self {
             Self::Started(_) => "release-started".to_owned(),
             Self::Failed(..) => "release-failing".to_owned(),

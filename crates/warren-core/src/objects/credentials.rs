@@ -15,18 +15,18 @@ pub const JOIN_TOKENS_MAX: usize = 32;
 
 /// The maximum clock skew between a joining machine and the manager. Certificates, tokens and freezes depend on wall
 /// clocks, and people compare the times of both in one table. A machine that synchronizes its clock is within a second.
-pub const CLOCKS_APART_MAX: Duration = Duration::from_secs(300);
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
 /// Why a manager refuses a joining machine because of clock skew. `None` if the clocks agree well enough. `joins` is
 /// the time on the machine, `manager` the time on the manager, and `show` formats a time for people.
 #[must_use]
-pub fn clocks_apart(
+pub fn clock_skew_error(
     joins: WallTime,
     manager: WallTime,
     show: impl Fn(WallTime) -> String,
 ) -> Option<String> {
     let skew = Duration::from_millis(joins.0.abs_diff(manager.0));
-    (skew > CLOCKS_APART_MAX).then(|| {
+    (skew > CLOCK_SKEW_MAX).then(|| {
         let way = if joins < manager { "behind" } else { "ahead of" };
         format!(
             "the clock of this machine shows {}, {} minutes {way} that of the manager, which shows {}: set the one that \
@@ -34,7 +34,7 @@ pub fn clocks_apart(
             show(joins),
             skew.as_secs() / 60,
             show(manager),
-            CLOCKS_APART_MAX.as_secs() / 60
+            CLOCK_SKEW_MAX.as_secs() / 60
         )
     })
 }
@@ -157,7 +157,9 @@ mod tests {
     fn clock_skew_is_limited_to_five_minutes() {
         let told = |joins, manager| {
             let minutes = |count: u64| WallTime(count * 60_000 + 3_600_000);
-            clocks_apart(minutes(joins), minutes(manager), |time| format!("<{}>", time.0 / 60_000))
+            clock_skew_error(minutes(joins), minutes(manager), |time| {
+                format!("<{}>", time.0 / 60_000)
+            })
         };
         assert_eq!(told(60, 60), None);
         assert_eq!(told(60, 65), None);

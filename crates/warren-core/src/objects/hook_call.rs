@@ -51,7 +51,7 @@ impl RolloutEvent {
     /// The event in one word, for scripts that parse events. If the rollout entered a phase or ended, this is the name
     /// of the phase or the outcome.
     #[must_use]
-    pub fn word(&self) -> String {
+    pub fn code(&self) -> String {
         let word = match self {
             Self::Entered { phase, .. } => return phase.to_string(),
             Self::Ended { outcome, .. } => return outcome.to_string(),

@@ -163,7 +163,7 @@ impl ImagePolicy {
     ///
     /// # Errors
     /// Why no signature could let it pass.
-    pub fn demand(&self, subject: Subject<'_>) -> Result<Option<&PolicyRule>, String> {
+    pub fn required_rule(&self, subject: Subject<'_>) -> Result<Option<&PolicyRule>, String> {
         let name = full_name(subject.image);
         if subject.image.is_engine_name() || name.contains("/../") {
             return Err(
@@ -326,7 +326,7 @@ mod tests {
             policy.check().unwrap();
             let pinned = PinnedImage::parse(pinned);
             let verdict = image.parse().ok().is_some_and(|image| {
-                policy.demand(Subject { image: &image, pinned: pinned.as_ref() }).is_ok()
+                policy.required_rule(Subject { image: &image, pinned: pinned.as_ref() }).is_ok()
             });
             assert_eq!(verdict, passes, "{pattern} and {image}");
         }

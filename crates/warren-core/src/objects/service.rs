@@ -284,7 +284,7 @@ impl Service {
 
     /// The current rollout, while the requests to its new revision are analysed.
     #[must_use]
-    pub fn analysed(&self) -> Option<&Arc<Rollout>> {
+    pub fn analysed_rollout(&self) -> Option<&Arc<Rollout>> {
         let rollout = self.rollout.as_ref()?;
         if !self.spec.is_proxied() {
             return None;
@@ -335,7 +335,7 @@ impl Service {
     /// The latest rollout, from the end of its probation until 15 minutes after it has accepted an update, or until it
     /// has raised an alert.
     #[must_use]
-    pub fn released(&self, now: ClusterTime) -> Option<&Arc<Rollout>> {
+    pub fn watched_rollout(&self, now: ClusterTime) -> Option<&Arc<Rollout>> {
         const WATCHED: Duration = Duration::from_secs(15 * 60);
         let latest = self.latest_rollout()?;
         let is_recent = self.on_probation().is_none()
@@ -348,7 +348,7 @@ impl Service {
     /// The current rollout, while Warren measures the metrics of its new revision. They also count during a gradual
     /// rollback, which may have to become an immediate one.
     #[must_use]
-    pub fn measured(&self) -> Option<&Arc<Rollout>> {
+    pub fn measured_rollout(&self) -> Option<&Arc<Rollout>> {
         let rollout = self.rollout.as_ref().filter(|rollout| rollout.from.is_some())?;
         let phase = rollout.phase;
         let analysis = &rollout.settings.analysis;
@@ -363,7 +363,7 @@ impl Service {
     /// What nodes have to read from the tasks of the service, for its rollout and for autoscaling.
     #[must_use]
     pub fn task_query(&self) -> Option<TaskQuery> {
-        let rules = self.measured().map(|rollout| rollout.rules()).unwrap_or_default();
+        let rules = self.measured_rollout().map(|rollout| rollout.rules()).unwrap_or_default();
         TaskQuery::with_autoscaling(&self.spec, &rules)
     }
 
@@ -371,8 +371,8 @@ impl Service {
     #[must_use]
     pub fn needs_counts(&self) -> bool {
         let scales = self.spec.autoscale.as_ref().is_some_and(Autoscale::needs_counts);
-        let is_compared = self.measured().is_some() || self.baseline.is_some();
-        scales || self.analysed().is_some() || (self.spec.is_proxied() && is_compared)
+        let is_compared = self.measured_rollout().is_some() || self.baseline.is_some();
+        scales || self.analysed_rollout().is_some() || (self.spec.is_proxied() && is_compared)
     }
 }
 

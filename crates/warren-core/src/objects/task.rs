@@ -210,7 +210,7 @@ impl Task {
 
     /// Whether it may get traffic as soon as it is ready.
     #[must_use]
-    pub fn serves(&self) -> bool {
+    pub fn is_routable(&self) -> bool {
         self.phase == TaskPhase::Running && self.desired == Desired::Run && !self.slot.is_run()
     }
 }

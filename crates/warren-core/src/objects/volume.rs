@@ -66,13 +66,13 @@ impl VolumeSize {
 
 /// The failure message for a task whose node no longer has a volume that had data.
 #[must_use]
-pub fn missing(name: &VolumeName) -> String {
+pub fn missing_message(name: &VolumeName) -> String {
     format!("volume {name} is missing on this node, and it had data: see `warren volume ls`")
 }
 
 /// Says that `node` no longer has a volume with data, and what to do.
 #[must_use]
-pub fn restore(name: &VolumeName, node: &str) -> String {
+pub fn restore_advice(name: &VolumeName, node: &str) -> String {
     format!(
         "volume {name} is missing on {node}. To restore its data, run `docker volume create --label warren.volume {name}` \
          there, copy the data into the volume, and run `warren volume create {name} --node {node}`. To start \

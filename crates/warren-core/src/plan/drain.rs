@@ -141,7 +141,7 @@ impl Planner<'_> {
 
         // During a probation, answers have the long TTL again.
         let short_ttl_since =
-            rollout.revoked.unwrap_or(rollout.started).max(self.observed.told_from);
+            rollout.revoked.unwrap_or(rollout.started).max(self.observed.publishes_from);
         let cut_off = SilenceDeadlines::of(self.state).cut_off;
         let long_ttl_expired = short_ttl_since.after(cut_off + ttl);
         at_rest.min(long_ttl_expired.max(settled.after(TTL_LIVE)))

@@ -65,7 +65,7 @@ pub(super) fn health(
 
         let within = rollout.settings.healthy_deadline.as_secs();
         let detail = with_detail(&format!("not ready within {within}s"), &task.detail());
-        let is_starting = task.serves()
+        let is_starting = task.is_routable()
             && rollout.smoke_summary.is_none()
             && !rollout.failed_slots.contains_key(&task.slot);
         if is_starting && rollout.data.forbids_interruption() {

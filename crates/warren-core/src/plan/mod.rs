@@ -63,7 +63,7 @@ pub struct Plan {
 pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
     let mut commands = node_commands(state, now);
     commands.extend(runtime_outage::lose_stopping(LeaderView { state, observed, now }));
-    let after = state.foresee(&commands, now);
+    let after = state.predict(&commands, now);
 
     let mut planner = Planner::new(after.as_ref().unwrap_or(state), observed, now);
     planner.plan.commands = commands;

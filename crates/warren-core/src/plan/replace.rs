@@ -76,7 +76,7 @@ impl<'a> SlotPlanner<'_, 'a> {
     /// Whether an old task that is not ready may soon be ready again. One failed health check must not stop a task of
     /// the stable revision, because its successor has not proved itself yet.
     fn may_recover(&mut self, task: &TaskView<'_>) -> bool {
-        let is_stable = task.serves() && Some(task.revision) == self.service.stable;
+        let is_stable = task.is_routable() && Some(task.revision) == self.service.stable;
         if !is_stable || self.goal.fast {
             return false;
         }
@@ -246,6 +246,6 @@ mod tests {
             world.round();
         }
         let old = world.feed.state.tasks_of(web).filter(|task| task.revision.0 == 1);
-        assert_eq!(old.filter(|task| task.serves()).count(), 12);
+        assert_eq!(old.filter(|task| task.is_routable()).count(), 12);
     }
 }

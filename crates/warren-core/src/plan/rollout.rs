@@ -142,7 +142,7 @@ fn current_evidence(
     service: &Service,
     rollout: &Rollout,
 ) -> Option<Evidence> {
-    service.analysed()?;
+    service.analysed_rollout()?;
     let judgement = planner.observed.judgements.get(&rollout.id)?;
     Some(judgement.evidence.clone())
 }
@@ -242,15 +242,16 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let limits = ReplacementLimits::new(&rollout.settings, &service.spec.template, replicas);
         let is_quiet = rollout.strategy == Strategy::Rolling
             && planner.observed.quiet.contains(&rollout.id)
-            && service.analysed().is_some()
-            && service.measured().is_none();
+            && service.analysed_rollout().is_some()
+            && service.measured_rollout().is_none();
         if is_quiet { limits.parallelism.min(limits.surge).min(replicas) } else { 0 }
     }
 
     /// How many tasks of the stable revision have to be as young as the new ones, to be compared with them.
     fn fresh_tasks(&self, count: Option<u32>) -> u32 {
         let analysis = &self.rollout.settings.analysis;
-        let compares = self.service.measured().is_some() && self.rollout.weight < Weight::FULL;
+        let compares =
+            self.service.measured_rollout().is_some() && self.rollout.weight < Weight::FULL;
         let is_fresh = analysis.metrics.baseline == Baseline::Fresh;
         if compares && is_fresh { count.unwrap_or_default() } else { 0 }
     }
@@ -359,7 +360,7 @@ pub(super) fn facts<'a>(
         *weight > Weight::ZERO && Some(*revision) != rollout.from && *revision != rollout.to
     });
 
-    let analysed = service.analysed();
+    let analysed = service.analysed_rollout();
     let judgement = if analysed.is_some() { observed.judgements.get(&rollout.id) } else { None };
     // A new leader has no judgement yet, but knows what the last one has stored.
     let evidence = judgement.map(|judgement| &judgement.evidence).or(rollout.evidence.as_ref());
@@ -369,7 +370,7 @@ pub(super) fn facts<'a>(
     };
 
     // The judges' finding takes precedence over that of a metric.
-    let tallies = if service.measured().is_some() { rollout.tallies() } else { None };
+    let tallies = if service.measured_rollout().is_some() { rollout.tallies() } else { None };
     let metrics = MetricFacts::of(rollout, &service.spec, tallies);
     let mut finding = judgement.and_then(|judgement| judgement.finding.clone());
     let mut is_gradual = false;

@@ -60,7 +60,7 @@ fn start_queued(planner: &mut Planner<'_>, service: &Service) {
 
 /// Stores the leader's alert about a recent release, if it has one.
 fn store_alert(planner: &mut Planner<'_>, service: &Service) {
-    if let Some(release) = service.released(planner.now)
+    if let Some(release) = service.watched_rollout(planner.now)
         && let Some(text) = planner.observed.alerts.get(&release.id).cloned()
     {
         planner.plan.commands.push(Command::MoveRollout {
@@ -118,7 +118,7 @@ fn awaits_reports_until(planner: &Planner<'_>, tasks: &[TaskView<'_>]) -> Option
     let until = planner.observed.since.after(timeout);
     let up = |node| planner.node(node).is_some_and(|node| node.up);
     let is_unreported =
-        |task: &TaskView<'_>| task.serves() && task.status.is_none() && up(task.node);
+        |task: &TaskView<'_>| task.is_routable() && task.status.is_none() && up(task.node);
     (until > planner.now && tasks.iter().any(is_unreported)).then_some(until)
 }
 
@@ -283,7 +283,7 @@ fn status(
     let is_updating = service.active_rollout().is_some_and(|rollout| rollout.from.is_some());
 
     let done_count = report.completed + report.failed;
-    let proven_count = count(tasks, |task| task.serves() && task.proven_since().is_some());
+    let proven_count = count(tasks, |task| task.is_routable() && task.proven_since().is_some());
     let lacks_tasks = proven_count + done_count < report.desired;
     let has_no_node = report.desired == 0 && service.spec.mode == Mode::Global;
 

@@ -144,7 +144,8 @@ impl<'a> SlotPlanner<'_, 'a> {
     /// The nodes that run a stable task, if the requests to the new revision are analysed. If a node is to blame for
     /// errors, both tasks have them.
     fn nodes_to_compare(&self) -> BTreeSet<NodeId> {
-        let rollout = self.service.analysed().filter(|rollout| rollout.to == self.goal.revision);
+        let rollout =
+            self.service.analysed_rollout().filter(|rollout| rollout.to == self.goal.revision);
         let Some(from) = rollout.and_then(|rollout| rollout.from) else { return BTreeSet::new() };
         let tasks = self.planner.tasks.get(&self.service.id).into_iter().flatten();
         let tasks = tasks.filter(|task| task.revision == from && task.is_wanted());

@@ -40,7 +40,7 @@ impl TaskView<'_> {
 
     /// Whether the task gets traffic.
     pub(super) fn is_serving(&self) -> bool {
-        self.serves() && self.is_ready()
+        self.is_routable() && self.is_ready()
     }
 
     /// The node's description of the task.

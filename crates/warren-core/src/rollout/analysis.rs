@@ -23,7 +23,7 @@ pub(crate) const EVIDENCE_EVERY: Duration = Duration::from_secs(10);
 
 /// How long a rollout watches the new revision with all traffic, if its requests are analysed. After a comparison with
 /// the old tasks, that's only for faults that need the full load, and half the time is enough.
-pub(crate) fn watch(
+pub(crate) fn monitor_period(
     spec: &ServiceSpec,
     settings: &UpdateSettings,
     timings: Timings,
@@ -43,7 +43,7 @@ pub(crate) fn watch(
 /// If the service has only one task, nothing is left to replace after the first step. So the old task keeps running
 /// while the new one is watched with all requests, and a rollback doesn't have to start anything. In a larger service,
 /// one old task could not take over the requests of all others.
-pub(crate) fn trial(spec: &ServiceSpec, timings: Timings) -> Vec<Step> {
+pub(crate) fn trial_steps(spec: &ServiceSpec, timings: Timings) -> Vec<Step> {
     let Some(TrialWeights { initial, equal }) = trial_weights(spec) else { return Vec::new() };
 
     let mut steps = vec![Step::weight(initial, timings.trial)];
@@ -54,7 +54,7 @@ pub(crate) fn trial(spec: &ServiceSpec, timings: Timings) -> Vec<Step> {
     let has_one_task = spec.mode == Mode::Replicated { replicas: 1 };
     steps.push(Step {
         weight: has_one_task.then_some(Weight::FULL),
-        hold: watch(spec, &spec.update, timings).unwrap_or_default(),
+        hold: monitor_period(spec, &spec.update, timings).unwrap_or_default(),
         ..Step::default()
     });
     steps
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn first_task_gets_at_most_an_equal_weight() {
         for (replicas, share) in [(1, 100), (3, 100), (19, 50), (999, 1)] {
-            let steps = trial(&service("web", replicas), Timings::STANDARD);
+            let steps = trial_steps(&service("web", replicas), Timings::STANDARD);
             assert_eq!(steps[0].weight, Weight::from_per_mille(share), "{replicas} replicas");
             let all = (replicas == 1).then_some(Weight::FULL);
             let last = steps.last().unwrap();
@@ -204,7 +204,7 @@ mod tests {
             assert_eq!(steps.len() == 3, replicas < 9, "it's compared at an equal weight");
         }
         assert!(
-            trial(&service("web", 5_000), Timings::STANDARD).is_empty(),
+            trial_steps(&service("web", 5_000), Timings::STANDARD).is_empty(),
             "a weight below a thousandth"
         );
     }
@@ -242,8 +242,8 @@ mod tests {
     fn stop_first_update_has_no_traffic_split() {
         let mut spec = service("web", 3);
         spec.update.order = Order::StopFirst;
-        assert!(trial(&spec, Timings::STANDARD).is_empty());
+        assert!(trial_steps(&spec, Timings::STANDARD).is_empty());
         spec.update = UpdateSettings { strategy: Strategy::Canary, ..UpdateSettings::default() };
-        assert!(trial(&spec, Timings::STANDARD).is_empty());
+        assert!(trial_steps(&spec, Timings::STANDARD).is_empty());
     }
 }

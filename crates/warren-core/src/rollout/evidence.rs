@@ -1,6 +1,6 @@
 //! What the judges know about the requests to a new revision. It is stored with the rollout.
 
-use crate::analysis::judge::{Memory, Metric, Sides};
+use crate::analysis::judge::{Checkpoint, Metric, Sides};
 use crate::analysis::request_counts::Counts;
 use crate::time::ClusterTime;
 use crate::units::{counted, latency, percent};
@@ -23,7 +23,7 @@ pub struct Evidence {
     /// way.
     pub requests: Sides,
     /// The state of each metric's judge. Empty once the rollout has ended.
-    pub judges: BTreeMap<Metric, Memory>,
+    pub judges: BTreeMap<Metric, Checkpoint>,
     /// Why it's too early to accept the new revision. Each reason has a time limit.
     pub pending: Option<Pending>,
     /// The figures of both revisions, as far as the leader that stored this has seen them.
@@ -146,7 +146,7 @@ impl Evidence {
     /// The highest evidence of any metric.
     #[must_use]
     pub fn amount(&self) -> f64 {
-        self.judges.values().map(Memory::evidence).fold(0.0, f64::max)
+        self.judges.values().map(Checkpoint::evidence).fold(0.0, f64::max)
     }
 
     /// Describes the outliers: stable tasks that were worse than the others before the rollout, as sentences without a

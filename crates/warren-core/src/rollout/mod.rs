@@ -41,7 +41,7 @@ mod transition;
 mod wait;
 
 pub use analysis::unanalysed;
-pub(crate) use analysis::{EVIDENCE_EVERY, needs_requests, trial, watch};
+pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_steps};
 pub use data::{DataRisk, Migration, Mounts};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, PreStart, RevisionTasks};

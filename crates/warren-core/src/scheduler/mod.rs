@@ -226,7 +226,7 @@ pub(crate) fn eligible_nodes(state: &State, spec: &ServiceSpec) -> BTreeSet<Node
     let service = state.service_named(&spec.name);
     let tasks = service.into_iter().flat_map(|service| state.tasks_of(service.id));
     let serving: BTreeSet<NodeId> =
-        tasks.filter(|task| task.serves()).map(|task| task.node).collect();
+        tasks.filter(|task| task.is_routable()).map(|task| task.node).collect();
 
     let mut eligible = BTreeSet::new();
     for node in state.nodes().filter(|node| node.is_open()) {

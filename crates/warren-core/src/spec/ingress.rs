@@ -280,7 +280,7 @@ impl IngressRoute {
 
     /// Hostname and path, as in `shop.example/api`.
     #[must_use]
-    pub fn place(&self) -> String {
+    pub fn host_and_path(&self) -> String {
         let path = if self.path == "/" { "" } else { self.path.as_str() };
         format!("{}{path}", self.host)
     }
@@ -421,7 +421,7 @@ impl FromStr for IngressRoute {
 impl fmt::Display for IngressRoute {
     /// The inverse of [`FromStr`].
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{},to={}", self.place(), self.port.to)?;
+        write!(f, "{},to={}", self.host_and_path(), self.port.to)?;
         if self.tls != RouteTls::default() {
             write!(f, ",tls={}", self.tls)?;
         }

@@ -12,7 +12,7 @@ impl ServiceSpec {
                  published port or a virtual address",
             ),
             MetricSource::Scrape(target) => {
-                let port = self.serving_place(target).port_of(&self.template.ports);
+                let port = self.scrape_target(target).port_of(&self.template.ports);
                 port.is_none().then_some(
                     "is read from the tasks, and this service has no TCP port: write the port as in \
                      scrape=9100/metrics",
@@ -28,7 +28,7 @@ impl ServiceSpec {
     /// Where the tasks serve the metrics of `target`. If the service lists no TCP port, this is the first one that a
     /// published port or a route targets.
     #[must_use]
-    pub fn serving_place(&self, target: &ScrapeTarget) -> ScrapeTarget {
+    pub fn scrape_target(&self, target: &ScrapeTarget) -> ScrapeTarget {
         if target.port_of(&self.template.ports).is_some() {
             return target.clone();
         }
@@ -89,7 +89,7 @@ mod tests {
             let publish = publish.iter().map(|port| port.parse::<PublishedPort>().unwrap());
             let spec = ServiceSpec { publish: publish.collect(), ..service("web", 1) };
             let scrape: MetricSource = "scrape".parse().unwrap();
-            let place = spec.serving_place(&ScrapeTarget::default());
+            let place = spec.scrape_target(&ScrapeTarget::default());
             assert_eq!(place.port.is_none(), spec.obstacle_to(&scrape).is_some());
             place.to_string()
         };

@@ -370,12 +370,15 @@ impl ServiceSpec {
             route.check(&self.template).map_err(|error| error.within(&field))?;
 
             if self.routes[..i].iter().any(|other| other.is_at(&route.host, &route.path)) {
-                return Err(FieldError::new(field, format!("{} is listed twice", route.place())));
+                return Err(FieldError::new(
+                    field,
+                    format!("{} is listed twice", route.host_and_path()),
+                ));
             }
             if let Some(other) = self.routes[..i].iter().find(|other| other.conflicts_with(route)) {
                 let problem = format!(
                     "{} has tls={}: write the same, or tls=inherit",
-                    other.place(),
+                    other.host_and_path(),
                     other.tls
                 );
                 return Err(FieldError::new(field + ".tls", problem));

@@ -250,7 +250,7 @@ impl Image {
     /// Whether the process runtime might run this image, because it is a path or the plain hash of an executable or
     /// image.
     #[must_use]
-    pub fn may_be_program(&self) -> bool {
+    pub fn may_be_executable(&self) -> bool {
         self.0.starts_with('/') || self.0.starts_with("sha256:")
     }
 }

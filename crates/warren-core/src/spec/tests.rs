@@ -401,7 +401,10 @@ proptest! {
 #[test]
 fn route_uses_url_like_syntax() {
     let route: IngressRoute = "Shop.example/api/,tls=auto,max-body=1Mi".parse().unwrap();
-    assert_eq!((route.place(), route.path.as_str()), ("shop.example/api".to_owned(), "/api"));
+    assert_eq!(
+        (route.host_and_path(), route.path.as_str()),
+        ("shop.example/api".to_owned(), "/api")
+    );
     assert_eq!((&route.tls, route.port.to.to_string()), (&RouteTls::Auto, "http".to_owned()));
     for (wrong, why) in [
         ("", "is not a hostname: write it as in shop.example"),

@@ -61,7 +61,8 @@ impl State {
     /// Tells users what an accepted revision was seen to do, how its requests compared, and what was flagged.
     pub(super) fn note_verdict(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
         // Staying up is all that such a task has shown.
-        let is_running = self.tasks_of(id).any(|task| task.revision == rollout.to && task.serves());
+        let is_running =
+            self.tasks_of(id).any(|task| task.revision == rollout.to && task.is_routable());
         if is_running
             && !rollout.min_ready().is_zero()
             && rollout.smoke_summary.as_deref() == Some(smoke::NO_PORT)
@@ -70,7 +71,7 @@ impl State {
             self.edit_rollout(id, |rollout| rollout.smoke_summary = Some(summary));
         }
 
-        if self.service(id).is_some_and(|service| service.analysed().is_some()) {
+        if self.service(id).is_some_and(|service| service.analysed_rollout().is_some()) {
             let evidence = rollout.evidence.clone().unwrap_or_default();
             let flags = evidence.flags.iter().map(|flag| format!("flagged: {flag}"));
             for text in std::iter::once(evidence.summary()).chain(flags) {
@@ -88,7 +89,7 @@ impl State {
         text: String,
     ) -> Result<Applied, Rejection> {
         let is_watched = |service: &&Arc<Service>| {
-            service.released(now.at).is_some_and(|released| released.id == rollout_id)
+            service.watched_rollout(now.at).is_some_and(|released| released.id == rollout_id)
         };
         let stale = || Rejection::Stale(format!("{rollout_id} is no longer watched"));
         let old_service = Arc::clone(self.service(id).filter(is_watched).ok_or_else(stale)?);
@@ -167,7 +168,7 @@ impl State {
 
     /// Tells users at the end of a step which metrics had no data or failed, because neither counts as a pass.
     pub(super) fn note_missing_metrics(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
-        let service = self.service(id).filter(|service| service.measured().is_some());
+        let service = self.service(id).filter(|service| service.measured_rollout().is_some());
         let Some(service) = service else { return };
         let missing = MetricFacts::of(rollout, &service.spec, rollout.tallies()).missing(rollout);
         for text in missing {

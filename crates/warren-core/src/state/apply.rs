@@ -48,7 +48,7 @@ impl State {
     /// The state after `commands` at the time `at`. `None` if there are no commands. It is only for planning: refused
     /// commands change nothing, and the real time and the IDs of new objects will differ.
     #[must_use]
-    pub(crate) fn foresee(&self, commands: &[Command], at: ClusterTime) -> Option<Self> {
+    pub(crate) fn predict(&self, commands: &[Command], at: ClusterTime) -> Option<Self> {
         if commands.is_empty() {
             return None;
         }

@@ -24,7 +24,7 @@ impl State {
         let is_running = || {
             self.tasks_of(service.id).any(|task| {
                 task.revision == rollout.to
-                    && task.serves()
+                    && task.is_routable()
                     && !rollout.failed_slots.contains_key(&task.slot)
             })
         };

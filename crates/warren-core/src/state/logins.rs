@@ -27,7 +27,7 @@ impl State {
     }
 
     /// The logins that are sealed with a key other than the current one.
-    pub fn logins_sealed_before(&self) -> impl Iterator<Item = (&RegistryPrefix, &RegistryLogin)> {
+    pub fn logins_to_reseal(&self) -> impl Iterator<Item = (&RegistryPrefix, &RegistryLogin)> {
         self.logins().filter(|(_, login)| !self.has_current_seal(&login.password))
     }
 
@@ -51,7 +51,7 @@ impl State {
                 self.check_sealed(&password)?;
 
                 // Don't overwrite a password that an administrator has set in the meantime.
-                if self.logins_sealed_before().any(|(old, _)| *old == prefix) {
+                if self.logins_to_reseal().any(|(old, _)| *old == prefix) {
                     self.stored.logins[&prefix].password = password;
                 }
             }

@@ -293,12 +293,12 @@ mod tests {
         let (kind, body) = (FileKind::Secret, secret(1));
         let file = NewVersion { kind, name: name.clone(), body, bytes: 5, by };
         feed.apply(Command::CreateFile { file, labels: BTreeMap::new() }).unwrap();
-        assert_eq!(feed.state.sealed_before().count(), 0);
+        assert_eq!(feed.state.secrets_to_reseal().count(), 0);
         assert!(matches!(set_trust(&mut feed, 2, &[]), Err(Rejection::AlreadyInitialised)));
         assert!(matches!(set_trust(&mut feed, 2, &[7]), Err(Rejection::Stale(_))));
         set_trust(&mut feed, 2, &[1]).unwrap();
         assert_eq!(feed.state.join_tokens().len(), 0, "they pin the old CA");
-        let left: Vec<_> = feed.state.sealed_before().collect();
+        let left: Vec<_> = feed.state.secrets_to_reseal().collect();
         assert_eq!(left, [(&name, FileVersion(1), &secret(1))]);
         assert!(matches!(set_trust(&mut feed, 3, &[2]), Err(Rejection::NotNow(_))));
         let reseal = |seal| Command::ResealSecrets {
@@ -309,14 +309,14 @@ mod tests {
             }],
         };
         feed.apply(reseal(1)).unwrap();
-        assert_eq!(feed.state.sealed_before().count(), 1, "that is the old key");
+        assert_eq!(feed.state.secrets_to_reseal().count(), 1, "that is the old key");
         feed.apply(reseal(2)).unwrap();
-        assert_eq!(feed.state.sealed_before().count(), 0);
+        assert_eq!(feed.state.secrets_to_reseal().count(), 0);
         // Meanwhile, the secret was deleted and another one created with the same name.
         let (version, body) = (FileVersion(1), StoredContent(vec![2; SEAL_ID_BYTES + 9]));
         let late = Resealed { name: name.clone(), version, body };
         feed.apply(Command::ResealSecrets { secrets: vec![late] }).unwrap();
-        assert_eq!(feed.state.item(kind, &name).unwrap().versions[&version].body, secret(2));
+        assert_eq!(feed.state.stored_file(kind, &name).unwrap().versions[&version].body, secret(2));
         set_trust(&mut feed, 3, &[2]).unwrap();
     }
 

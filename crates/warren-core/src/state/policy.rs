@@ -44,7 +44,7 @@ impl State {
     pub fn violation(&self, template: &Template) -> Option<String> {
         let (policy, _) = self.image_policy()?;
         Subject::all(template).find_map(|subject| {
-            let why = match (self.verified(&subject.key()), policy.demand(subject)) {
+            let why = match (self.verified(&subject.key()), policy.required_rule(subject)) {
                 (Some(result), _) if result.is_warning => result.summary.clone(),
                 (Some(_), _) | (None, Ok(None)) => return None,
                 (None, Ok(Some(_))) => {

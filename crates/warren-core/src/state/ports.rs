@@ -50,7 +50,7 @@ impl State {
     fn check_routes(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         for route in &spec.routes {
             if let Some(name) =
-                route.secrets().find(|name| self.item(FileKind::Secret, name).is_none())
+                route.secrets().find(|name| self.stored_file(FileKind::Secret, name).is_none())
             {
                 return Err(Rejection::NoFile { kind: FileKind::Secret, name: name.clone() });
             }
@@ -60,7 +60,7 @@ impl State {
                 self.other_services(spec).find(|other| routes_of(other).any(is_same))
             {
                 let service = other.spec.name.clone();
-                return Err(Rejection::RouteTaken { route: route.place(), service });
+                return Err(Rejection::RouteTaken { route: route.host_and_path(), service });
             }
 
             for other in self.other_services(spec) {
@@ -70,10 +70,10 @@ impl State {
                     return Err(Rejection::NotNow(format!(
                         "{} has tls={}, but service {} serves {} with tls={}; all routes of a hostname share one \
                          setting, so give one of them tls=inherit",
-                        route.place(),
+                        route.host_and_path(),
                         route.tls,
                         other.spec.name,
-                        other_route.place(),
+                        other_route.host_and_path(),
                         other_route.tls
                     )));
                 }
@@ -116,7 +116,7 @@ impl State {
                      no other service, because people type their access tokens there: use another \
                      hostname for one of the two",
                     other.spec.name,
-                    other_route.place()
+                    other_route.host_and_path()
                 )));
             }
         }
@@ -225,7 +225,7 @@ fn check_redirects(
                 .collect();
             return Err(Rejection::NotNow(format!(
                 "route {} redirects in a loop, to {}, …: give one of these hostnames a route without a redirect",
-                first.place(),
+                first.host_and_path(),
                 hosts.join(", ")
             )));
         }

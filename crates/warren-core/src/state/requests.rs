@@ -50,7 +50,9 @@ impl State {
 
         match applied {
             Applied::Node { id } => self.node(*id).cloned().map(Record::Node),
-            Applied::File { kind, name } => self.item(*kind, name).cloned().map(Record::File),
+            Applied::File { kind, name } => {
+                self.stored_file(*kind, name).cloned().map(Record::File)
+            }
             Applied::Done
             | Applied::Service { .. }
             | Applied::Freeze { .. }

@@ -3,7 +3,7 @@
 use super::Now;
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{DataRisk, Kind, Phase, Rollout, Skip, watch};
+use crate::rollout::{DataRisk, Kind, Phase, Rollout, Skip, monitor_period};
 use crate::spec::{Analysis, HookPoint, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
 use crate::units::Weight;
@@ -79,7 +79,7 @@ pub(super) fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: T
     let is_enabled = begin.kind != Kind::Deploy && begin.settings.analysis.mode != Analysis::Off;
     let is_analysed = is_enabled && spec.is_analysed();
     if is_analysed {
-        begin.settings.monitor = watch(spec, &begin.settings, timings);
+        begin.settings.monitor = monitor_period(spec, &begin.settings, timings);
     }
     is_analysed
 }

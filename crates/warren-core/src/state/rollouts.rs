@@ -12,7 +12,7 @@ use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
     Abort, Back, Called, End, Kind, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Paused, Phase,
     ROLLOUTS_KEPT, Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation,
-    steps_of, trial,
+    steps_of, trial_steps,
 };
 use crate::spec::{HookPoint, RestartCondition, Strategy};
 use crate::units::Weight;
@@ -49,7 +49,7 @@ impl State {
         let compares =
             prepare_analysis(&service.spec, &mut begin, timings) && is_settled && !skips_comparison;
         if compares {
-            steps.extend(trial(&service.spec, timings));
+            steps.extend(trial_steps(&service.spec, timings));
         }
         if service.stable.is_none() {
             steps.clear();

@@ -44,7 +44,7 @@ impl State {
     }
 
     /// The sources whose credential is sealed with a key other than the current one.
-    pub fn sources_sealed_before(&self) -> impl Iterator<Item = &Arc<Source>> {
+    pub fn sources_to_reseal(&self) -> impl Iterator<Item = &Arc<Source>> {
         self.sources().filter(|source| !self.has_current_seal(&source.settings.credential))
     }
 

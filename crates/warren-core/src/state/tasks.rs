@@ -197,7 +197,7 @@ impl State {
                 continue;
             }
 
-            let was_routable = task.serves();
+            let was_routable = task.is_routable();
             task.desired = Desired::Stop { reason };
             let task = task.clone();
             if was_routable {

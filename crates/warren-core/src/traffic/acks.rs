@@ -46,7 +46,7 @@ pub fn settled_at(
     since: ClusterTime,
 ) -> ClusterTime {
     let timeout = SilenceDeadlines::of(state).given_up;
-    let cut_off = since.max(observed.told_from).after(timeout);
+    let cut_off = since.max(observed.publishes_from).after(timeout);
 
     let settled = state.nodes().filter_map(|node| match observed.nodes.get(&node.id) {
         Some(node_observed) => {
@@ -95,11 +95,12 @@ mod tests {
         let mut feed = Feed::cluster();
         let id = feed.node("n1");
         let node = NodeObserved { connected: true, heard: at(11), ..NodeObserved::default() };
-        let mut observed = Observed { since: at(10), told_from: at(20), ..Observed::default() };
+        let mut observed =
+            Observed { since: at(10), publishes_from: at(20), ..Observed::default() };
         observed.nodes.insert(id, node);
         let settled = |observed: &Observed| settled_at(&feed.state, observed, 7, at(9));
         assert_eq!(settled(&observed), at(30), "told at 20s, at the latest");
-        observed.told_from = at(15);
+        observed.publishes_from = at(15);
         assert_eq!(settled(&observed), at(25), "told earlier");
         if let Some(node) = observed.nodes.get_mut(&id) {
             node.acks.add(7, at(16));
@@ -112,7 +113,7 @@ mod tests {
         let at = |seconds: u64| ClusterTime::from_ms(seconds * 1000);
         let mut feed = Feed::cluster();
         let (quick, silent) = (feed.node("n1"), feed.node("n2"));
-        let mut observed = Observed { told_from: at(1), ..Observed::default() };
+        let mut observed = Observed { publishes_from: at(1), ..Observed::default() };
         for (id, heard, connected) in [(quick, 100, true), (silent, 95, false)] {
             let known = NodeObserved { connected, heard: at(heard), ..NodeObserved::default() };
             observed.nodes.insert(id, known);

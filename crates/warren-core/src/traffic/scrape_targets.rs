@@ -32,7 +32,7 @@ pub fn serving_tasks(state: &State) -> Vec<ServingTask> {
     for service in state.services() {
         let rollout = service.active_rollout().filter(|rollout| rollout.from.is_some());
         let default_target = ScrapeTarget::default();
-        let published_port = service.spec.serving_place(&default_target).port;
+        let published_port = service.spec.scrape_target(&default_target).port;
 
         for task in state.tasks_of(service.id).filter(|task| task.phase == TaskPhase::Running) {
             let revision = service.revisions.get(&task.revision);

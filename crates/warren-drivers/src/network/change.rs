@@ -98,7 +98,7 @@ pub enum Problem {
         device: String,
     },
     /// The backend requires encryption, but the other nodes do not know this node's key yet.
-    Untold,
+    KeyNotAnnounced,
     /// A peer's containers may only be reached with encryption, but one of the two nodes does not support it.
     NotEncrypted {
         /// The node.
@@ -153,7 +153,7 @@ impl fmt::Display for Problem {
                 "this machine has no WireGuard, which its network backend needs: load the kernel module wireguard, run \
                  a WireGuard program with the device {device}, or choose auto"
             ),
-            Self::Untold => write!(
+            Self::KeyNotAnnounced => write!(
                 f,
                 "other nodes do not know this node's WireGuard key yet: they learn it as soon as this node reaches \
                  a manager"
@@ -173,7 +173,7 @@ impl fmt::Display for Problem {
                 "node {node} has the same WireGuard key as another node, maybe from a copied data directory: delete \
                  pki/wireguard.key there and restart it"
             ),
-            Self::Failed { change, error } => write!(f, "{}: {error}", change.words()),
+            Self::Failed { change, error } => write!(f, "{}: {error}", change.describe()),
         }
     }
 }
@@ -208,7 +208,7 @@ impl Change {
 
     /// A human-readable description of the change.
     #[must_use]
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             Self::AllowForwarding => "enabling IP forwarding".into(),
             Self::WriteRules(_) => "writing the firewall rules of the pool".into(),

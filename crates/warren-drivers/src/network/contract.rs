@@ -297,7 +297,7 @@ pub async fn encrypted_or_not_at_all(stage: Stage) -> Checked {
     desired.wireguard = None;
     desired.backend = Backend::WireGuard;
     let untold = reconciled(&stage, Some(&desired)).await?;
-    check(untold.problems == [Problem::Untold], "nobody knows this node's key", &untold)?;
+    check(untold.problems == [Problem::KeyNotAnnounced], "nobody knows this node's key", &untold)?;
     let actual = read(&stage).await?;
     check(actual.wireguard.is_none() && actual.routes.len() == 1, "nobody is reached", &actual)?;
     tears_down_cleanly(&stage).await

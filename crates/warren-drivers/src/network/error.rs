@@ -6,12 +6,12 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NetworkError {
     /// This machine lacks something that Warren needs.
-    #[error("this machine has no {what}: {way_out}")]
+    #[error("this machine has no {what}: {remedy}")]
     Unsupported {
         /// What is missing, as in `vxlan`.
         what: String,
         /// What to do about it.
-        way_out: String,
+        remedy: String,
     },
     /// The kernel, or a tool that configures it, refused the request.
     #[error("{what}: {why}")]
@@ -35,7 +35,7 @@ impl NetworkError {
     pub(super) fn no_wireguard() -> Self {
         Self::Unsupported {
             what: "WireGuard".into(),
-            way_out: "load the kernel module wireguard, or run a program such as wireguard-go"
+            remedy: "load the kernel module wireguard, or run a program such as wireguard-go"
                 .into(),
         }
     }
@@ -43,7 +43,7 @@ impl NetworkError {
     pub(super) fn no_vxlan() -> Self {
         Self::Unsupported {
             what: "vxlan".into(),
-            way_out: "load the kernel module vxlan, or choose host-gw if all nodes are on one link"
+            remedy: "load the kernel module vxlan, or choose host-gw if all nodes are on one link"
                 .into(),
         }
     }

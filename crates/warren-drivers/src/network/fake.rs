@@ -106,5 +106,8 @@ pub(super) fn make(state: &mut Actual, change: &Change) -> Result<(), NetworkErr
 }
 
 fn refused(change: &Change) -> NetworkError {
-    NetworkError::Refused { what: change.words(), why: "there is no such device or address".into() }
+    NetworkError::Refused {
+        what: change.describe(),
+        why: "there is no such device or address".into(),
+    }
 }

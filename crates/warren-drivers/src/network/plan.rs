@@ -167,7 +167,7 @@ fn overlap(pool: Ipv4Net, desired: &DesiredNetwork, actual: &Actual) -> Option<I
 /// The problem that prevents all connections, if the backend requires encryption.
 fn without_wireguard(desired: &DesiredNetwork, actual: &Actual) -> Option<Problem> {
     match (desired.backend, desired.wireguard) {
-        (Backend::WireGuard, None) if actual.has_wireguard => Some(Problem::Untold),
+        (Backend::WireGuard, None) if actual.has_wireguard => Some(Problem::KeyNotAnnounced),
         (Backend::WireGuard, None) => {
             Some(Problem::NoWireGuard { device: desired.owner.wireguard() })
         }

@@ -208,7 +208,8 @@ proptest! {
             let named = plan.problems.iter().any(|problem| matches!(problem,
                 Problem::NotOnLink { node, .. } | Problem::Taken { node, .. } | Problem::BadSubnet { node, .. }
                     | Problem::NotEncrypted { node, .. } | Problem::SameKey { node } if *node == peer.node))
-                || plan.problems.iter().any(|problem| matches!(problem, Problem::NoWireGuard { .. } | Problem::Untold));
+                || plan.problems.iter().any(|problem| matches!(problem,
+                    Problem::NoWireGuard { .. } | Problem::KeyNotAnnounced));
             let reached = match after.routes.get(&peer.subnet).map(|route| route.hop) {
                 Some(Hop::Direct(_)) => true,
                 Some(Hop::Tunnel(end)) => {

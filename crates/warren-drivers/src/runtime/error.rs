@@ -1,7 +1,7 @@
 //! Container runtime errors.
 
 use std::time::Duration;
-use warren_core::objects::volume::missing;
+use warren_core::objects::volume::missing_message;
 use warren_core::spec::VolumeName;
 
 /// Why a runtime call failed, and what the user can do.
@@ -38,7 +38,7 @@ pub enum RuntimeError {
         why: String,
     },
     /// A volume with data no longer exists.
-    #[error("{}", missing(.name))]
+    #[error("{}", missing_message(.name))]
     VolumeMissing {
         /// The volume.
         name: VolumeName,

@@ -115,7 +115,7 @@ impl ConnectionLimit {
     }
 
     /// Records that the connection presented the certificate of `node`.
-    pub fn is_node(&mut self, id: u64, node: &str) {
+    pub fn mark_as_node(&mut self, id: u64, node: &str) {
         let Some((owner, _)) = self.connections.get_mut(&id) else { return };
         let node = Owner::Node(node.to_owned());
         let guest = std::mem::replace(owner, node.clone());
@@ -143,7 +143,7 @@ impl ConnectionLimit {
     }
 
     /// Closes idle connections, and unauthenticated ones whose calls never finish. Returns how many it closed.
-    pub fn cut_idle(&mut self, now: Instant) -> usize {
+    pub fn close_idle(&mut self, now: Instant) -> usize {
         let idle = self.connections.iter().filter(|(_, (owner, connection))| {
             let activity = connection.activity(now);
             let timeout = match (owner, activity.busy, activity.called) {
@@ -164,7 +164,7 @@ impl ConnectionLimit {
     }
 
     /// Returns the number of evictions since the last call.
-    pub fn take_displaced(&mut self) -> usize {
+    pub fn take_evictions(&mut self) -> usize {
         std::mem::take(&mut self.displaced)
     }
 
@@ -278,7 +278,7 @@ mod tests {
         enter();
         assert_eq!(cut(&mine), [false, true, false]);
         assert!(!other.ends().is_cancelled());
-        assert_eq!((connection_limit.count(), connection_limit.take_displaced()), ((0, 4), 1));
+        assert_eq!((connection_limit.count(), connection_limit.take_evictions()), ((0, 4), 1));
         drop(busy);
         connection_limit.enter(from(1), now);
         assert!(mine[0].ends().is_cancelled(), "its call is over");
@@ -323,7 +323,7 @@ mod tests {
         let mut connection_limit = ConnectionLimit::new(LIMITS);
         let mut enter = |node: &str| {
             let (id, connection) = connection_limit.enter(from(1), now);
-            connection_limit.is_node(id, node);
+            connection_limit.mark_as_node(id, node);
             (connection, connection_limit.count())
         };
         let (good, _) = enter("n1");
@@ -341,11 +341,11 @@ mod tests {
         let now = Instant::now();
         let mut connection_limit = ConnectionLimit::new(LIMITS);
         let (node, _) = connection_limit.enter(from(1), now);
-        connection_limit.is_node(node, "n1");
+        connection_limit.mark_as_node(node, "n1");
         let (guest, _) = connection_limit.enter(from(2), now);
         connection_limit.leave(node);
         connection_limit.leave(guest);
-        connection_limit.is_node(guest, "n1");
+        connection_limit.mark_as_node(guest, "n1");
         assert_eq!(connection_limit.count(), (0, 0));
         assert!(connection_limit.guests.of.is_empty() && connection_limit.nodes.of.is_empty());
     }
@@ -357,9 +357,9 @@ mod tests {
         let (_, silent) = connection_limit.enter(from(1), now);
         let (_, called) = connection_limit.enter(from(1), now);
         let (node, at_work) = connection_limit.enter(from(1), now);
-        connection_limit.is_node(node, "n1");
+        connection_limit.mark_as_node(node, "n1");
         let (node, hung) = connection_limit.enter(from(1), now);
-        connection_limit.is_node(node, "n2");
+        connection_limit.mark_as_node(node, "n2");
         let (_, follows) = connection_limit.enter(from(2), now);
         let (_, reads_nothing) = connection_limit.enter(from(2), now);
         follows.mark_known();
@@ -367,7 +367,7 @@ mod tests {
         drop((called.call(), at_work.call()));
         let later = Instant::now();
         let cut = |connection_limit: &mut ConnectionLimit, after| {
-            connection_limit.cut_idle(later + after)
+            connection_limit.close_idle(later + after)
         };
         assert_eq!(cut(&mut connection_limit, FIRST_CALL_TIME_MAX), 1);
         assert!(silent.ends().is_cancelled());

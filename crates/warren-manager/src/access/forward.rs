@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 use tower::ServiceExt;
 use warren_core::id::NodeId;
-use warren_wire::channel::{Dialer, HangUp};
+use warren_wire::channel::{Dialer, ShutdownGuard};
 use warren_wire::pki::Fingerprint;
 use warren_wire::status::ApiError;
 
@@ -124,7 +124,7 @@ impl Forward {
         &self,
         node: NodeId,
         address: &str,
-    ) -> Option<(Channel, (HangUp, OwnedSemaphorePermit))> {
+    ) -> Option<(Channel, (ShutdownGuard, OwnedSemaphorePermit))> {
         let permit = Arc::clone(&self.execs).try_acquire_owned().ok()?;
         let (channel, hang_up) = self.dialer.connect_to_manager(node, address).await.ok()?;
         Some((channel, (hang_up, permit)))

@@ -256,7 +256,7 @@ mod tests {
     use std::time::{Instant, SystemTime};
     use warren_wire::internal::Hello;
     use warren_wire::pki::{
-        Authority, CERTIFICATE_LIFE, CertificateRequest, NodeKey, Subject, from_pem,
+        Authority, CERTIFICATE_LIFETIME, CertificateRequest, NodeKey, Subject, from_pem,
     };
 
     #[test]
@@ -270,7 +270,7 @@ mod tests {
         let ca = Authority::generate("7", SystemTime::now()).unwrap();
         let request = CertificateRequest::parse(&worker.request().unwrap()).unwrap();
         let subject = Subject { node: "n1".to_owned(), manager: true };
-        let forged = ca.sign(&request, &subject, SystemTime::now(), CERTIFICATE_LIFE).unwrap();
+        let forged = ca.sign(&request, &subject, SystemTime::now(), CERTIFICATE_LIFETIME).unwrap();
         let peer = Some(warren_wire::pki::peer_of(&from_pem(&forged).unwrap()).unwrap());
         let connection = Connection::new(([127, 0, 0, 1], 7400).into(), Instant::now());
         let mut extensions = Extensions::new();

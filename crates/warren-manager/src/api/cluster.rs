@@ -222,7 +222,7 @@ impl Api {
         let mut ready_tasks = 0_u32;
         for task in tasks.filter(|task| task.is_live()) {
             live_tasks = live_tasks.saturating_add(1);
-            if task.serves() && sources.observed.is_ready(task.id) {
+            if task.is_routable() && sources.observed.is_ready(task.id) {
                 ready_tasks += 1;
             }
         }

@@ -52,7 +52,7 @@ impl Files for Api {
         let work = Box::pin(async move {
             let kind = file::kind("kind", kind)?;
             let state = self.linearizable_read().await?.state;
-            let files = state.items(kind).map(|item| file::info(&state, item)).collect();
+            let files = state.stored_files(kind).map(|item| file::info(&state, item)).collect();
             Ok(v1::ListFilesResponse { files })
         });
         self.call("ListFiles", CALL_TIMEOUT, work).await
@@ -114,7 +114,7 @@ impl Api {
 
         self.write_sealed(&author, || {
             let state = self.state();
-            let item = state.item(kind, &name).ok_or_else(|| missing(kind, &name))?;
+            let item = state.stored_file(kind, &name).ok_or_else(|| missing(kind, &name))?;
             let version = FileVersion(item.newest.0.saturating_add(1));
             let body = self.manager.secrets.seal_file(kind, &name, version, &content)?;
             let file = NewVersion { kind, name: name.clone(), body, bytes, by: author.by.clone() };
@@ -147,7 +147,7 @@ impl Api {
     ) -> Result<v1::GetFileResponse, ApiError> {
         let (kind, name) = parse_name(request.kind, &request.name)?;
         let state = self.linearizable_read().await?.state;
-        let item = state.item(kind, &name).ok_or_else(|| missing(kind, &name))?;
+        let item = state.stored_file(kind, &name).ok_or_else(|| missing(kind, &name))?;
 
         let version = match request.version {
             0 => item.newest,

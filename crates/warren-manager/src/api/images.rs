@@ -80,7 +80,7 @@ fn nodes_serving(state: &State, matches: impl Fn(&Service) -> bool) -> BTreeSet<
     let mut nodes = BTreeSet::new();
     for service in state.services().filter(|service| matches(service)) {
         for task in state.tasks_of(service.id) {
-            if task.revision == service.current && task.serves() {
+            if task.revision == service.current && task.is_routable() {
                 nodes.insert(task.node);
             }
         }

@@ -224,7 +224,7 @@ impl Api {
             self.manager.metric_client.query(state, query)
         });
         let queries: Vec<_> = queries.collect();
-        join_all(queries).await.into_iter().map(MetricResponse::in_full).collect()
+        join_all(queries).await.into_iter().map(MetricResponse::into_detailed_sample).collect()
     }
 
     /// A ready task of the stable version, and its node.
@@ -236,7 +236,7 @@ impl Api {
     ) -> Option<(NodeId, TaskId)> {
         let published = self.manager.published.borrow().clone()?;
         let is_ready = |task: &&Arc<Task>| {
-            task.revision == stable && task.serves() && published.observed.is_ready(task.id)
+            task.revision == stable && task.is_routable() && published.observed.is_ready(task.id)
         };
         state.tasks_of(service.id).find(is_ready).map(|task| (task.node, task.id))
     }

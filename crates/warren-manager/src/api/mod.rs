@@ -156,8 +156,8 @@ impl Snapshot {
             observed,
             report,
             now: self.now,
-            leads: self.published.is_some(),
-            deploys: self.may_deploy,
+            is_leader: self.published.is_some(),
+            may_deploy: self.may_deploy,
         }
     }
 

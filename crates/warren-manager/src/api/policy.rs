@@ -105,7 +105,9 @@ impl Api {
 
         let mut commands = Vec::new();
         for subject in Subject::all(template) {
-            if is_already_admitted(&state, service, subject) || policy.demand(subject) == Ok(None) {
+            if is_already_admitted(&state, service, subject)
+                || policy.required_rule(subject) == Ok(None)
+            {
                 continue;
             }
 
@@ -148,7 +150,7 @@ impl Api {
         policy: &ImagePolicy,
         subject: Subject<'_>,
     ) -> Verification {
-        let rule = match policy.demand(subject) {
+        let rule = match policy.required_rule(subject) {
             Ok(Some(rule)) => rule,
             Ok(None) => {
                 let result = Ok("allowed without a signature".to_owned());

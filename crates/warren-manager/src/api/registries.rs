@@ -8,7 +8,7 @@ use warren_core::command::Command;
 use warren_core::objects::registry::{LOGIN_REJECTED, LoginChange, RegistryLogin, RegistryPrefix};
 use warren_core::objects::task::Task;
 use warren_core::time::millis;
-use warren_wire::convert::{text, words};
+use warren_wire::convert::{text, validate_text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::{internal, v1};
 
@@ -62,7 +62,7 @@ impl Api {
     ) -> Result<Written, ApiError> {
         let v1::SetRegistryLoginRequest { prefix, username, password, skip_check } = request;
         let prefix: RegistryPrefix = text("prefix", &prefix)?;
-        words("username", &username, 256)?;
+        validate_text("username", &username, 256)?;
         if username.is_empty() {
             return Err(ApiError::field("username", "is empty"));
         }

@@ -23,7 +23,7 @@ use warren_core::scheduler::{check_constraints, choose_homes};
 use warren_core::spec::{
     AppName, FileKind, FileName, FileVersion, Mode, ROUTES_MAX, ServiceSpec, Template, VolumeName,
 };
-use warren_wire::convert::{file, text, words};
+use warren_wire::convert::{file, text, validate_text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -139,7 +139,7 @@ impl Api {
         principal: &Principal,
     ) -> Result<Command, ApiError> {
         let Prepared { app, before, state, .. } = &prepared;
-        if let Some(release) = state.app(app)?.live() {
+        if let Some(release) = state.app(app)?.active_release() {
             for step in &release.steps {
                 let spec = &step.member.spec;
                 let current = before.service_named(&spec.name).map(|service| &service.spec);
@@ -199,7 +199,7 @@ impl Api {
         let before = self.state();
         let mut after = State::clone(&before);
         try_on(&mut after, rollback.clone())?;
-        let Some(release) = after.app(app)?.live() else { return Ok(()) };
+        let Some(release) = after.app(app)?.active_release() else { return Ok(()) };
 
         let current_service = |name| {
             before.service_named(name).filter(|service| !service.deleting).map(AsRef::as_ref)
@@ -235,7 +235,7 @@ impl Api {
         self.may_change_file(principal, state, kind, &name)?;
 
         let secrets = &self.manager.secrets;
-        let existing = state.item(kind, &name).cloned();
+        let existing = state.stored_file(kind, &name).cloned();
         if let Some(existing) = &existing {
             for (version, stored) in existing.versions.iter().rev() {
                 if *secrets.unseal_file(kind, &name, *version, &stored.body)? == upload.content {
@@ -352,7 +352,7 @@ impl Api {
 fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<AppName, ApiError> {
     let app: AppName = text("app", &request.app)?;
     super::rollouts::check_reason("reason", &request.reason)?;
-    words("project", &request.project, 256)?;
+    validate_text("project", &request.project, 256)?;
     Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
     Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
 
@@ -380,7 +380,7 @@ fn check_runtime(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
 fn check_owner(state: &State, app: &AppName, upload: &v1::Upload) -> Result<(), ApiError> {
     let kind = file::kind("uploads.kind", upload.kind)?;
     let name = text("uploads.name", &upload.name)?;
-    if state.item(kind, &name).is_none_or(|file| file.belongs_to(app)) {
+    if state.stored_file(kind, &name).is_none_or(|file| file.belongs_to(app)) {
         return Ok(());
     }
     let message = format!(

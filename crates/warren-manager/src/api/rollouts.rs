@@ -302,5 +302,5 @@ fn promotion(request: &v1::PromoteRolloutRequest) -> Result<Promotion, ApiError>
 
 /// Checks the length of a string that's stored with a rollout.
 pub(super) fn check_reason(field: &str, text: &str) -> Result<(), ApiError> {
-    Ok(convert::words(field, text, REASON_BYTES_MAX)?)
+    Ok(convert::validate_text(field, text, REASON_BYTES_MAX)?)
 }

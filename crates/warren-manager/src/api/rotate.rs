@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use warren_core::command::Command;
 use warren_core::objects::node::Node;
 use warren_core::objects::service::Actor;
-use warren_wire::pki::{ca_key, hex, made_at, sha256};
+use warren_wire::pki::{ca_key, hex, issued_at, sha256};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -38,7 +38,7 @@ impl Api {
         let secret_count = state.left_to_reseal();
         // Report no rotation time for the cluster's first CA, whose `seal_key` is empty because it replaced none.
         let rotated_trust = state.trust().filter(|trust| !trust.seal_key.is_empty());
-        let rotated_at = rotated_trust.and_then(|trust| made_at(&trust.authority).ok());
+        let rotated_at = rotated_trust.and_then(|trust| issued_at(&trust.authority).ok());
         let rotated_at = rotated_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
 
         Ok(v1::RotateCaResponse {

@@ -62,7 +62,7 @@ pub(super) fn explain(
     let (place, tls) = match &route.ingress {
         Some(ingress) => {
             let routes = snapshot.state.services().flat_map(|service| &service.spec.routes);
-            (ingress.place(), RouteTls::of_host(&ingress.host, routes).to_string())
+            (ingress.host_and_path(), RouteTls::of_host(&ingress.host, routes).to_string())
         }
         None => (String::new(), String::new()),
     };

@@ -104,7 +104,10 @@ impl Object {
         let may_have =
             |name: &str, is_free: bool| scope.has_object(name) || (is_free && !name.contains('_'));
         let may_read = |kind, name: &FileName| {
-            may_have(name.as_str(), state.item(kind, name).is_some_and(|file| file.belongs_to(app)))
+            may_have(
+                name.as_str(),
+                state.stored_file(kind, name).is_some_and(|file| file.belongs_to(app)),
+            )
         };
         let mut others = state.services().filter(|service| service.app.as_ref() != Some(app));
 

@@ -18,7 +18,7 @@ use warren_core::objects::source::{Source, SourceChange, SourceSettings};
 use warren_core::spec::{AppName, Image, PinnedImage, PullPolicy, SPAN_MAX};
 use warren_core::units::Span;
 use warren_outbound::git::Repository;
-use warren_wire::convert::{text, words};
+use warren_wire::convert::{text, validate_text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, PlannedAction, ReleaseStatus, SourceAction, SourceState};
 use zeroize::Zeroizing;
@@ -206,7 +206,7 @@ impl Api {
         request: v1::AddSourceRequest,
     ) -> Result<CheckedSettings, ApiError> {
         let login = request.login;
-        words("login", &login, 16 << 10)?;
+        validate_text("login", &login, 16 << 10)?;
         let mut settings = SourceSettings {
             url: request.url,
             branch: request.branch,

@@ -90,7 +90,7 @@ fn render(state: &State, service: &Service, rates: Rates) -> WatchTrafficRespons
     let Rates { nodes, mut revisions } = rates;
     // Revisions without requests are shown as well.
     let split = service.split.weights.iter().map(|(revision, _)| *revision);
-    let serving = state.tasks_of(service.id).filter(|task| task.serves());
+    let serving = state.tasks_of(service.id).filter(|task| task.is_routable());
     for revision in split.chain(serving.map(|task| task.revision)) {
         revisions.entry(revision).or_default();
     }

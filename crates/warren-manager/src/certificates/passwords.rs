@@ -46,7 +46,7 @@ pub(crate) fn in_use(state: &State) -> impl Iterator<Item = &FileName> {
 }
 
 fn newest<'s>(state: &'s State, name: &FileName) -> Option<(FileVersion, &'s StoredContent)> {
-    let secret = state.item(FileKind::Secret, name)?;
+    let secret = state.stored_file(FileKind::Secret, name)?;
     Some((secret.newest, &secret.versions.get(&secret.newest)?.body))
 }
 

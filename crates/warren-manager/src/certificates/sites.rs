@@ -90,7 +90,7 @@ fn source<'a>(state: &'a State, host: &RouteHost, tls: &RouteTls) -> Option<&'a 
         RouteTls::Inherit | RouteTls::Off => None,
         RouteTls::Auto => Some(&state.host_certificate(host)?.issued.as_ref()?.key),
         RouteTls::Secret(name) => {
-            let secret = state.item(FileKind::Secret, name)?;
+            let secret = state.stored_file(FileKind::Secret, name)?;
             secret.versions.get(&secret.newest).map(|content| &content.body)
         }
     }
@@ -109,7 +109,7 @@ pub(crate) fn open(
     let refuse = |why: String| ApiError::new(Code::FailedPrecondition, why);
     match tls {
         RouteTls::Secret(name) => {
-            let secret = state.item(FileKind::Secret, name).ok_or_else(|| {
+            let secret = state.stored_file(FileKind::Secret, name).ok_or_else(|| {
                 refuse(format!(
                     "there is no secret {name}: `warren secret create {name}` creates it, with the certificate and \
                      its private key"

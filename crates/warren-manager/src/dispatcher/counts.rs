@@ -30,8 +30,9 @@ impl Dispatcher {
         let state = Arc::clone(&self.state);
         let now = self.raft.now();
         let analysed = state.services().filter(|service| service.needs_counts());
-        let is_released =
-            |service: &&Arc<Service>| service.spec.is_proxied() && service.released(now).is_some();
+        let is_released = |service: &&Arc<Service>| {
+            service.spec.is_proxied() && service.watched_rollout(now).is_some()
+        };
         let counted = analysed.chain(state.services().filter(is_released)).take(ANALYSED_MAX);
         let counted = counted.map(|service| service.spec.name.to_string());
 
@@ -49,7 +50,7 @@ impl Dispatcher {
         // Renumber a service when a rollout or a baseline starts, because each needs the history as of its start.
         let old_analysed = std::mem::take(&mut self.analysed);
         for service in state.services() {
-            let rollout_start = service.analysed().map(|rollout| rollout.started);
+            let rollout_start = service.analysed_rollout().map(|rollout| rollout.started);
             let baseline_start = service.baseline.as_ref().map(|baseline| baseline.since);
             for start in rollout_start.into_iter().chain(baseline_start) {
                 self.analysed.insert((service.id, start));
@@ -124,7 +125,7 @@ impl Dispatcher {
         });
         self.outputs.watched.add(node, &counts, self.raft.now());
         self.outputs.watched.recent().add(&self.state, &counts, self.raft.now());
-        self.observer.counted(&self.state, node, counts, self.raft.now());
+        self.observer.record_requests(&self.state, node, counts, self.raft.now());
     }
 
     /// Judges new versions by request counts, task metrics and query results, once per cell.
@@ -142,10 +143,10 @@ impl Dispatcher {
 
         let now = self.raft.now();
         while let Some((query, response)) = self.metric_queries.next_response() {
-            self.observer.answered(&self.state, &query, response, now);
+            self.observer.record_response(&self.state, &query, response, now);
         }
         self.observer.judge(&self.state, now);
-        self.metric_queries.start(&self.state, self.observer.questions(&self.state, now));
+        self.metric_queries.start(&self.state, self.observer.due_queries(&self.state, now));
         rollout_metrics::analysed(self.observer.observed());
     }
 }

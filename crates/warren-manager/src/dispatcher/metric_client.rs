@@ -30,8 +30,10 @@ impl MetricClient {
         let servers = Arc::clone(&self.servers);
         async move {
             match secret {
-                Ok(secret) => servers.ask(&query, secret.as_deref().map(String::as_str)).await,
-                Err(why) => MetricResponse { sample: Sample::Error(why), said: String::new() },
+                Ok(secret) => servers.query(&query, secret.as_deref().map(String::as_str)).await,
+                Err(why) => {
+                    MetricResponse { sample: Sample::Error(why), server_message: String::new() }
+                }
             }
         }
     }
@@ -43,7 +45,7 @@ impl MetricClient {
         query: &MetricQuery,
     ) -> Result<Option<Zeroizing<String>>, String> {
         let Some(name) = &query.secret else { return Ok(None) };
-        let secret = state.item(FileKind::Secret, name);
+        let secret = state.stored_file(FileKind::Secret, name);
         let newest =
             secret.and_then(|secret| Some((secret.newest, secret.versions.get(&secret.newest)?)));
         let (version, content) = newest.ok_or_else(|| format!("there is no secret {name}"))?;

@@ -311,7 +311,7 @@ impl Dispatcher {
             SessionEvent::Arrival(arrival) => self.handle_arrival(arrival),
             SessionEvent::Message { node, session, report } => {
                 if self.is_current_session(node, session) {
-                    self.observer.heard(node, self.raft.now());
+                    self.observer.record_heartbeat(node, self.raft.now());
                     self.handle_report(node, *report);
                 }
             }
@@ -393,7 +393,7 @@ impl Dispatcher {
     /// Sends this round's output: traffic changes first, then everything else.
     fn perform(&mut self) {
         self.judge();
-        let touched = self.observer.touched();
+        let touched = self.observer.take_touched();
         self.traffic.touch(touched);
         self.publish_traffic();
         self.send_managers();
@@ -405,7 +405,7 @@ impl Dispatcher {
     /// Publishes what agents reported. Heartbeats alone do not wake the receivers, and are only published from time to
     /// time.
     fn publish_observed(&mut self) {
-        let news = self.observer.news();
+        let news = self.observer.take_changed();
         if !news && self.published_at.elapsed() < PUBLISH_INTERVAL {
             return;
         }
@@ -493,7 +493,7 @@ impl Dispatcher {
     fn close(&mut self, node: NodeId, why: Closed) {
         let Some(session) = self.sessions.remove(&node) else { return };
         session.reader.abort();
-        self.observer.connected(node, false);
+        self.observer.set_connected(node, false);
         metrics::warren_sessions_closed_total(why.label()).increment(1);
         metrics::warren_sessions().set(self.sessions.len() as f64);
     }

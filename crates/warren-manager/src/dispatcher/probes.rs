@@ -5,7 +5,7 @@ use super::Dispatcher;
 use crate::metrics;
 use tokio::time::Instant;
 use warren_core::id::NodeId;
-use warren_core::lease::probe::{self, Ask};
+use warren_core::lease::probe::{self, ProbeRequest};
 use warren_core::time::ClusterTime;
 use warren_wire::internal;
 use warren_wire::internal::manager_message::Message as ToAgent;
@@ -25,7 +25,7 @@ impl Dispatcher {
         let now = self.raft.now();
         let own_node = self.raft.status().node;
         let due = probe::due(&self.state, self.observer.observed(), now, leases, own_node);
-        for Ask { suspect, address, peers } in due {
+        for ProbeRequest { suspect, address, peers } in due {
             let Some(key) = self.state.node(suspect).map(|node| node.key.clone()) else { continue };
             metrics::warren_probes_total("asked").increment(peers.len() as u64);
             for peer in &peers {
@@ -37,7 +37,7 @@ impl Dispatcher {
                 };
                 self.send(*peer, ToAgent::Probe(request));
             }
-            self.observer.asked(suspect, peers, now);
+            self.observer.record_probe_request(suspect, peers, now);
         }
     }
 
@@ -48,7 +48,7 @@ impl Dispatcher {
         response: (NodeId, ClusterTime),
         reached: bool,
     ) {
-        if self.observer.probed(suspect, response, reached) {
+        if self.observer.record_probe_result(suspect, response, reached) {
             let outcome = if reached { "reached" } else { "missed" };
             metrics::warren_probes_total(outcome).increment(1);
         }

@@ -63,7 +63,7 @@ mod tests {
     use warren_core::id::{RevisionNumber, RolloutId};
     use warren_core::spec::{FileName, ServiceName};
     use warren_core::units::Weight;
-    use warren_outbound::hook::fake::Answer;
+    use warren_outbound::hook::fake::ScriptedResponse;
     use warren_outbound::metric_server::TIMEOUT;
     use warren_outbound::metric_server::fake::FakeMetricServers;
 
@@ -88,7 +88,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn queries_to_hung_servers_are_deduplicated_and_bounded() {
         let servers = FakeMetricServers::default();
-        servers.script.respond("/score", [Answer::Hang]);
+        servers.script.respond("/score", [ScriptedResponse::Hang]);
         let (mut questions, state) = (questions(&servers), State::default());
         let all: Vec<_> = (0..OPEN_MAX + 7).map(|i| question(&format!("/{i}"))).collect();
         let asked = || servers.script.heard().borrow().len();

@@ -38,11 +38,11 @@ impl Dispatcher {
                 usage,
                 task_usage,
             } => {
-                self.observer.used(node, usage, task_usage);
+                self.observer.record_usage(node, usage, task_usage);
                 self.handle_traffic_applied(node, traffic_epoch, &[]);
-                self.observer.reported_problems(node, problems, runtime_down);
-                self.observer.reported_paths(node, paths);
-                self.observer.signed_by(node, signer);
+                self.observer.record_problems(node, problems, runtime_down);
+                self.observer.record_paths(node, paths);
+                self.observer.record_signer(node, signer);
 
                 // Resync first: an acknowledgment without an `AssignmentSnapshot` before it tells the node that its
                 // assignments are correct.
@@ -55,15 +55,17 @@ impl Dispatcher {
             AgentReport::TrafficApplied { epoch, drained } => {
                 self.handle_traffic_applied(node, epoch, &drained);
             }
-            AgentReport::CertificatesApplied(digest) => self.observer.certified(node, digest),
+            AgentReport::CertificatesApplied(digest) => {
+                self.observer.record_certificates(node, digest)
+            }
             AgentReport::Requests(counts) => self.handle_counts(node, counts),
             AgentReport::Metrics(samples) => {
-                self.observer.read(&self.state, node, samples, self.raft.now());
+                self.observer.record_task_metrics(&self.state, node, samples, self.raft.now());
             }
             AgentReport::History { service, history } => {
                 self.outputs.watched.remember(node, &service, history.per_second());
                 let now = self.raft.now();
-                self.observer.remembered(&self.state, node, (&service, &history), now);
+                self.observer.record_history(&self.state, node, (&service, &history), now);
             }
         }
     }

@@ -334,11 +334,11 @@ impl Dispatcher {
         self.sessions.insert(node, session);
         metrics::warren_sessions().set(self.sessions.len() as f64);
 
-        self.observer.connected(node, true);
+        self.observer.set_connected(node, true);
         let may_be_entry = self.state.node(node).is_some_and(|node| node.may_be_entry_point());
         let is_entry = hello.ingress && may_be_entry;
         self.observer.set_ingress(node, is_entry);
-        self.observer.heard(node, self.raft.now());
+        self.observer.record_heartbeat(node, self.raft.now());
         tracing::info!(%node, session = id, hostname = hello.hostname, "session opened");
 
         self.welcome(node);

@@ -14,7 +14,7 @@ use tonic::{Code, Request, Response, Status};
 use warren_core::State;
 use warren_core::command::{Applied, Command};
 use warren_core::id::NodeId;
-use warren_core::objects::credentials::{Trust, clocks_apart};
+use warren_core::objects::credentials::{Trust, clock_skew_error};
 use warren_core::objects::node::{Availability, Role};
 use warren_core::objects::service::Actor;
 use warren_core::time::WallTime;
@@ -24,7 +24,7 @@ use warren_wire::convert::managers::render;
 use warren_wire::internal;
 use warren_wire::internal::membership_server::{Membership, MembershipServer};
 use warren_wire::pki::{
-    Authority, CERTIFICATE_LIFE, CertificateRequest, Fingerprint, SealKey, SealKeys, Subject,
+    Authority, CERTIFICATE_LIFETIME, CertificateRequest, Fingerprint, SealKey, SealKeys, Subject,
     TokenSecret, TrustError, to_pem,
 };
 use warren_wire::status::ApiError;
@@ -111,7 +111,7 @@ impl NodeCa {
         let buckets = NodeBuckets::new(TokenBucket::new(CALLS_PER_SECOND, CALLS_AT_ONCE));
         let throttle = AuthThrottle::new();
         let refusals = Arc::default();
-        Self { raft, keys, life: CERTIFICATE_LIFE, buckets, throttle, refusals }
+        Self { raft, keys, life: CERTIFICATE_LIFETIME, buckets, throttle, refusals }
     }
 
     /// Adopts the seal key that the state names. Forgets the previous one when nothing is sealed with it any more.
@@ -135,12 +135,12 @@ impl NodeCa {
 
     /// Sets the lifetime of new certificates.
     #[must_use]
-    pub fn signing_for(self, life: Duration) -> Self {
+    pub fn with_certificate_lifetime(self, life: Duration) -> Self {
         Self { life, ..self }
     }
 
     /// Replaces the seal keys by those of another manager.
-    pub fn take(&self, keys: &SealKeys) {
+    pub fn replace_keys(&self, keys: &SealKeys) {
         self.keys.replace_by(keys);
     }
 
@@ -480,7 +480,7 @@ fn check_clock(hello: &internal::Hello) -> Result<(), ApiError> {
         let time = UNIX_EPOCH + Duration::from_millis(time.0.min(SHOWN_MS_MAX));
         humantime::format_rfc3339_seconds(time).to_string()
     };
-    match clocks_apart(there, here, show) {
+    match clock_skew_error(there, here, show) {
         Some(why) if there.0 > 0 => Err(ApiError::new(Code::FailedPrecondition, why)),
         Some(_) | None => Ok(()),
     }

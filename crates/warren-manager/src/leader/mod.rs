@@ -160,13 +160,13 @@ impl Manager {
 
     /// Sets the windows in which this manager holds rollouts while it leads.
     #[must_use]
-    pub fn freezing(self, windows: Vec<FreezeWindow>) -> Self {
+    pub fn with_freeze_windows(self, windows: Vec<FreezeWindow>) -> Self {
         Self { windows, ..self }
     }
 
     /// Sets the ACME server from which this manager orders certificates while it leads.
     #[must_use]
-    pub fn ordering(self, acme: Acme) -> Self {
+    pub fn with_acme(self, acme: Acme) -> Self {
         Self { acme: Some(acme), ..self }
     }
 

@@ -170,7 +170,7 @@ async fn deliver(
     let mut attempts = 1_u32;
     let failure = loop {
         let Err(error) = hooks.call(&hook_call).await else { break None };
-        let pause = if error.may_pass() { pauses.next() } else { None };
+        let pause = if error.is_transient() { pauses.next() } else { None };
         let hook = hook_call.id;
         let service = &hook_call.name;
         tracing::debug!(%hook, %service, %error, attempts, "a hook call was not successful");

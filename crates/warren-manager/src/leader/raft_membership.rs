@@ -121,7 +121,7 @@ fn quorum_ahead(state: &State, status: &Status) -> Quorum {
     for candidate in &mut candidates {
         candidate.up &= managers::silence(status, candidate.node).is_none();
     }
-    Quorum::ahead(&candidates, &raft_members(state, status))
+    Quorum::projected(&candidates, &raft_members(state, status))
 }
 
 /// All nodes, with the facts that matter for voting. A node without a known address is left out.

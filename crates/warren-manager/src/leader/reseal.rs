@@ -66,13 +66,13 @@ impl Reseal {
 
     fn logins(&self, state: &State) -> Result<Vec<Command>, ApiError> {
         // A password may have 16 KiB.
-        let logins = state.logins_sealed_before().take(BATCH_BYTES >> 14).map(|(prefix, login)| {
+        let logins = state.logins_to_reseal().take(BATCH_BYTES >> 14).map(|(prefix, login)| {
             let password = self.secrets.reseal(&prefix.purpose(), &login.password)?;
             let prefix = prefix.clone();
             let change = LoginChange::Resealed(password);
             Ok(Command::ChangeLogin { prefix, change, by: Actor::warren() })
         });
-        let sources = state.sources_sealed_before().take(BATCH_BYTES >> 14).map(|source| {
+        let sources = state.sources_to_reseal().take(BATCH_BYTES >> 14).map(|source| {
             let name = source.name.clone();
             let old = &source.settings.credential;
             let change = SourceChange::Resealed(self.secrets.reseal(&Source::purpose(&name), old)?);
@@ -83,11 +83,11 @@ impl Reseal {
 
     /// Seals the private keys of certificates and the ACME account with the current key.
     fn certificates(&self, state: &State) -> Result<Vec<Command>, ApiError> {
-        let keys = state.certificates_sealed_before().map(|(host, key)| {
+        let keys = state.certificates_to_reseal().map(|(host, key)| {
             let key = self.secrets.reseal(&IssuedCertificate::purpose(host), key)?;
             Ok(CertificateChange::Resealed { host: host.clone(), key })
         });
-        let account = state.account_sealed_before().map(|account| {
+        let account = state.account_to_reseal().map(|account| {
             let credentials = self.secrets.reseal(AcmeAccount::PURPOSE, &account.credentials)?;
             let directory = account.directory.clone();
             Ok(CertificateChange::Account(AcmeAccount { directory, credentials }))
@@ -100,7 +100,7 @@ impl Reseal {
     fn batch(&self, state: &State) -> Result<Vec<Resealed>, ApiError> {
         let mut bytes = 0;
         let mut batch = Vec::new();
-        for (name, version, body) in state.sealed_before() {
+        for (name, version, body) in state.secrets_to_reseal() {
             let body = self.secrets.reseal_file(name, version, body)?;
             bytes += body.0.len();
             batch.push(Resealed { name: name.clone(), version, body });

@@ -334,7 +334,7 @@ fn log(state: &State, event: &Event) {
     };
 
     tracing::info!(
-        event = what.word(),
+        event = what.code(),
         service = %name,
         rollout = %id,
         version = %to,

@@ -319,7 +319,7 @@ impl SourcePoller {
         }
 
         // Reset the repository's deadline, so that the time spent on pulls doesn't count against it.
-        repository.restart_clock();
+        repository.reset_deadline();
         let release = convert(images).await?;
         Ok(v1::ReleaseRequest { app, ..release.request })
     }

@@ -9,7 +9,7 @@ async fn former_leader_exports_no_cluster_gauges() {
     let web = site.create("web", 1).await;
     let ready = site.published("the task is ready", |now| {
         let is_ready = now.report.services.get(&web).is_some_and(|web| web.ready == 1);
-        is_ready && now.state.tasks_of(web).all(|task| task.serves())
+        is_ready && now.state.tasks_of(web).all(|task| task.is_routable())
     });
     node.during("the task is ready", ready).await;
     let handle = site.handle.clone();

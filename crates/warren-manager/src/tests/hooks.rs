@@ -11,7 +11,7 @@ use warren_core::State;
 use warren_core::id::{RevisionNumber, ServiceId};
 use warren_core::rollout::{Outcome, Phase, Rollout, RolloutEvent};
 use warren_core::spec::{Hook, HookKey, HookPoint, HookUrl};
-use warren_outbound::hook::fake::{Answer, Receiver, Script};
+use warren_outbound::hook::fake::{Receiver, Script, ScriptedResponse};
 
 /// Starts a running service and a webhook receiver.
 async fn start() -> (Home, Site, Attached, ServiceId, Receiver) {
@@ -44,8 +44,8 @@ async fn end(site: &Site, node: &mut Attached, web: ServiceId) -> (Outcome, Stri
     (end.outcome, end.reason)
 }
 
-fn status(code: u16, body: &str) -> Answer {
-    Answer::Status(code, body.to_owned())
+fn status(code: u16, body: &str) -> ScriptedResponse {
+    ScriptedResponse::Status(code, body.to_owned())
 }
 
 // req: D25
@@ -73,7 +73,7 @@ async fn rejecting_gate_fails_the_rollout_and_its_body_is_stored_separately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_changes_until_every_gate_passes() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.respond("/tests", [Answer::yes()]);
+    receiver.script.respond("/tests", [ScriptedResponse::yes()]);
     receiver.script.respond("/scan", [status(403, "a critical vulnerability")]);
     let gates = ["/tests", "/scan"].map(|path| hook(&receiver, HookPoint::PreRollout, path));
     site.update(web, "web:v2", |update| update.hooks = gates.into()).await;
@@ -87,9 +87,10 @@ async fn nothing_changes_until_every_gate_passes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gate_is_retried_after_transient_errors() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver
-        .script
-        .respond("/gate", [status(500, "later"), Answer::Close, Answer::Flood(10 << 20)]);
+    receiver.script.respond(
+        "/gate",
+        [status(500, "later"), ScriptedResponse::Close, ScriptedResponse::Flood(10 << 20)],
+    );
     let mut gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     gate.key = Some(HookKey("a key".to_owned()));
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
@@ -118,7 +119,7 @@ async fn a_gate_that_stays_down_fails_after_all_attempts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hung_or_failing_event_hooks_do_not_block_a_rollout() {
     let (_home, site, mut node, web, receiver) = start().await;
-    receiver.script.respond("/hangs", [Answer::Hang]);
+    receiver.script.respond("/hangs", [ScriptedResponse::Hang]);
     receiver.script.respond("/fails", [status(404, "nobody here")]);
     let hangs = hook(&receiver, HookPoint::Event, "/hangs");
     let hooks = vec![
@@ -155,7 +156,7 @@ async fn hung_or_failing_event_hooks_do_not_block_a_rollout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_repeats_an_unfinished_call() {
     let (home, site, mut node, web, receiver) = start().await;
-    receiver.script.respond("/gate", [Answer::Hang]);
+    receiver.script.respond("/gate", [ScriptedResponse::Hang]);
     let gate = hook(&receiver, HookPoint::PreRollout, "/gate");
     site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
     let mut heard = receiver.script.heard();
@@ -164,7 +165,7 @@ async fn new_leader_repeats_an_unfinished_call() {
     let agent = node.cut();
     site.stop().await;
 
-    receiver.script.respond("/gate", [Answer::yes()]);
+    receiver.script.respond("/gate", [ScriptedResponse::yes()]);
     let site = home.start(OPTIONS).await;
     let mut node = agent.attach(&site).await;
     assert_eq!(end(&site, &mut node, web).await.0, Outcome::Completed);

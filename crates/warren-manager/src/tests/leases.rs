@@ -15,7 +15,7 @@ async fn lost_nodes_tasks_are_rescheduled_and_it_can_rejoin() {
     let site = home.start(OPTIONS).await;
     let mut gone = Agent::new("gone").attach(&site).await;
     let web = site.create("web", 1).await;
-    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.serves()));
+    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.is_routable()));
     gone.during("it runs", up).await;
     let id = gone.welcome.node_id.parse().unwrap();
     let first = *gone.agent.assignments.keys().next().unwrap();
@@ -28,7 +28,7 @@ async fn lost_nodes_tasks_are_rescheduled_and_it_can_rejoin() {
     let lost = site.until("it is down", |state| !state.node(id).unwrap().up);
     stays.during("it is down", lost).await;
     let moved = site.until("the task runs elsewhere", |state| {
-        state.tasks_of(web).any(|task| task.node != id && task.serves())
+        state.tasks_of(web).any(|task| task.node != id && task.is_routable())
     });
     let state = stays.during("the task runs elsewhere", moved).await;
     assert_eq!(state.task(first).map(|task| task.phase), Some(TaskPhase::Lost));
@@ -51,7 +51,7 @@ async fn silent_node_stays_up_while_a_peer_reaches_it() {
     gone.hello.probe_port = 7_400;
     let mut gone = gone.attach(&site).await;
     let web = site.create("web", 1).await;
-    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.serves()));
+    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.is_routable()));
     gone.during("it runs", up).await;
     let id = gone.welcome.node_id.parse().unwrap();
     let mut stays = Agent::new("stays");
@@ -66,7 +66,9 @@ async fn silent_node_stays_up_while_a_peer_reaches_it() {
             .any(|one| one.node == id && one.silence > twice && one.reached == ["stays"])
     });
     stays.during("it is silent for long and reached", kept).await;
-    assert!(site.state().node(id).unwrap().up && site.state().tasks_of(web).all(|t| t.serves()));
+    assert!(
+        site.state().node(id).unwrap().up && site.state().tasks_of(web).all(|t| t.is_routable())
+    );
     let asked = &stays.agent.probes;
     assert!(
         asked.iter().all(|one| one.node_id == id.to_string() && one.address == "127.0.0.1:7400")
@@ -87,7 +89,7 @@ async fn nothing_moves_while_too_many_nodes_are_silent() {
     let site = home.start(OPTIONS).await;
     let mut node = Agent::new("only").attach(&site).await;
     let web = site.create("web", 1).await;
-    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.serves()));
+    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.is_routable()));
     node.during("it runs", up).await;
     let agent = node.cut();
     let held = site.published("the brake holds", |now| now.held.is_some()).await;
@@ -97,6 +99,6 @@ async fn nothing_moves_while_too_many_nodes_are_silent() {
     let mut node = agent.attach(&site).await;
     let free = site.published("the brake is off", |now| now.held.is_none());
     node.during("the brake is off", free).await;
-    assert!(site.state().tasks_of(web).all(|task| task.serves()), "it never stopped");
+    assert!(site.state().tasks_of(web).all(|task| task.is_routable()), "it never stopped");
     site.stop().await;
 }

@@ -15,7 +15,7 @@ use warren_wire::internal::agent_message::Message as FromAgent;
 async fn nodes_count_watched_services_and_unknown_tasks_are_dropped() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 1).await;
-    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.serves()));
+    let up = site.until("it runs", |state| state.tasks_of(web).any(|task| task.is_routable()));
     let state = node.during("it runs", up).await;
     let task = state.tasks_of(web).next().unwrap().id;
     let watcher = site.handle.watched.watch(&ServiceName::parse("web").unwrap()).unwrap();

@@ -12,14 +12,14 @@ use warren_core::spec::{
     Step, Strategy,
 };
 use warren_core::units::Weight;
-use warren_outbound::hook::fake::Answer;
+use warren_outbound::hook::fake::ScriptedResponse;
 use warren_wire::pki::{SealKey, SealKeys};
 use zeroize::Zeroizing;
 
 #[tokio::test(start_paused = true)]
 async fn webhook_metric_fails_a_version() {
     let (home, site, mut node) = with_node("a").await;
-    let scores = Answer::Status(200, r#"{"v1":0.99,"v2":0.5}"#.to_owned());
+    let scores = ScriptedResponse::Status(200, r#"{"v1":0.99,"v2":0.5}"#.to_owned());
     home.metric_servers.script.respond("/scores", [scores]);
     let secrets = &site.handle.secrets;
     secrets.unlock(SealKeys::new(SealKey::generate().unwrap()), Zeroizing::default());

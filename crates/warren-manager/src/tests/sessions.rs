@@ -75,8 +75,9 @@ async fn reconnecting_node_keeps_its_id_and_tasks_without_a_write() {
 async fn diverged_node_gets_a_full_snapshot() {
     let (_home, site, mut node) = with_node("a").await;
     let web = site.create("web", 2).await;
-    let up = site
-        .until("both run", |state| state.tasks_of(web).filter(|task| task.serves()).count() == 2);
+    let up = site.until("both run", |state| {
+        state.tasks_of(web).filter(|task| task.is_routable()).count() == 2
+    });
     node.during("both run", up).await;
     node.until_accepted().await;
 

@@ -21,7 +21,7 @@ use warren_core::{ClusterId, State};
 use warren_outbound::acme::Acme;
 use warren_outbound::hook::{Hooks, HttpHooks};
 use warren_outbound::metric_server::fake::FakeMetricServers;
-use warren_raft::{Alone, Leadership, Raft, SNAPSHOTS, StoreKind, TIMERS, Timers};
+use warren_raft::{Leadership, Raft, SNAPSHOTS, SingleNodeTransport, StoreKind, TIMERS, Timers};
 
 /// Short enough for tests, long enough for a busy machine.
 pub(super) const OPTIONS: Options = Options {
@@ -112,15 +112,15 @@ impl Home {
             address: String::new(),
             timers: Timers { propose: DEADLINE, ..TIMERS },
             snapshots: SNAPSHOTS,
-            transport: Arc::new(Alone),
+            transport: Arc::new(SingleNodeTransport),
         };
         let (raft, runner) = warren_raft::start(raft_options).await.unwrap();
         let servers = Arc::new(self.metric_servers.clone());
         let (manager, handle) =
             Manager::new(options, raft.clone(), hooks(), servers, crate::blobs::tests::none());
-        let mut manager = manager.freezing(self.windows.clone());
+        let mut manager = manager.with_freeze_windows(self.windows.clone());
         if let Some(acme) = &self.acme {
-            manager = manager.ordering(acme.clone());
+            manager = manager.with_acme(acme.clone());
         }
         let (manager_stop, stop) = (CancellationToken::new(), CancellationToken::new());
         let mut tasks = JoinSet::new();

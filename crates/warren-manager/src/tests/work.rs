@@ -13,7 +13,7 @@ use warren_core::objects::service::Actor;
 use warren_core::objects::task::{TaskEnd, TaskPhase};
 
 fn running(state: &State, service: ServiceId) -> usize {
-    state.tasks_of(service).filter(|task| task.serves()).count()
+    state.tasks_of(service).filter(|task| task.is_routable()).count()
 }
 
 fn first_task(site: &Site) -> TaskId {
@@ -66,7 +66,7 @@ async fn exited_task_is_replaced_and_its_reason_kept() {
         warren_core::converge::TaskStatus { end: Some(end), ..status(TaskPhase::Failed, false) };
     node.say(first, failed).await;
     let healed = site.until("another runs", |state| {
-        state.tasks_of(web).any(|task| task.id != first && task.serves())
+        state.tasks_of(web).any(|task| task.id != first && task.is_routable())
     });
     let state = node.during("another runs", healed).await;
     let ended = state.task(first).expect("the last failure of a slot is kept");

@@ -18,7 +18,7 @@ mod traffic_changes;
 mod updates;
 mod wanted;
 
-pub use process::end_data_plane;
+pub use process::stop_data_plane;
 pub(crate) use sockets::CONTAINER_PORT;
 pub use traffic_changes::set_traffic;
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 use warren_drivers::private;
-use warren_drivers::runtime::process::end_lost_listeners;
+use warren_drivers::runtime::process::kill_orphaned_listeners;
 use warren_proxy::control::{self, Channel, SocketName};
 use warren_wire::internal;
 use warren_wire::internal::from_data_plane::Message;
@@ -136,7 +136,7 @@ async fn receive_hello(channel: &Channel) -> io::Result<(internal::DataPlaneHell
 /// Finds and connects to the running data planes of the node in `data_dir`. One that doesn't respond, or that belongs
 /// to an earlier data directory at this path, is killed, because it holds ports that this node needs.
 pub(super) async fn find(data_dir: &Path) -> (Vec<Running>, Handover) {
-    match end_lost_listeners(&data_dir.join(SOCKET_DIR)) {
+    match kill_orphaned_listeners(&data_dir.join(SOCKET_DIR)) {
         Ok(false) => {}
         Ok(true) => tracing::info!("stopped the data plane of an earlier data directory"),
         Err(error) => tracing::warn!(%error, "cannot stop an earlier data plane"),
@@ -307,7 +307,7 @@ pub(super) fn program() -> io::Result<String> {
 ///
 /// # Errors
 /// A data plane doesn't exit.
-pub async fn end_data_plane(data_dir: &Path) -> Result<bool> {
+pub async fn stop_data_plane(data_dir: &Path) -> Result<bool> {
     let mut was_running = false;
     for path in paths(data_dir) {
         let exited = match connect(&path).await {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use warren_core::objects::credentials::clocks_apart;
+use warren_core::objects::credentials::clock_skew_error;
 use warren_core::time::WallTime;
 use warren_wire::channel::connect_by_ca;
 use warren_wire::internal::GetManagersRequest;
@@ -123,7 +123,7 @@ async fn query_manager(address: &str, authority: &str) -> Result<Response> {
 
 fn compare_clocks(local: Timestamp, remote: Timestamp, manager: &str) -> Check {
     let wall = |time: Timestamp| WallTime(time.as_millisecond().unsigned_abs());
-    if let Some(why) = clocks_apart(wall(local), wall(remote), |time| time.to_string()) {
+    if let Some(why) = clock_skew_error(wall(local), wall(remote), |time| time.to_string()) {
         return Check::new("clock", Failed, why);
     }
 

@@ -15,7 +15,7 @@ use warren_core::cluster::known_managers::{Conclusion, KnownManager, RECONNECT_A
 use warren_manager::{NodeCa, raft_peers};
 use warren_raft::Raft;
 use warren_wire::convert::managers::parse;
-use warren_wire::discovery::{Discovery, ask_managers};
+use warren_wire::discovery::{Discovery, discover_managers};
 use warren_wire::pki::to_pem;
 use warren_wire::v1;
 
@@ -112,7 +112,7 @@ async fn query_known(
     let credentials = identity.credentials();
     let ca = credentials.borrow().as_ref().and_then(|credentials| credentials.authority_der().ok());
     let discovery =
-        ask_managers(&known, &ca.unwrap_or_default(), &credentials, extra_addresses).await;
+        discover_managers(&known, &ca.unwrap_or_default(), &credentials, extra_addresses).await;
     Ok((known, discovery))
 }
 
@@ -137,7 +137,7 @@ async fn follow_keys(node_ca: &NodeCa, holder: &CertificateHolder) {
 
             // The renewal has stored the keys that came with the certificate.
             match identity.seal(dir) {
-                Ok(Some(keys)) => node_ca.take(&keys),
+                Ok(Some(keys)) => node_ca.replace_keys(&keys),
                 Ok(None) => {}
                 Err(failure) => log_failure(Err(failure)),
             }

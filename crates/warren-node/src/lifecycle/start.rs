@@ -1,7 +1,7 @@
 //! Starts and stops a node.
 
 use crate::config::{NodeConfig, SAVED};
-use crate::data_plane::end_data_plane;
+use crate::data_plane::stop_data_plane;
 use crate::error::{Error, Result, failed};
 use crate::identity::{Identity, Member};
 use crate::lifecycle::background::BackgroundTasks;
@@ -161,7 +161,7 @@ async fn check_not_fenced(dir: &DataDir) -> Result {
     let fence_check = cluster_epoch::check(dir).and_then(|()| duplicate::check(dir));
     // The data plane gets no more traffic data.
     if fence_check.is_err()
-        && let Err(error) = end_data_plane(dir.path()).await
+        && let Err(error) = stop_data_plane(dir.path()).await
     {
         tracing::warn!(why = %error.message, "cannot stop the data plane of this node");
     }
@@ -192,7 +192,7 @@ async fn take_down(
 ) -> Result {
     // Before it belongs to a cluster, a node has neither tasks nor a network.
     let Some(member) = identity.member(dir)? else {
-        return end_data_plane(dir.path()).await.map(drop);
+        return stop_data_plane(dir.path()).await.map(drop);
     };
 
     let removal_result =
@@ -203,7 +203,7 @@ async fn take_down(
             Error { message, ..failure }
         });
     // Stop the data plane even if that failed, but only now: tasks may need DNS until they've exited.
-    end_data_plane(dir.path()).await?;
+    stop_data_plane(dir.path()).await?;
     removal_result?;
 
     if let Err(failure) = network::clear(dir.path(), &member, &config.wireguard_sockets).await {

@@ -80,7 +80,8 @@ pub(crate) async fn create(
         token: String::new(),
     };
 
-    let node_ca = NodeCa::new(raft.clone(), seal).signing_for(config.certificate_life);
+    let node_ca =
+        NodeCa::new(raft.clone(), seal).with_certificate_lifetime(config.certificate_life);
     let holder = CertificateHolder {
         identity: Arc::clone(identity),
         dir: Arc::clone(dir),
@@ -162,7 +163,8 @@ pub(crate) fn node_ca(
     identity: &Identity,
     dir: &DataDir,
 ) -> Result<NodeCa> {
-    Ok(NodeCa::new(raft.clone(), seal_keys(identity, dir)?).signing_for(config.certificate_life))
+    Ok(NodeCa::new(raft.clone(), seal_keys(identity, dir)?)
+        .with_certificate_lifetime(config.certificate_life))
 }
 
 fn seal_keys(identity: &Identity, dir: &DataDir) -> Result<SealKeys> {

@@ -113,7 +113,8 @@ impl ManagerPart {
         let blobs =
             Blobs::new(config.data_dir.join("images"), config.image_space, identity.dialer());
         let (manager, handle) = Manager::new(options, raft.clone(), hooks, metric_servers, blobs);
-        let manager = manager.freezing(config.freeze_windows.clone()).ordering(acme(config)?);
+        let manager =
+            manager.with_freeze_windows(config.freeze_windows.clone()).with_acme(acme(config)?);
         Ok(Self { threads, raft, proposer, manager, handle, sessions, listener, address, epoch })
     }
 

@@ -138,7 +138,7 @@ impl ContainerNetwork {
         match reconcile(&kernel, Some(&desired)).await {
             Ok(reconciled) => {
                 for change in &reconciled.changes {
-                    tracing::info!(change = change.words(), "network between nodes changed");
+                    tracing::info!(change = change.describe(), "network between nodes changed");
                 }
                 reconciled.problems.iter().map(ToString::to_string).collect()
             }

@@ -34,10 +34,10 @@ fn restrict_all(path: &Path) -> io::Result<()> {
             // Don't recurse here: containers read these files, with the modes that their services ask for.
             "agent" => {
                 private::directory(&entry.path(), private::OWN)?;
-                private::close(&entry.path().join("cache"))?;
+                private::restrict_to_owner(&entry.path().join("cache"))?;
             }
             own if own == "pki" || own == "proxy" || own.starts_with("raft") => {
-                private::close(&entry.path())?;
+                private::restrict_to_owner(&entry.path())?;
             }
             // An unknown subdirectory means that other software shares the data directory.
             _ if entry.file_type()?.is_dir() => is_shared = true,
@@ -49,7 +49,7 @@ fn restrict_all(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     for file in files {
-        private::close(&file)?;
+        private::restrict_to_owner(&file)?;
     }
     private::directory(path, private::OWN)
 }

@@ -15,7 +15,9 @@ use warren_core::units::counted;
 use warren_core::{Cluster, State, next_epoch_start};
 use warren_manager::open_authority;
 use warren_raft::{LogContent, NewLog, StoreKind, create_log, read_log, replace_log, store_of};
-use warren_wire::pki::{CERTIFICATE_LIFE, CertificateRequest, SealKey, SealKeys, Subject, to_pem};
+use warren_wire::pki::{
+    CERTIFICATE_LIFETIME, CertificateRequest, SealKey, SealKeys, Subject, to_pem,
+};
 use zeroize::Zeroizing;
 
 /// The directory that a new file system contains.
@@ -119,8 +121,9 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     let identity = Identity::load_or_create(&dir)?;
     let request = CertificateRequest::parse(&identity.request()?).map_err(failed)?;
     let subject = Subject { node: node.to_string(), manager: true };
-    let certificate =
-        authority.sign(&request, &subject, SystemTime::now(), CERTIFICATE_LIFE).map_err(failed)?;
+    let certificate = authority
+        .sign(&request, &subject, SystemTime::now(), CERTIFICATE_LIFETIME)
+        .map_err(failed)?;
 
     let key = identity.fingerprint().to_string();
     let mut state = next_epoch(state, node, Some(key), "restore")?;

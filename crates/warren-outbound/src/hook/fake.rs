@@ -16,7 +16,7 @@ use warren_core::spec::HookUrl;
 
 /// How a receiver responds to a call.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum ScriptedResponse {
     /// Responds with this status and body.
     Status(u16, String),
     /// Redirects with 302 to another path of the same receiver.
@@ -33,7 +33,7 @@ pub enum Answer {
     Half,
 }
 
-impl Answer {
+impl ScriptedResponse {
     /// Responds with 200 and no body.
     #[must_use]
     pub fn yes() -> Self {
@@ -45,7 +45,7 @@ impl Answer {
 /// returns 200.
 #[derive(Clone)]
 pub struct Script {
-    responses: Arc<Mutex<BTreeMap<String, VecDeque<Answer>>>>,
+    responses: Arc<Mutex<BTreeMap<String, VecDeque<ScriptedResponse>>>>,
     heard: watch::Sender<Vec<(String, Message)>>,
 }
 
@@ -57,7 +57,7 @@ impl Default for Script {
 
 impl Script {
     /// Sets the responses for `path`, such as `/gate`.
-    pub fn respond(&self, path: &str, responses: impl IntoIterator<Item = Answer>) {
+    pub fn respond(&self, path: &str, responses: impl IntoIterator<Item = ScriptedResponse>) {
         let mut all = self.responses.lock().unwrap_or_else(PoisonError::into_inner);
         all.insert(path.to_owned(), responses.into_iter().collect());
     }
@@ -68,13 +68,13 @@ impl Script {
         self.heard.subscribe()
     }
 
-    fn take(&self, path: &str, message: Message) -> Answer {
+    fn take(&self, path: &str, message: Message) -> ScriptedResponse {
         self.heard.send_modify(|heard| heard.push((path.to_owned(), message)));
         let mut all = self.responses.lock().unwrap_or_else(PoisonError::into_inner);
         match all.get_mut(path) {
-            Some(left) if left.len() > 1 => left.pop_front().unwrap_or_else(Answer::yes),
-            Some(left) => left.front().cloned().unwrap_or_else(Answer::yes),
-            None => Answer::yes(),
+            Some(left) if left.len() > 1 => left.pop_front().unwrap_or_else(ScriptedResponse::yes),
+            Some(left) => left.front().cloned().unwrap_or_else(ScriptedResponse::yes),
+            None => ScriptedResponse::yes(),
         }
     }
 
@@ -89,11 +89,13 @@ impl Script {
         let (host, path) = split(url);
         let lost = |why: &str| HookError::Unreachable { host: host.clone(), why: why.to_owned() };
         let (code, mut body) = match self.take(&path, message) {
-            Answer::Status(code, body) => (code, body.into_bytes()),
-            Answer::Redirect => (302, Vec::new()),
-            Answer::Flood(bytes) => (200, vec![b'x'; bytes.min(bytes_max)]),
-            Answer::Close | Answer::Half => return Err(lost("the connection ended")),
-            Answer::Hang | Answer::HangInBody => {
+            ScriptedResponse::Status(code, body) => (code, body.into_bytes()),
+            ScriptedResponse::Redirect => (302, Vec::new()),
+            ScriptedResponse::Flood(bytes) => (200, vec![b'x'; bytes.min(bytes_max)]),
+            ScriptedResponse::Close | ScriptedResponse::Half => {
+                return Err(lost("the connection ended"));
+            }
+            ScriptedResponse::Hang | ScriptedResponse::HangInBody => {
                 let _ = tokio::time::timeout(timeout, future::pending::<()>()).await;
                 return Err(HookError::Timeout { host, timeout });
             }
@@ -186,25 +188,27 @@ pub async fn serve(
     };
 
     match script.take(&path, message) {
-        Answer::Status(status, body) => {
+        ScriptedResponse::Status(status, body) => {
             let text = head(status, "", body.len()) + &body;
             stream.write_all(text.as_bytes()).await?;
         }
-        Answer::Redirect => {
+        ScriptedResponse::Redirect => {
             stream.write_all(head(302, "location: /elsewhere\r\n", 0).as_bytes()).await?;
         }
-        Answer::Flood(bytes) => {
+        ScriptedResponse::Flood(bytes) => {
             stream.write_all(head(200, "", bytes).as_bytes()).await?;
             stream.write_all(&vec![b'x'; bytes]).await?;
         }
-        Answer::HangInBody => {
+        ScriptedResponse::HangInBody => {
             stream.write_all(head(200, "", 10).as_bytes()).await?;
             stream.flush().await?;
             future::pending::<()>().await;
         }
-        Answer::Half => stream.write_all((head(200, "", 10) + "{\"a\"").as_bytes()).await?,
-        Answer::Hang => future::pending::<()>().await,
-        Answer::Close => {}
+        ScriptedResponse::Half => {
+            stream.write_all((head(200, "", 10) + "{\"a\"").as_bytes()).await?
+        }
+        ScriptedResponse::Hang => future::pending::<()>().await,
+        ScriptedResponse::Close => {}
     }
     stream.shutdown().await
 }

@@ -80,7 +80,7 @@ pub enum HookError {
 impl HookError {
     /// Whether the error is retryable: a timeout, a lost connection, or a 5xx or 429 status.
     #[must_use]
-    pub const fn may_pass(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         match self {
             Self::Refused { code, .. } => *code >= 500 || *code == 429,
             Self::Timeout { .. } | Self::Unreachable { .. } => true,

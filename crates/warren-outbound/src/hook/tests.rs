@@ -1,6 +1,6 @@
 //! Contract tests for the real and fake hooks, plus tests that only apply to the real ones.
 
-use super::fake::{Answer, FakeHooks, Receiver, Script, serve};
+use super::fake::{FakeHooks, Receiver, Script, ScriptedResponse, serve};
 use super::*;
 use crate::own_addresses;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -61,7 +61,12 @@ struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    async fn call(&self, path: &str, response: Answer, timeout: Duration) -> Result<(), HookError> {
+    async fn call(
+        &self,
+        path: &str,
+        response: ScriptedResponse,
+        timeout: Duration,
+    ) -> Result<(), HookError> {
         self.script.respond(path, [response]);
         let mut hook_call = hook_call(&format!("{}{path}", self.base));
         hook_call.hook.timeout = timeout;
@@ -71,20 +76,20 @@ impl Stage<'_> {
     /// The contract that every implementation must satisfy.
     async fn keeps_the_contract(&self) {
         let long = Duration::from_secs(60);
-        let status = |code, body: &str| Answer::Status(code, body.to_owned());
-        for yes in [Answer::yes(), status(204, ""), Answer::Flood(10 << 20)] {
+        let status = |code, body: &str| ScriptedResponse::Status(code, body.to_owned());
+        for yes in [ScriptedResponse::yes(), status(204, ""), ScriptedResponse::Flood(10 << 20)] {
             assert_eq!(self.call("/yes", yes.clone(), long).await, Ok(()), "{yes:?}");
         }
         for (response, says, may_pass) in [
             (status(500, "no\n  disk\u{7}"), "500 Internal Server Error", true),
             (status(429, ""), "429 Too Many Requests", true),
             (status(403, "load test: p99 is 2s"), "403 Forbidden", false),
-            (Answer::Redirect, "does not follow redirects", false),
-            (Answer::Close, "cannot reach", true),
+            (ScriptedResponse::Redirect, "does not follow redirects", false),
+            (ScriptedResponse::Close, "cannot reach", true),
         ] {
             let error = self.call("/no", response.clone(), long).await.unwrap_err();
             assert!(error.to_string().contains(says), "{response:?}: {error}");
-            assert_eq!(error.may_pass(), may_pass, "{response:?}");
+            assert_eq!(error.is_transient(), may_pass, "{response:?}");
             let text = error.to_string();
             assert!(!text.contains("disk") && !text.contains("p99"), "everybody reads {text}");
         }
@@ -93,11 +98,11 @@ impl Stage<'_> {
         assert!(said.is_some_and(|said| said.ends_with(": no disk")));
         let long_words = self.call("/no", status(400, &"ä".repeat(9_000)), long).await.unwrap_err();
         assert!(long_words.response().unwrap().len() < 2 * REASON_BYTES_MAX, "{long_words:?}");
-        for hangs in [Answer::Hang, Answer::HangInBody] {
+        for hangs in [ScriptedResponse::Hang, ScriptedResponse::HangInBody] {
             let short = Duration::from_millis(80);
             let error = self.call("/hangs", hangs, short).await.unwrap_err();
             assert!(error.to_string().contains("did not respond within 80ms"), "{error}");
-            assert!(error.may_pass());
+            assert!(error.is_transient());
         }
         self.sends_the_message().await;
     }
@@ -111,7 +116,7 @@ impl Stage<'_> {
         let heard = calls.into_iter().rfind(|(path, _)| path.starts_with("/signed")).unwrap();
         assert_eq!(heard, ("/signed?channel=releases".to_owned(), Message::of(&signed)));
 
-        let refusal = Answer::Status(403, "not signed with Jefe".to_owned());
+        let refusal = ScriptedResponse::Status(403, "not signed with Jefe".to_owned());
         self.script.respond("/signed?channel=releases", [refusal]);
         let said = self.hooks.call(&signed).await.unwrap_err().response();
         assert!(said.is_some_and(|said| said.ends_with(": not signed with ***")));
@@ -226,7 +231,7 @@ async fn connection_error_names_only_the_host() {
 
     let hook_call = hook_call(&format!("http://127.0.0.1:{port}/secret-path"));
     let error = HttpHooks::trusting(Vec::new(), anywhere()).call(&hook_call).await.unwrap_err();
-    assert!(error.may_pass());
+    assert!(error.is_transient());
     assert!(error.to_string().starts_with("cannot reach 127.0.0.1: "), "{error}");
     assert!(!error.to_string().contains("secret-path"), "{error}");
 }
@@ -242,7 +247,7 @@ async fn a_hook_to_this_machine_is_not_called_by_address_or_by_name() {
     for url in others.chain(local) {
         let error = hooks.call(&hook_call(&url)).await.unwrap_err();
         assert!(error.to_string().contains("`hook_targets`"), "{url}: {error}");
-        assert!(!error.may_pass());
+        assert!(!error.is_transient());
     }
     assert!(receiver.script.heard().borrow().is_empty());
 }

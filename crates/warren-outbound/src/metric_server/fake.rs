@@ -2,7 +2,7 @@
 //! instead.
 
 use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, run_query};
-use crate::hook::fake::{Answer, Script};
+use crate::hook::fake::{Script, ScriptedResponse};
 use async_trait::async_trait;
 use serde_json::json;
 use warren_core::analysis::checks::MetricQuery;
@@ -17,7 +17,7 @@ pub struct FakeMetricServers {
 
 #[async_trait]
 impl MetricServers for FakeMetricServers {
-    async fn ask(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse {
+    async fn query(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse {
         let post = |url: HookUrl, message| async move {
             self.script.post(&url, message, TIMEOUT, READ_BYTES_MAX).await
         };
@@ -27,8 +27,8 @@ impl MetricServers for FakeMetricServers {
 
 /// A Prometheus response with one series for each of these values.
 #[must_use]
-pub fn vector(values: &[&str]) -> Answer {
+pub fn vector(values: &[&str]) -> ScriptedResponse {
     let series = values.iter().map(|value| json!({ "metric": {}, "value": [1.5, value] }));
     let data = json!({ "resultType": "vector", "result": series.collect::<Vec<_>>() });
-    Answer::Status(200, json!({ "status": "success", "data": data }).to_string())
+    ScriptedResponse::Status(200, json!({ "status": "success", "data": data }).to_string())
 }

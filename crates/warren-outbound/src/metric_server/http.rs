@@ -35,7 +35,7 @@ impl HttpMetricServers {
 
 #[async_trait]
 impl MetricServers for HttpMetricServers {
-    async fn ask(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse {
+    async fn query(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse {
         let started = Instant::now();
         let uses_default_server = query.source == MetricSource::Prometheus(None);
         let client = if uses_default_server { &self.unrestricted } else { &self.restricted };

@@ -32,7 +32,7 @@ pub trait MetricServers: Send + Sync + 'static {
     ///
     /// The sample is [`Sample::NoData`] if the server has no value, and [`Sample::Error`] if the server doesn't exist,
     /// fails, or returns anything but a single number.
-    async fn ask(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse;
+    async fn query(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse;
 }
 
 /// The result of a query.
@@ -42,16 +42,16 @@ pub struct MetricResponse {
     pub sample: Sample,
     /// The server's explanation for rejecting the query, with the secret redacted, or empty if it didn't reject it.
     /// Only for users who may deploy.
-    pub said: String,
+    pub server_message: String,
 }
 
 impl MetricResponse {
     /// The sample as shown to users who may deploy, with the server's explanation appended to an error.
     #[must_use]
-    pub fn in_full(self) -> Sample {
+    pub fn into_detailed_sample(self) -> Sample {
         match self.sample {
-            Sample::Error(why) if !self.said.is_empty() => {
-                Sample::Error(format!("{why}: {}", self.said))
+            Sample::Error(why) if !self.server_message.is_empty() => {
+                Sample::Error(format!("{why}: {}", self.server_message))
             }
             sample => sample,
         }
@@ -63,13 +63,13 @@ impl MetricResponse {
             Sample::Error(why) => Sample::Error(body_excerpt(why.as_bytes())),
             sample => sample,
         };
-        Self { sample, said: String::new() }
+        Self { sample, server_message: String::new() }
     }
 
     fn from_error(error: HookError) -> Self {
         let mut response = Self::from_sample(Sample::Error(error.to_string()));
         if let HookError::Refused { excerpt, .. } = error {
-            response.said = excerpt;
+            response.server_message = excerpt;
         }
         response
     }

@@ -3,7 +3,7 @@
 use super::fake::{FakeMetricServers, vector};
 use super::*;
 use crate::hook::Targets;
-use crate::hook::fake::{Answer, Receiver, Script};
+use crate::hook::fake::{Receiver, Script, ScriptedResponse};
 use warren_core::analysis::checks::Track;
 use warren_core::id::{RevisionNumber, RolloutId};
 use warren_core::spec::ServiceName;
@@ -23,8 +23,8 @@ fn question(source: &str, query: &str) -> MetricQuery {
     }
 }
 
-fn page(status: u16, body: &str) -> Answer {
-    Answer::Status(status, body.to_owned())
+fn page(status: u16, body: &str) -> ScriptedResponse {
+    ScriptedResponse::Status(status, body.to_owned())
 }
 
 /// Allows everything, because the test servers run on this machine.
@@ -43,20 +43,20 @@ struct Stage<'a> {
 
 impl Stage<'_> {
     /// Queries a Prometheus server that gives this response.
-    async fn prometheus(&self, response: Answer) -> Sample {
+    async fn prometheus(&self, response: ScriptedResponse) -> Sample {
         self.script.respond("/p/api/v1/query", [response]);
         self.ask(&format!("prometheus={}/p/", self.base), "up").await
     }
 
     /// Queries a webhook that gives this response.
-    async fn webhook(&self, response: Answer) -> Sample {
+    async fn webhook(&self, response: ScriptedResponse) -> Sample {
         self.script.respond("/score", [response]);
         let source = format!("webhook={}/score", self.base);
         self.ask(&source, "/{{track}}/score").await
     }
 
     async fn ask(&self, source: &str, query: &str) -> Sample {
-        self.servers.ask(&question(source, query), None).await.sample
+        self.servers.query(&question(source, query), None).await.sample
     }
 
     /// The contract that every implementation must satisfy.
@@ -98,18 +98,18 @@ impl Stage<'_> {
         for (response, says) in [
             (page(200, "<html>Log in</html>"), "does not respond "),
             (page(503, "<html>Later</html>"), "503 Service Unavailable"),
-            (Answer::Redirect, "does not follow redirects"),
-            (Answer::Close, "cannot reach"),
-            (Answer::Half, "cannot reach"),
-            (Answer::Flood(100 << 20), "more than 1 MiB"),
+            (ScriptedResponse::Redirect, "does not follow redirects"),
+            (ScriptedResponse::Close, "cannot reach"),
+            (ScriptedResponse::Half, "cannot reach"),
+            (ScriptedResponse::Flood(100 << 20), "more than 1 MiB"),
         ] {
             says_why(self.prometheus(response.clone()).await, says);
             says_why(self.webhook(response).await, says);
         }
-        for response in [Answer::Hang, Answer::HangInBody] {
+        for response in [ScriptedResponse::Hang, ScriptedResponse::HangInBody] {
             self.script.respond("/hangs/api/v1/query", [response]);
             let source = format!("prometheus={}/hangs", self.base);
-            let answered = self.hasty.ask(&question(&source, "up"), None).await;
+            let answered = self.hasty.query(&question(&source, "up"), None).await;
             says_why(answered.sample, "did not respond within");
         }
         says_why(self.ask("prometheus", "up").await, "set `prometheus`");
@@ -128,12 +128,14 @@ impl Stage<'_> {
             for (source, path) in [("prometheus", "/x/api/v1/query"), ("webhook", "/x")] {
                 self.script.respond(path, [page(status, body)]);
                 let question = question(&format!("{source}={}/x", self.base), "/score");
-                let answered = self.servers.ask(&question, Some("Bearer hunter2")).await;
+                let answered = self.servers.query(&question, Some("Bearer hunter2")).await;
                 let Sample::Error(shown) = &answered.sample else { panic!("{answered:?}") };
                 assert!(!shown.contains("tenant") && !shown.contains("hunter2"), "{shown}");
-                assert_eq!(answered.said, said, "{source}");
-                let Sample::Error(in_full) = answered.in_full() else { panic!("{source}") };
-                assert!(in_full.ends_with(said), "{in_full}");
+                assert_eq!(answered.server_message, said, "{source}");
+                let Sample::Error(into_detailed_sample) = answered.into_detailed_sample() else {
+                    panic!("{source}")
+                };
+                assert!(into_detailed_sample.ends_with(said), "{into_detailed_sample}");
             }
         }
     }
@@ -141,7 +143,7 @@ impl Stage<'_> {
     async fn sends_the_question(&self) {
         let source = format!("prometheus={}/p?tenant=7", self.base);
         let query = "rate(errors{version=\"{{version}}\"}[{{window}}])";
-        self.servers.ask(&question(&source, query), Some("Bearer canary")).await;
+        self.servers.query(&question(&source, query), Some("Bearer canary")).await;
         // A query that timed out earlier may be recorded after this one.
         let calls = self.script.heard().borrow().clone();
         let (path, message) = calls.into_iter().rfind(|(path, _)| path.starts_with("/p/")).unwrap();
@@ -150,7 +152,7 @@ impl Stage<'_> {
         assert_eq!(form, "query=rate%28errors%7Bversion%3D%22v2%22%7D%5B60s%5D%29");
         assert!(message.headers.contains(&("authorization", "Bearer canary".to_owned())));
 
-        self.webhook(Answer::yes()).await;
+        self.webhook(ScriptedResponse::yes()).await;
         let (_, message) = self.script.heard().borrow().last().cloned().unwrap();
         let document: Value = serde_json::from_slice(&message.body).unwrap();
         let wanted = serde_json::json!({
@@ -197,10 +199,10 @@ async fn only_the_configured_server_is_exempt_from_hook_targets() {
     let servers = HttpMetricServers::new(Targets::default(), Some(own));
     for source in ["prometheus", "webhook"] {
         let source = format!("{source}={}", receiver.url("/p"));
-        let answered = servers.ask(&question(&source, "/x"), None).await;
+        let answered = servers.query(&question(&source, "/x"), None).await;
         says_why(answered.sample, "`hook_targets`");
     }
     assert!(receiver.script.heard().borrow().is_empty());
-    let answered = servers.ask(&question("prometheus", "up"), None).await;
+    let answered = servers.query(&question("prometheus", "up"), None).await;
     assert_eq!(answered.sample, Sample::Value(7.0));
 }

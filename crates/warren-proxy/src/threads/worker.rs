@@ -26,7 +26,7 @@ use tokio::time::{Instant, interval, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use warren_core::analysis::request_counts::{Histogram, PATIENCE, RepeatFilter, Request};
+use warren_core::analysis::request_counts::{Histogram, RepeatFilter, Request, STALL_FACTOR};
 use warren_core::id::{NodeId, TaskId};
 use warren_core::spec::{IngressRoute, Protocol};
 use warren_core::split_mix::SplitMix;
@@ -218,7 +218,7 @@ impl Worker {
             let new_route =
                 port.route(&tables.normal).filter(|route| Some(&route.service) == old_service);
             let ingress = new_route.and_then(|route| route.ingress.as_ref());
-            ingress.is_some_and(|ingress| ingress.place() == *place)
+            ingress.is_some_and(|ingress| ingress.host_and_path() == *place)
         });
 
         let local_copy = |routes: &Arc<Routes>| Rc::new(Routes::clone(routes));
@@ -243,7 +243,7 @@ impl Worker {
         ingress: &Arc<IngressRoute>,
     ) -> Rc<Port> {
         let mut ports = self.ports_of_routes.borrow_mut();
-        let port = ports.entry((address, ingress.place())).or_insert_with(|| {
+        let port = ports.entry((address, ingress.host_and_path())).or_insert_with(|| {
             Rc::new(Port::of_route(address, Arc::clone(ingress), self.random()))
         });
         Rc::clone(port)
@@ -357,7 +357,7 @@ impl Worker {
         for task in tasks.values().filter(|task| task.service == attempt.task.service) {
             task.add_stable_latency(&mut latency);
         }
-        Some(latency.quantile(0.99)? * PATIENCE)
+        Some(latency.quantile(0.99)? * STALL_FACTOR)
     }
 
     /// How long a task may go without responding before it counts as silent.

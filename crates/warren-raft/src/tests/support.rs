@@ -2,7 +2,8 @@
 
 use crate::tests::local_network::LocalNetwork;
 use crate::{
-    Alone, Leadership, MemoryDisk, Options, Raft, SnapshotPolicy, StoreKind, TIMERS, Timers, start,
+    Leadership, MemoryDisk, Options, Raft, SingleNodeTransport, SnapshotPolicy, StoreKind, TIMERS,
+    Timers, start,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -99,7 +100,7 @@ pub(crate) fn options(data_dir: &Path, store: StoreKind) -> Options {
         address: String::new(),
         timers: quick(),
         snapshots: SnapshotPolicy { entries: 1 << 40, bytes: 1 << 40, keep: 512 },
-        transport: Arc::new(Alone),
+        transport: Arc::new(SingleNodeTransport),
     }
 }
 

@@ -358,7 +358,7 @@ impl Cluster {
 
     /// Ends all faults: every manager and node runs and is reachable, every disk works, and all hooks respond. Pending
     /// messages still arrive at their own time.
-    pub fn mend(&mut self) {
+    pub fn heal(&mut self) {
         self.lost_answers = 0;
         self.triggers.clear();
         self.world.hooks_that_fail.clear();
@@ -368,11 +368,11 @@ impl Cluster {
             let incarnation = member.incarnation;
             self.schedule(Duration::ZERO, ClusterEvent::Restore { manager, incarnation });
         }
-        self.mend_nodes();
+        self.heal_nodes();
     }
 
     /// Restores the power and the connections of every node.
-    pub fn mend_nodes(&mut self) {
+    pub fn heal_nodes(&mut self) {
         let nodes: Vec<_> = self.agents.keys().copied().collect();
         for node in nodes {
             self.schedule(Duration::ZERO, ClusterEvent::Reach(node));

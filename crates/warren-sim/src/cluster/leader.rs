@@ -157,8 +157,8 @@ impl Cluster {
             leader.observer.published_traffic(time);
         }
 
-        let has_touched = !leader.observer.touched().is_empty();
-        let reports_changed = leader.observer.news();
+        let has_touched = !leader.observer.take_touched().is_empty();
+        let reports_changed = leader.observer.take_changed();
         leader.changes += u64::from(reports_changed);
 
         let mut should_send = becomes_warm;
@@ -235,8 +235,8 @@ impl Cluster {
         let assignments = Arc::clone(agent_assignments);
         let session = Session { id, sent_index: applied_index, assignments, sent_at: now };
         leader.sessions.insert(node, session);
-        leader.observer.connected(node, true);
-        leader.observer.heard(node, time);
+        leader.observer.set_connected(node, true);
+        leader.observer.record_heartbeat(node, time);
 
         let answers = leader.warm.then(|| Arc::clone(&leader.answers));
         let was_down = state.node(node).is_some_and(|node| !node.up);
@@ -288,18 +288,20 @@ impl Cluster {
         let Some(session) = leader.sessions.get(&node).filter(|session| session.id == id) else {
             return;
         };
-        leader.observer.heard(node, time);
+        leader.observer.record_heartbeat(node, time);
 
         match message {
             ToLeader::Gone => leader.close(node),
             ToLeader::Epoch(epoch) => leader.observer.acked(node, epoch, time),
-            ToLeader::Counts(counts) => leader.observer.counted(state, node, counts, time),
-            ToLeader::Metrics(metrics) => leader.observer.read(state, node, metrics, time),
+            ToLeader::Counts(counts) => leader.observer.record_requests(state, node, counts, time),
+            ToLeader::Metrics(metrics) => {
+                leader.observer.record_task_metrics(state, node, metrics, time)
+            }
             ToLeader::History(service, history) => {
-                leader.observer.remembered(state, node, (&service, &history), time);
+                leader.observer.record_history(state, node, (&service, &history), time);
             }
             ToLeader::Probed { suspect, requested_at, reached } => {
-                leader.observer.probed(suspect, (node, requested_at), reached);
+                leader.observer.record_probe_result(suspect, (node, requested_at), reached);
             }
             ToLeader::Heartbeat { at, assignments, epoch, sent } => {
                 leader.observer.acked(node, epoch, time);
@@ -369,7 +371,7 @@ impl Cluster {
         let requests =
             probe::due(state, leader.observer.observed(), time, state.leases(), leader_node);
         for request in &requests {
-            leader.observer.asked(request.suspect, request.peers.clone(), time);
+            leader.observer.record_probe_request(request.suspect, request.peers.clone(), time);
         }
         for request in requests {
             for peer in request.peers {
@@ -549,7 +551,7 @@ impl Leader {
 
     fn close(&mut self, node: NodeId) {
         self.sessions.remove(&node);
-        self.observer.connected(node, false);
+        self.observer.set_connected(node, false);
     }
 
     pub(super) fn is_planning(&self, now: u64) -> bool {

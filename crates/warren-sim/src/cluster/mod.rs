@@ -266,8 +266,8 @@ impl Cluster {
     }
 
     /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do so at once.
-    pub fn turn_tasks(&mut self, revision: RevisionNumber, how: Behaviour) {
-        self.world.turn_tasks(revision, how);
+    pub fn set_behaviour(&mut self, revision: RevisionNumber, how: Behaviour) {
+        self.world.set_behaviour(revision, how);
     }
 
     /// Terminates the task's container, as if it had exited on its own.

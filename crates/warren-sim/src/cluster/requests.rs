@@ -50,7 +50,7 @@ impl Cluster {
     fn has_analysis(&self) -> bool {
         self.world.state.services().any(|service| {
             service.needs_counts()
-                || service.measured().is_some()
+                || service.measured_rollout().is_some()
                 || service.on_probation().is_some()
         })
     }
@@ -65,7 +65,7 @@ impl Cluster {
 
         let mut analyses = BTreeSet::new();
         for service in self.world.state.services() {
-            if let Some(rollout) = service.analysed() {
+            if let Some(rollout) = service.analysed_rollout() {
                 analyses.insert((service.spec.name.clone(), rollout.started));
             }
             if let Some(baseline) = &service.baseline {

@@ -131,7 +131,7 @@ impl Scenario {
             "advance" => self.cluster.advance(span(flags.arg(0)?)?),
             "wait" => self.wait(flags.arg(0)?, &flags.args[1..].join(" "))?,
             "kill" => self.cluster.disturb(&format!("node-loss:{}", flags.arg(0)?).parse()?)?,
-            "start" => self.cluster.mend_nodes(),
+            "start" => self.cluster.heal_nodes(),
             "requests" => self.cluster.set_requests(flags.number(0)?),
             "client" => self.cluster.set_client(flags.arg(0)?, flags.number(1)?),
             "mute" | "unmute" => self.cluster.lose_counts(verb == "mute"),
@@ -145,7 +145,7 @@ impl Scenario {
                 }
             }
             "turn" => match flags.arg(0)?.parse()? {
-                Fault::Behave { revision, how, .. } => self.cluster.turn_tasks(revision, how),
+                Fault::Behave { revision, how, .. } => self.cluster.set_behaviour(revision, how),
                 Fault::NodeLoss(_)
                 | Fault::Partition(_)
                 | Fault::LeaderChange { .. }

@@ -115,8 +115,9 @@ fn tracks(cluster: &Cluster, service: &Service) -> BTreeMap<RevisionNumber, Stri
 
     let line = |revision| {
         let of_revision: Vec<_> = tasks.iter().filter(|task| task.revision == revision).collect();
-        let ready =
-            of_revision.iter().filter(|task| task.serves() && cluster.observed().is_ready(task.id));
+        let ready = of_revision
+            .iter()
+            .filter(|task| task.is_routable() && cluster.observed().is_ready(task.id));
         let leaving_count = of_revision.iter().filter(|task| task.desired != Desired::Run).count();
 
         let share = service.split.weight_of(revision);

@@ -406,7 +406,7 @@ impl Play<'_> {
         for task in self.cluster.state().tasks_of(self.service) {
             if task.revision == revision && task.is_live() {
                 count.live += u32::from(task.desired == Desired::Run);
-                let ready = task.serves() && self.cluster.observed().is_ready(task.id);
+                let ready = task.is_routable() && self.cluster.observed().is_ready(task.id);
                 count.ready += u32::from(ready);
             }
         }

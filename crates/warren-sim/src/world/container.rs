@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do so at once.
-    pub(crate) fn turn_tasks(&mut self, revision: RevisionNumber, how: Behaviour) {
+    pub(crate) fn set_behaviour(&mut self, revision: RevisionNumber, how: Behaviour) {
         self.behave(revision, how, 100);
 
         let mut changes = Vec::new();

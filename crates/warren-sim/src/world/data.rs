@@ -13,7 +13,7 @@ impl World {
         let memory =
             self.nodes.get_mut(&id).and_then(|node| node.worker.memories.get_mut(&assignment.task));
         if let Some(memory) = memory {
-            memory.scanned(Some(Fingerprint(writes)), Tick::from_ms(self.now));
+            memory.record_scan(Some(Fingerprint(writes)), Tick::from_ms(self.now));
         }
     }
 

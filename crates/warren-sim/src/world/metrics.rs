@@ -34,7 +34,7 @@ impl World {
     pub(crate) fn read_metrics(&self) -> Vec<(NodeId, TaskMetrics)> {
         let mut readings = Vec::new();
         for service in self.state.services() {
-            let Some(rollout) = service.measured() else { continue };
+            let Some(rollout) = service.measured_rollout() else { continue };
             let metrics = reported_metrics(rollout);
 
             let containers = self.containers.iter();

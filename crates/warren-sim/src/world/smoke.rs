@@ -23,7 +23,7 @@ impl World {
             }
             let container = self.containers.get(task).filter(|container| container.ready);
             if let Some(run) = container.and_then(|container| container.run()) {
-                memory.smoke_tested(run, report(&self.state, assignment));
+                memory.record_smoke_test(run, report(&self.state, assignment));
                 has_tested = true;
             }
         }
@@ -40,7 +40,7 @@ fn report(state: &State, assignment: &Assignment) -> Report {
     };
 
     let mut backends =
-        state.tasks().filter(|task| task.serves() && task.service != assignment.service);
+        state.tasks().filter(|task| task.is_routable() && task.service != assignment.service);
     let backend_status = backends.find_map(|task| {
         let revision = state.service(task.service)?.revisions.get(&task.revision)?;
         revision.template.env.get("BACKEND_STATUS")

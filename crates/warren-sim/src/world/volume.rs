@@ -7,7 +7,7 @@ use warren_core::assignment::Assignment;
 use warren_core::command::Command;
 use warren_core::converge::{Failure, FailureKind};
 use warren_core::id::{NodeId, TaskId};
-use warren_core::objects::volume::{VolumeChange, missing};
+use warren_core::objects::volume::{VolumeChange, missing_message};
 use warren_core::spec::VolumeName;
 
 impl World {
@@ -21,7 +21,7 @@ impl World {
             None => Ok(()),
             Some(name) => Err(Failure {
                 kind: FailureKind::VolumeMissing(name.clone()),
-                message: missing(name),
+                message: missing_message(name),
             }),
         }
     }

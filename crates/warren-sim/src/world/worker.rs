@@ -94,7 +94,7 @@ impl World {
         let Some(job) = worker.jobs.get_mut(&task) else { return };
         let memory = worker.memories.entry(task).or_default();
         let Some(step) = job.steps.front() else {
-            memory.done();
+            memory.record_success();
             worker.jobs.remove(&task);
             return;
         };
@@ -124,7 +124,7 @@ impl World {
             Err(failure) => {
                 worker.jobs.remove(&task);
                 let memory = worker.memories.entry(task).or_default();
-                memory.failed(&step, failure, Tick::from_ms(self.now));
+                memory.record_failure(&step, failure, Tick::from_ms(self.now));
             }
         }
         self.converge(id);
@@ -190,7 +190,7 @@ impl World {
         let worker = self.nodes.get_mut(&id).map(|node| &mut node.worker);
         if let Some(memory) = worker.and_then(|worker| worker.memories.get_mut(&task)) {
             let detail = if ready { "" } else { "connection refused" };
-            memory.checked(run, Check::Readiness, ready, detail.to_owned());
+            memory.record_check(run, Check::Readiness, ready, detail.to_owned());
         }
     }
 }

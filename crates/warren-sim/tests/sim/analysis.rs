@@ -251,7 +251,7 @@ fn a_fresh_baseline_has_as_many_young_tasks_as_the_new_version() {
     for _ in 0..15 {
         let web = cluster.state().services().next().cloned().unwrap();
         let Some(live) = web.rollout.clone() else { break };
-        let tasks = cluster.state().tasks().filter(|task| task.serves());
+        let tasks = cluster.state().tasks().filter(|task| task.is_routable());
         let (new, old): (Vec<_>, Vec<_>) = tasks.partition(|task| task.revision == live.to);
         let young = old.iter().filter(|task| task.created >= live.started).count();
         compared.push((live.weight.per_mille(), new.len(), young));

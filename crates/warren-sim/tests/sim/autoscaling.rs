@@ -102,8 +102,8 @@ impl Model {
     fn step(&mut self, load: f64) -> bool {
         self.second += 1;
         let (now, node) = (self.now(), self.node);
-        self.observer.heard(node, now);
-        self.observer.connected(node, true);
+        self.observer.record_heartbeat(node, now);
+        self.observer.set_connected(node, true);
         self.observer.acked(node, self.state.traffic_epoch(), now);
         let ready = self.run_tasks();
         let count = ready.len() as f64;
@@ -121,7 +121,7 @@ impl Model {
                     values: values.into(),
                     problems: SourceProblems::default(),
                 };
-                self.observer.read(&self.state, node, read, now);
+                self.observer.record_task_metrics(&self.state, node, read, now);
             }
         }
         self.requests += load * CAPACITY;
@@ -130,7 +130,7 @@ impl Model {
             self.observer.judge(&self.state, now);
             self.report(ready.first().copied(), load);
         }
-        if self.observer.news() || self.is_busy {
+        if self.observer.take_changed() || self.is_busy {
             let plan = plan(&self.state, self.observer.observed(), now);
             self.is_busy = plan.wake_at.is_some();
             let waits = plan.report.services.values().flat_map(|report| &report.waits);
@@ -156,9 +156,14 @@ impl Model {
         let (service, tasks) = (self.service().spec.name.clone(), tasks.into_iter().collect());
         if self.is_reporting {
             let counts = ServiceCounts { service, split_epoch: 0, span: CELL, tasks };
-            self.observer.counted(&self.state, self.node, counts, now);
-            for query in self.observer.questions(&self.state, now) {
-                self.observer.answered(&self.state, &query, Sample::Value(load * CAPACITY), now);
+            self.observer.record_requests(&self.state, self.node, counts, now);
+            for query in self.observer.due_queries(&self.state, now) {
+                self.observer.record_response(
+                    &self.state,
+                    &query,
+                    Sample::Value(load * CAPACITY),
+                    now,
+                );
             }
         }
     }
@@ -180,7 +185,7 @@ impl Model {
             let (status, now) =
                 (TaskStatus { phase, ready: is_ready, ..TaskStatus::default() }, self.now());
             self.observer.report(&self.state, node, &(task.id, status), now);
-            ready.extend((is_ready && task.serves()).then_some(task.id));
+            ready.extend((is_ready && task.is_routable()).then_some(task.id));
         }
         ready
     }

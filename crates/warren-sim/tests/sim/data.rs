@@ -32,7 +32,7 @@ fn updating(manifests: &[Value], how: Behaviour, seed: u64) -> Cluster {
     let mut cluster = Cluster::with_managers(3, 4, seed);
     cluster.request(release(1, manifests)).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
-    cluster.turn_tasks(V2, how);
+    cluster.set_behaviour(V2, how);
     cluster.request(release(2, manifests)).unwrap();
     cluster
 }
@@ -106,7 +106,7 @@ fn good_version_ends_up_serving_from_any_state() {
         let mut rng = SplitMix::new(seed);
         let manifests = [web(pick(&mut rng, &["start", "stop", "never"])), worker.clone()];
         let mut cluster = updating(&manifests, pick(&mut rng, &behaviours), seed);
-        cluster.turn_tasks(RevisionNumber(3), pick(&mut rng, &behaviours));
+        cluster.set_behaviour(RevisionNumber(3), pick(&mut rng, &behaviours));
         for round in 0..6 {
             cluster.advance(secs(pick(&mut rng, &[2, 10, 30, 200])));
             if round == 2 {
@@ -116,8 +116,8 @@ fn good_version_ends_up_serving_from_any_state() {
             }
         }
 
-        cluster.mend();
-        cluster.mend_nodes();
+        cluster.heal();
+        cluster.heal_nodes();
         cluster.advance(secs(60));
         // Its revision's number depends on how far the other releases got.
         for number in cluster
@@ -192,7 +192,7 @@ fn version_that_fails_after_its_job_has_converted_the_data_is_held() {
     while service(&cluster).current != V2 {
         cluster.advance(secs(1));
     }
-    cluster.turn_tasks(V2, Behaviour::Crash { after: secs(1) });
+    cluster.set_behaviour(V2, Behaviour::Crash { after: secs(1) });
     cluster.advance(secs(100));
     assert!(is_held(&cluster));
 }

@@ -273,10 +273,10 @@ pub(crate) fn perform(cluster: &mut Cluster, op: &Op) {
             let fault = Fault::Behave { revision: revision(number), how: *how, percent: 100 };
             cluster.disturb(&fault).unwrap();
         }
-        Op::Turn(number, how) => cluster.turn_tasks(revision(number), *how),
+        Op::Turn(number, how) => cluster.set_behaviour(revision(number), *how),
         Op::Fault(fault) => cluster.disturb(fault).unwrap(),
         Op::Inject(fault) => cluster.inject(fault),
-        Op::Return => cluster.mend_nodes(),
+        Op::Return => cluster.heal_nodes(),
         Op::Replay(number) => cluster.replay(nth(number)),
         Op::Snapshot => cluster.snapshot(|state| {
             let bytes = warren_core::codec::encode(state).unwrap();
@@ -371,7 +371,7 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
 /// Ends all faults and gives rollouts the user input that they wait for. Checks L1 and L2 (every rollout terminates)
 /// and I17 (nothing is then left to plan, and the cluster has converged).
 pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
-    cluster.mend();
+    cluster.heal();
     cluster.advance(secs(30));
     let nodes: Vec<NodeId> = cluster.state().nodes().map(|node| node.id).collect();
     for node in nodes {
@@ -381,7 +381,7 @@ pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
     // The stable revision is made healthy; later ones stay as the history left them.
     let stable = web(cluster).and_then(|service| service.stable.or(Some(service.current)));
     if let Some(stable) = stable {
-        cluster.turn_tasks(stable, Behaviour::Healthy);
+        cluster.set_behaviour(stable, Behaviour::Healthy);
     }
     let seen = cluster.state().freeze().cloned();
     cluster.submit(Command::SetFreeze { service: None, reason: None, by: by(), seen });

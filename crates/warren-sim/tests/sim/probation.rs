@@ -135,7 +135,7 @@ fn crashes_are_rolled_back_within_two_minutes() {
     for (seed, rate) in (0..).zip(RATES) {
         for manifests in [&[web()][..], &[worker()], &[with_volume(web(), "never"), worker()]] {
             let mut app = App::new(manifests, rate, seed);
-            app.cluster.turn_tasks(V2, CRASHES);
+            app.cluster.set_behaviour(V2, CRASHES);
             app.begin_release(2);
             app.is_rolled_back_within(120, "exited");
         }
@@ -260,11 +260,11 @@ fn nothing_counts_while_the_database_is_down() {
     let mut app = App::new(&[web(), worker(), db], 1.0, 1);
     app.release(2);
 
-    app.cluster.turn_tasks(V1, Behaviour::NeverReady);
-    app.cluster.turn_tasks(V2, Behaviour::Crash { after: secs(5) });
+    app.cluster.set_behaviour(V1, Behaviour::NeverReady);
+    app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
     app.cluster.advance(secs(200));
-    app.cluster.turn_tasks(V1, Behaviour::Healthy);
-    app.cluster.turn_tasks(V2, Behaviour::Healthy);
+    app.cluster.set_behaviour(V1, Behaviour::Healthy);
+    app.cluster.set_behaviour(V2, Behaviour::Healthy);
     app.stays();
 }
 
@@ -275,7 +275,7 @@ fn lost_node_is_not_blamed_on_the_release() {
         app.release(2);
         app.fault(&format!("node-loss:node-{node}"));
         app.cluster.advance(secs(120));
-        app.cluster.mend_nodes();
+        app.cluster.heal_nodes();
         app.stays();
     }
 }
@@ -304,8 +304,8 @@ fn one_client_neither_causes_nor_prevents_a_rollback() {
 #[test]
 fn old_version_that_crashed_too_does_not_return() {
     let mut app = App::new(&[worker()], 0.0, 1);
-    app.cluster.turn_tasks(V1, CRASHES);
-    app.cluster.turn_tasks(V2, CRASHES);
+    app.cluster.set_behaviour(V1, CRASHES);
+    app.cluster.set_behaviour(V2, CRASHES);
     app.cluster.advance(secs(60));
     app.release(2);
     app.stays();

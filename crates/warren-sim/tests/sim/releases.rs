@@ -100,8 +100,8 @@ fn order_holds_and_a_migration_starts_once_whatever_fails() {
             assert!(has_migrated || !has_new, "seed {seed}");
             assert!(job.runs.kept.len() <= 2, "seed {seed}: {:#?}", job.runs);
         }
-        cluster.mend();
-        cluster.mend_nodes();
+        cluster.heal();
+        cluster.heal_nodes();
         let outcome = finish(&mut cluster);
         let app = if outcome == Outcome::Succeeded { "shop:2" } else { "shop:1" };
         assert_eq!(images(&cluster), ["pg:1", app, app], "seed {seed}: {outcome}");
@@ -136,7 +136,7 @@ fn failed_hotfix_returns_to_the_last_release_that_succeeded() {
     while last(&cluster).step(&"web".parse().unwrap()).unwrap().1.progress != Progress::Updating {
         cluster.advance(secs(1));
     }
-    cluster.turn_tasks(RevisionNumber(3), Behaviour::Crash { after: secs(1) });
+    cluster.set_behaviour(RevisionNumber(3), Behaviour::Crash { after: secs(1) });
     members[0] = shop(1, 3).remove(0);
     cluster.request(deploy(members)).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::RolledBack);
@@ -251,7 +251,7 @@ fn with_volume(name: &str, image: &str, tag: u32) -> Member {
 fn running(cluster: &Cluster, name: &str) -> Vec<TaskId> {
     let state = cluster.state();
     let service = state.service_named(&name.parse().unwrap()).unwrap();
-    state.tasks_of(service.id).filter(|task| task.serves()).map(|task| task.id).collect()
+    state.tasks_of(service.id).filter(|task| task.is_routable()).map(|task| task.id).collect()
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn with_job(seed: u64, mut settings: Value) -> Cluster {
     let mut cluster = Cluster::with_managers(3, 4, seed);
     (settings["name"], settings["image"]) = ("dump".into(), "pg:17".into());
     let spec = warren_manifest::parse(settings).unwrap();
-    cluster.turn_tasks(RevisionNumber(1), Behaviour::Crash { after: secs(20) });
+    cluster.set_behaviour(RevisionNumber(1), Behaviour::Crash { after: secs(20) });
     cluster
         .request(Command::CreateService { spec: Box::new(spec), by: Actor::named("ann") })
         .unwrap();

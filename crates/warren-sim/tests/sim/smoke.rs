@@ -45,7 +45,7 @@ fn failing_front_page_is_rejected_within_90s_and_gets_no_traffic() {
 fn slow_start_is_released() {
     for rate in RATES {
         let mut cluster = live(rate, 1);
-        cluster.turn_tasks(RevisionNumber(2), Behaviour::Slow { by: secs(200) });
+        cluster.set_behaviour(RevisionNumber(2), Behaviour::Slow { by: secs(200) });
         cluster.request(release(2, &json!({}))).unwrap();
         assert_eq!(finish(&mut cluster), Outcome::Succeeded, "{rate}/s");
     }
@@ -54,7 +54,7 @@ fn slow_start_is_released() {
 #[test]
 fn fix_replaces_a_stalled_rollback() {
     let mut cluster = live(0.0, 1);
-    cluster.turn_tasks(RevisionNumber(1), Behaviour::NeverReady);
+    cluster.set_behaviour(RevisionNumber(1), Behaviour::NeverReady);
     cluster.request(release(2, &json!({ "FRONT_PAGE_STATUS": "500" }))).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::PartlyRolledBack);
 

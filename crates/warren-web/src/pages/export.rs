@@ -9,7 +9,7 @@ use axum::extract::Path;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use std::time::Duration;
-use warren_view::format::{duration, utc, way};
+use warren_view::format::{duration, utc, version_change};
 use warren_view::summary::Summary;
 use warren_wire::safe_text;
 use warren_wire::v1;
@@ -58,7 +58,7 @@ fn to_markdown(rollout: &v1::Rollout) -> String {
     let mut text = format!(
         "# {} {}\n\n{}\n\n| | |\n|-|-|\n",
         escape(&rollout.service),
-        way(rollout),
+        version_change(rollout),
         escape(&Summary::of(rollout).health)
     );
     let times = [("Started", rollout.started_unix_ms), ("Ended", rollout.ended_unix_ms)];

@@ -12,7 +12,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
-use warren_view::format::way;
+use warren_view::format::version_change;
 use warren_view::summary::Summary;
 use warren_wire::v1::{self, RolloutOutcome};
 
@@ -79,13 +79,13 @@ fn rollout_row(service: &str, rollout: &v1::Rollout) -> Markup {
                     (rollout.id)
                 }
             }
-            td { (way(rollout)) small { (rollout.kind()) } }
+            td { (version_change(rollout)) small { (rollout.kind()) } }
             td {
                 (moment(rollout.started_unix_ms)) " by " (rollout.started_by)
                 small { (rollout.cause) }
             }
             td {
-                (badge(summary.state.words(), class(summary.state)))
+                (badge(summary.state.label(), class(summary.state)))
                 small { (summary.health) }
             }
         }

@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
 use std::time::Duration;
-use warren_view::format::{duration, way};
+use warren_view::format::{duration, version_change};
 use warren_view::summary::Summary;
 use warren_wire::v1;
 
@@ -38,7 +38,7 @@ impl Page for PastRollout {
             Part::new("verdicts", verdicts::table(&rollout)),
             Part::new("timeline", timeline(&rollout)),
         ];
-        let title = format!("{} {}", rollout.service, way(&rollout));
+        let title = format!("{} {}", rollout.service, version_change(&rollout));
         Ok(View { title, parts, ..View::default() })
     }
 
@@ -87,7 +87,7 @@ fn headline(rollout: &v1::Rollout) -> Markup {
     let summary = Summary::of(rollout);
     let files = format!("history/{}/{}/export", rollout.service, rollout.id);
     html! {
-        p.state.(class(summary.state)) { strong { (summary.state.words()) } " " (summary.health) }
+        p.state.(class(summary.state)) { strong { (summary.state.label()) } " " (summary.health) }
         table {
             tbody {
                 @for (name, fact) in facts(rollout) {

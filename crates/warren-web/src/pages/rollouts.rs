@@ -11,7 +11,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
-use warren_view::format::way;
+use warren_view::format::version_change;
 use warren_view::summary::Summary;
 use warren_wire::v1;
 
@@ -56,10 +56,10 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
                         td {
                             a href={ "rollouts/" (rollout.service) } data-row { (rollout.service) }
                         }
-                        td { (way(rollout)) }
+                        td { (version_change(rollout)) }
                         td { (bar(rollout)) }
                         td {
-                            (badge(summary.state.words(), class(summary.state)))
+                            (badge(summary.state.label(), class(summary.state)))
                             small { (summary.health) }
                             @if summary.next_in_ms.is_some() { small { "Next: " (summary.next) } }
                         }

@@ -14,7 +14,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
 use std::time::Duration;
-use warren_view::format::{counted, duration, image_of, task_state, usage, way};
+use warren_view::format::{counted, duration, image_of, task_state, usage, version_change};
 use warren_view::summary::Summary;
 use warren_wire::v1;
 
@@ -90,7 +90,7 @@ fn headline(visit: &Visit, service: &v1::Service) -> Markup {
             div { dt { "Memory" } dd { (memory) } }
             @if let Some(rollout) = &service.rollout {
                 div {
-                    dt { "Rollout " (way(rollout)) }
+                    dt { "Rollout " (version_change(rollout)) }
                     dd { (Summary::of(rollout).health) }
                 }
             }

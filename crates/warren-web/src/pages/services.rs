@@ -10,7 +10,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
-use warren_view::format::{counted, image_of, images, way};
+use warren_view::format::{counted, image_of, images, version_change};
 use warren_wire::v1::{self, ServiceStatus};
 
 /// The field with a part of the name.
@@ -109,7 +109,9 @@ fn service_row(service: &v1::Service) -> Markup {
     let name = name_of(service);
     let state = state(service);
     let (version, image) = match (&service.rollout, &service.spec) {
-        (Some(rollout), _) => (way(rollout), images(&rollout.from_image, &rollout.to_image)),
+        (Some(rollout), _) => {
+            (version_change(rollout), images(&rollout.from_image, &rollout.to_image))
+        }
         (None, Some(spec)) => (format!("v{}", service.revision), images("", &image_of(spec))),
         (None, None) => Default::default(),
     };

@@ -26,7 +26,7 @@ pub const DRAINED_MAX: usize = 1_000;
 /// The maximum number of tasks whose usage a heartbeat reports. No node has addresses for more.
 const USAGES_MAX: usize = 1_024;
 /// The maximum size of a chunk of a task's output in one reply.
-pub const PIECE_BYTES_MAX: usize = 64 * 1024;
+pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
 
 /// The length of a SHA-256 hash.
 const DIGEST_BYTES: usize = 32;
@@ -181,7 +181,7 @@ fn parse_heartbeat(heartbeat: internal::Heartbeat) -> Result<AgentReport, FieldE
         revision: heartbeat.revision,
         digest: validate_digest(heartbeat.digest)?,
         traffic_epoch: heartbeat.traffic_epoch,
-        problems: sentences(&heartbeat.problems),
+        problems: sanitize_problems(&heartbeat.problems),
         runtime_down: heartbeat.runtime_down,
         paths: heartbeat.paths.map(Paths::from),
         signer: validate_digest(heartbeat.signer)?,
@@ -199,7 +199,7 @@ fn validate_digest(digest: Vec<u8>) -> Result<Vec<u8>, FieldError> {
 
 /// The first [`PROBLEMS_MAX`] problems of a node, as far as a heartbeat has room for them.
 #[must_use]
-pub fn sentences<'a>(problems: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+pub fn sanitize_problems<'a>(problems: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let first = problems.into_iter().take(PROBLEMS_MAX);
     first.map(|problem| sanitize(problem, REASON_BYTES_MAX)).collect()
 }
@@ -284,7 +284,7 @@ fn validate_log_line(bytes: Vec<u8>) -> Result<Vec<u8>, FieldError> {
 }
 
 fn validate_chunk(bytes: Vec<u8>) -> Result<Vec<u8>, FieldError> {
-    at_most("output", bytes.len(), "bytes of output at once", PIECE_BYTES_MAX)?;
+    at_most("output", bytes.len(), "bytes of output at once", CHUNK_BYTES_MAX)?;
     Ok(bytes)
 }
 
@@ -321,7 +321,7 @@ mod tests {
         assert!(refused(Message::Heartbeat(beat)).contains("SHA-256"));
         let refused = |reply| parse_reply(reply).unwrap_err().to_string();
         let line = |line| Reply::Log(v1::LogsResponse { line, ..Default::default() });
-        assert!(refused(line(vec![0; PIECE_BYTES_MAX + 1])).contains("65537 bytes of output"));
+        assert!(refused(line(vec![0; CHUNK_BYTES_MAX + 1])).contains("65537 bytes of output"));
         assert!(refused(line(b"mine\nweb.1 | forged".to_vec())).contains("line break"));
         for pinned in ["web\u{1b}[2J", "sha256:../../containers/x", "web:v1", ""] {
             assert!(refused(Reply::Pinned(pinned.to_owned())).contains("pinned"), "{pinned}");
@@ -344,7 +344,7 @@ mod tests {
             ..TaskStatus::default()
         };
         let tasks = vec![task::render(TaskId(u64::MAX), &status); STATUSES_MAX];
-        let problems = sentences(&vec![text; PROBLEMS_MAX + 1]);
+        let problems = sanitize_problems(&vec![text; PROBLEMS_MAX + 1]);
         let drained_steps = vec![u64::MAX; DRAINED_MAX];
         for message in [
             Message::Status(internal::Status { seq: u64::MAX, tasks }),
@@ -354,7 +354,7 @@ mod tests {
             let bytes = internal::AgentMessage { message: Some(message) }.encoded_len();
             assert!(bytes < AGENT_BYTES_MAX / 2, "{bytes}");
         }
-        let (line, problem) = (vec![0; PIECE_BYTES_MAX], "x".repeat(ERROR_BYTES_MAX));
+        let (line, problem) = (vec![0; CHUNK_BYTES_MAX], "x".repeat(ERROR_BYTES_MAX));
         let line = v1::LogsResponse { line, problem, ..Default::default() };
         assert!(line.encoded_len() < AGENT_BYTES_MAX / 2);
     }

@@ -24,7 +24,7 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
         EventKind::Node { id, change, .. } => {
             ("node", id.to_string(), node_action(change).to_owned())
         }
-        EventKind::Rollout { id, what, .. } => ("rollout", id.to_string(), what.word()),
+        EventKind::Rollout { id, what, .. } => ("rollout", id.to_string(), what.code()),
         EventKind::Freeze { reason, .. } => {
             let action = if reason.is_some() { "frozen" } else { "thawed" };
             ("freeze", String::new(), action.to_owned())
@@ -42,7 +42,7 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
         EventKind::Certificate { host, change, .. } => {
             ("certificate", host.to_string(), certificate_action(change).to_owned())
         }
-        EventKind::App { name, change, .. } => ("app", name.to_string(), change.word()),
+        EventKind::App { name, change, .. } => ("app", name.to_string(), change.code()),
         EventKind::AnalysisTemplate { name, change, .. } => {
             ("analysis-template", name.to_string(), change.to_string())
         }

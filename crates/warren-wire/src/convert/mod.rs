@@ -125,7 +125,7 @@ pub fn sanitize(text: &str, max: usize) -> String {
 ///
 /// # Errors
 /// It has more than `max` bytes, or an invisible character.
-pub fn words(field: &str, text: &str, max: usize) -> Result<(), FieldError> {
+pub fn validate_text(field: &str, text: &str, max: usize) -> Result<(), FieldError> {
     if text.len() > max {
         return Err(FieldError::new(field, format!("is longer than {max} bytes")));
     }

@@ -15,7 +15,7 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// The default lifetime of a node's certificate. If nobody removes the node, a stolen key is useful for at most this
 /// long.
-pub const CERTIFICATE_LIFE: Duration = DAY.saturating_mul(90);
+pub const CERTIFICATE_LIFETIME: Duration = DAY.saturating_mul(90);
 
 /// The CA's lifetime. It outlives every machine, and an operator rotates it manually.
 const AUTHORITY_LIFETIME: Duration = DAY.saturating_mul(365 * 20);

@@ -88,7 +88,7 @@ pub fn peer_of(certificate: &[u8]) -> Result<Peer, TrustError> {
 ///
 /// # Errors
 /// It cannot be read.
-pub fn made_at(certificate: &[u8]) -> Result<SystemTime, TrustError> {
+pub fn issued_at(certificate: &[u8]) -> Result<SystemTime, TrustError> {
     validity_of(certificate).map(|validity| validity.issued_at())
 }
 

@@ -15,9 +15,9 @@ mod tls;
 mod token;
 mod verify;
 
-pub use ca::{Authority, CERTIFICATE_LIFE, CertificateRequest, Subject};
+pub use ca::{Authority, CERTIFICATE_LIFETIME, CertificateRequest, Subject};
 pub use certificate::{
-    MANAGER_NAME, Peer, Validity, ca_key, is_signed_by, made_at, peer_of, signer_of, validity_of,
+    MANAGER_NAME, Peer, Validity, ca_key, is_signed_by, issued_at, peer_of, signer_of, validity_of,
 };
 pub use connect::{ALIVE_TIMEOUT, check_alive, connect_by_key, pin_authority};
 pub use key::{Fingerprint, InvalidFingerprint, NodeKey};

@@ -21,7 +21,8 @@ impl Site {
         let key = NodeKey::generate().unwrap();
         let request = CertificateRequest::parse(&key.request().unwrap()).unwrap();
         let subject = Subject { node: node.to_owned(), manager };
-        let certificate = self.authority.sign(&request, &subject, made, CERTIFICATE_LIFE).unwrap();
+        let certificate =
+            self.authority.sign(&request, &subject, made, CERTIFICATE_LIFETIME).unwrap();
         key.credentials(self.pem.clone(), certificate)
     }
 
@@ -61,7 +62,7 @@ fn a_certificate_names_its_node_and_only_managers_are_managers() {
         let validity = validity_of(&der).unwrap();
         assert!(validity.from <= now && validity.to > now + Duration::from_secs(89 * 24 * 3_600));
         let second = Duration::from_secs(1);
-        let half = now + CERTIFICATE_LIFE / 2;
+        let half = now + CERTIFICATE_LIFETIME / 2;
         let renewal = validity.renewal(0);
         assert!(renewal > half - 2 * second && renewal < half + second, "from when it was made");
         assert!(validity.renewal(255) < validity.to);
@@ -253,7 +254,7 @@ async fn liveness_check_requires_the_nodes_own_key() {
     let posing = site.node("n3", true, now);
     assert!(check_alive(&site.serve(&posing).await, key_of(&worker), &own).await.is_err());
     // Conversely, the key is accepted whoever signed its certificate, and even if that has expired.
-    let long_ago = now - 2 * CERTIFICATE_LIFE;
+    let long_ago = now - 2 * CERTIFICATE_LIFETIME;
     let expired = other.node("n4", false, long_ago);
     check_alive(&other.serve(&expired).await, key_of(&expired), &own).await.unwrap();
 

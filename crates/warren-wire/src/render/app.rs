@@ -51,7 +51,7 @@ impl Sources<'_> {
     /// What the release of an app is waiting for.
     #[must_use]
     pub fn release_waits(&self, app: &App) -> Vec<v1::Wait> {
-        let Some(release) = app.live() else { return Vec::new() };
+        let Some(release) = app.active_release() else { return Vec::new() };
         let wait = |step: &Step| {
             let name = &step.member.spec.name;
             let why = self.report.releases.get(name)?;
@@ -149,7 +149,7 @@ fn urls(routes: &[&IngressRoute]) -> Vec<String> {
             other.host == route.host && !matches!(other.tls, RouteTls::Inherit | RouteTls::Off)
         });
         let scheme = if has_tls { "https" } else { "http" };
-        urls.push(format!("{scheme}://{}", route.place()));
+        urls.push(format!("{scheme}://{}", route.host_and_path()));
     }
     urls
 }

@@ -37,10 +37,10 @@ pub struct Sources<'a> {
     /// The current cluster time, which advances between log entries.
     pub now: ClusterTime,
     /// Whether this manager is the leader. Only the leader knows which tasks are ready.
-    pub leads: bool,
+    pub is_leader: bool,
     /// Whether the caller may deploy. Other callers see neither hooks' URL paths, which may be secret, nor their
     /// responses.
-    pub deploys: bool,
+    pub may_deploy: bool,
 }
 
 impl Sources<'_> {
@@ -68,13 +68,13 @@ impl Sources<'_> {
         v1::Service {
             id: service.id.to_string(),
             app: service.app.as_ref().map(ToString::to_string).unwrap_or_default(),
-            spec: Some(spec::redacted(&service.spec, self.deploys)),
+            spec: Some(spec::redacted(&service.spec, self.may_deploy)),
             generation: service.generation.0,
             revision: service.current.0,
             stable_revision: service.stable.map_or(0, |number| number.0),
             desired: report.desired,
             running: report.running,
-            ready: self.leads.then_some(report.ready),
+            ready: self.is_leader.then_some(report.ready),
             status: self.status(service, &report).into(),
             changed_by: service.changed_by.to_string(),
             created_unix_ms: service.created_wall.0,
@@ -107,7 +107,7 @@ impl Sources<'_> {
             let is_busy = service.runs.live().next().is_some();
             return if is_busy { v1::ServiceStatus::Running } else { v1::ServiceStatus::Idle };
         }
-        if self.leads || service.deleting {
+        if self.is_leader || service.deleting {
             return report.status.into();
         }
 
@@ -124,7 +124,7 @@ impl Sources<'_> {
             u32::try_from(tasks.count()).unwrap_or(u32::MAX)
         };
         let desired = service.spec.mode.replicas().unwrap_or_else(|| count(&Task::is_wanted));
-        let ready = count(&|task| task.serves() && self.observed.is_ready(task.id));
+        let ready = count(&|task| task.is_routable() && self.observed.is_ready(task.id));
 
         ServiceReport {
             status: if service.deleting {
@@ -176,10 +176,10 @@ impl Sources<'_> {
             address: task.address.to_string(),
             phase: v1::TaskPhase::from(phase).into(),
             desired: desired_state(task).into(),
-            ready: self.leads.then(|| task.serves() && self.observed.is_ready(task.id)),
+            ready: self.is_leader.then(|| task.is_routable() && self.observed.is_ready(task.id)),
             health: health(reported_status.and_then(|status| status.healthy)).into(),
-            restarts: self.leads.then(|| reported_status.map_or(0, |status| status.restarts)),
-            oom_kills: self.leads.then(|| reported_status.map_or(0, |status| status.oom_kills)),
+            restarts: self.is_leader.then(|| reported_status.map_or(0, |status| status.restarts)),
+            oom_kills: self.is_leader.then(|| reported_status.map_or(0, |status| status.oom_kills)),
             detail: match crash {
                 Some(reason) => reason.to_owned(),
                 None => self.detail(task),
@@ -309,7 +309,7 @@ impl Sources<'_> {
             used_unix_ms: volume.used.map_or(0, |at| at.0),
             problem: match node {
                 Some(node) if self.state.is_missing(volume) => {
-                    volume::restore(&volume.name, node.facts.hostname.as_str())
+                    volume::restore_advice(&volume.name, node.facts.hostname.as_str())
                 }
                 Some(_) | None => String::new(),
             },

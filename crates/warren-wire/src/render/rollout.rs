@@ -7,7 +7,7 @@ use crate::v1::{
     self, ActionNeeded, DeploymentStrategy, RolloutKind, RolloutOutcome, RolloutPhase,
 };
 use std::time::Duration;
-use warren_core::analysis::judge::{NEEDED, Sides};
+use warren_core::analysis::judge::{EVIDENCE_THRESHOLD, Sides};
 use warren_core::id::{RevisionNumber, RolloutId};
 use warren_core::objects::service::{Freeze, QueuedUpdate, Service};
 use warren_core::objects::task::Task;
@@ -29,7 +29,7 @@ const COMMANDS: [&str; 5] =
 impl Sources<'_> {
     fn step(&self, step: &Step) -> v1::RolloutStep {
         let mut run = step.run.clone();
-        if !self.deploys
+        if !self.may_deploy
             && let Some(url) = &mut run
         {
             url.redact();
@@ -93,6 +93,7 @@ impl Sources<'_> {
         let to_digest = rollout.to_image.as_ref().and_then(|image| image.pinned.as_ref());
         let weight = self.weight(service, rollout);
         let plan = rollout.steps.iter().map(|step| self.step(step)).collect();
+        let hook_responses = if self.may_deploy { rollout.hook_responses.as_slice() } else { &[] };
         let is_in_step = !rollout.steps.is_empty()
             && rollout.phase > Phase::Preparing
             && rollout.phase != Phase::Probation;
@@ -135,7 +136,7 @@ impl Sources<'_> {
             to_image: image_name(rollout.to_image.as_ref()),
             to_digest: to_digest.map(ToString::to_string).unwrap_or_default(),
             queued: None,
-            hook_responses: if self.deploys { rollout.hook_responses.clone() } else { Vec::new() },
+            hook_responses: hook_responses.to_vec(),
             freeze_override: rollout.overrides_freeze().unwrap_or_default().to_owned(),
             expected_outcome: self.expected(service, rollout).into(),
             analysis: evidence.map(|evidence| analysis(self.observed, rollout, evidence)),
@@ -188,7 +189,7 @@ impl Sources<'_> {
         let new_tasks = self
             .state
             .tasks_of(service.id)
-            .filter(|task| task.revision == rollout.to && task.serves());
+            .filter(|task| task.revision == rollout.to && task.is_routable());
         let mut reports = new_tasks.filter_map(|task| self.observed.tasks.get(&task.id));
         Some(reports.find(|report| !report.smoke.is_clear())?.detail.clone())
     }
@@ -249,7 +250,7 @@ impl Sources<'_> {
 
     /// The nodes that do not use the current traffic split yet. Only the leader knows them.
     fn nodes_behind(&self, service: &Service) -> Vec<String> {
-        if !self.leads {
+        if !self.is_leader {
             return Vec::new();
         }
         unacked(self.observed, service.split.epoch).map(|node| self.state.host(node)).collect()
@@ -280,7 +281,7 @@ impl Sources<'_> {
         if let Some(weight) = service.split.weight_of(rollout.to) {
             return Some(weight);
         }
-        if !self.leads {
+        if !self.is_leader {
             return None;
         }
 
@@ -290,7 +291,7 @@ impl Sources<'_> {
     }
 
     fn ready(&self, service: &Service, includes: impl Fn(RevisionNumber) -> bool) -> u32 {
-        let serves = |task: &Task| task.serves() && self.observed.is_ready(task.id);
+        let serves = |task: &Task| task.is_routable() && self.observed.is_ready(task.id);
         let tasks = self.state.tasks_of(service.id);
         let ready = tasks.filter(|task| includes(task.revision) && serves(task)).count();
         u32::try_from(ready).unwrap_or(u32::MAX)
@@ -308,7 +309,7 @@ impl Sources<'_> {
         let render = |revision: RevisionNumber| v1::RevisionTasks {
             revision: revision.0,
             live: u32::try_from(count(revision)).unwrap_or(u32::MAX),
-            ready: self.leads.then(|| self.ready(service, |other| other == revision)),
+            ready: self.is_leader.then(|| self.ready(service, |other| other == revision)),
             per_mille: service.split.weight_of(revision).map(|share| share.per_mille().into()),
         };
         revisions.into_iter().map(render).collect()
@@ -436,7 +437,7 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
         stable_requests: stable.all,
         stable_errors,
         evidence: has_evidence.then(|| evidence.amount()),
-        needed: NEEDED,
+        needed: EVIDENCE_THRESHOLD,
         finding: rollout.suspicion.clone().or(warning).unwrap_or_default(),
         outlier_tasks: evidence.outlier_tasks(),
         flags: evidence.flags.clone(),
@@ -528,7 +529,7 @@ fn timeline(rollout: &Rollout) -> Vec<v1::Moment> {
         after_ms: millis(moment.at.since(rollout.started)),
         by: moment.by.to_string(),
         text: moment.what.text(rollout.from, rollout.to),
-        action: moment.what.word(),
+        action: moment.what.code(),
     });
     moments.collect()
 }

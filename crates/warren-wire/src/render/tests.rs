@@ -89,7 +89,14 @@ impl Scene {
 
     fn show<T>(&self, observed: &Observed, report: &Report, show: impl Fn(Sources<'_>) -> T) -> T {
         let now = self.state.time().after(std::time::Duration::from_millis(1500));
-        show(Sources { state: &self.state, observed, report, now, leads: true, deploys: true })
+        show(Sources {
+            state: &self.state,
+            observed,
+            report,
+            now,
+            is_leader: true,
+            may_deploy: true,
+        })
     }
 
     fn task(&self, observed: &Observed) -> v1::Task {
@@ -231,8 +238,14 @@ fn follower_omits_what_only_the_leader_knows() {
     let (observed, report) = (Observed::default(), Report::default());
     let now = scene.state.time();
     let state = &scene.state;
-    let follower =
-        Sources { state, observed: &observed, report: &report, now, leads: false, deploys: true };
+    let follower = Sources {
+        state,
+        observed: &observed,
+        report: &report,
+        now,
+        is_leader: false,
+        may_deploy: true,
+    };
     let shown = follower.service(state.service(scene.service).unwrap());
     assert_eq!(
         (shown.status(), shown.running, shown.ready),

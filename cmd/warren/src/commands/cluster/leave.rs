@@ -80,7 +80,7 @@ impl Run for Leave {
                 "cannot remove the network of {node} from this machine: {error}"
             ));
         }
-        warren_node::end_data_plane(&dir).await?;
+        warren_node::stop_data_plane(&dir).await?;
 
         if let Err(failure) = leader.leave(Stage::Done).await {
             self.ignore_if_forced(failure)?;

@@ -251,7 +251,7 @@ impl Deploy {
         for removed in &self.removed_routes {
             let is_removed = |route: &IngressRoute| route.is_at(&removed.host, &removed.path);
             if !deployed.routes.values().flatten().any(is_removed) {
-                let why = format!("--route-rm: no --route has added {}", removed.place());
+                let why = format!("--route-rm: no --route has added {}", removed.host_and_path());
                 let hint =
                     "see `warren route ls`; if the route is in the compose file, delete it there";
                 return Err(Error::usage(why).hint(hint));

@@ -81,7 +81,7 @@ fn creation_summary(spec: &ServiceSpec) -> String {
         summary += &format!(", publishes {port}");
     }
     for route in &spec.routes {
-        summary += &format!(", {}", route.place());
+        summary += &format!(", {}", route.host_and_path());
     }
     summary
 }

@@ -99,7 +99,7 @@ impl Uninstall {
         if systemd::is_running() && InstallPaths::below(std::path::Path::new("/")).unit().exists() {
             systemd::systemctl(&["disable", "--now", "warren"])?;
         }
-        warren_node::end_data_plane(&client.data_dir()).await?;
+        warren_node::stop_data_plane(&client.data_dir()).await?;
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! `warren node drain`
 
-use crate::client::{Client, ClientArgs, failover_request, of_node, request};
+use crate::client::{Client, ClientArgs, failover_request, node_error, request};
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -87,7 +87,7 @@ impl Run for Drain {
 /// Asks before stopping tasks that cannot start elsewhere.
 async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
     let message = request(v1::GetNodeRequest { node_id: name.to_owned() });
-    let response = client.nodes().get_node(message).await.map_err(of_node)?;
+    let response = client.nodes().get_node(message).await.map_err(node_error)?;
     let node = response.into_inner().node.unwrap_or_default();
 
     let response = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;

@@ -1,6 +1,6 @@
 //! `warren node inspect`
 
-use crate::client::{ClientArgs, StaleArgs, of_node, request};
+use crate::client::{ClientArgs, StaleArgs, node_error, request};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -25,7 +25,7 @@ impl Run for Inspect {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
         let message = v1::GetNodeRequest { node_id: self.name.clone() };
-        let response = client.nodes().get_node(request(message)).await.map_err(of_node)?;
+        let response = client.nodes().get_node(request(message)).await.map_err(node_error)?;
         let node = response.into_inner().node.unwrap_or_default();
         output::print(self.output.output, &node, table)
     }

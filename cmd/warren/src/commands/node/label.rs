@@ -1,6 +1,6 @@
 //! `warren node label`
 
-use crate::client::{ClientArgs, change, of_node};
+use crate::client::{ClientArgs, change, node_error};
 use crate::commands::Run;
 use crate::error::{Error, Result};
 use crate::flags::parse;
@@ -49,7 +49,7 @@ impl Run for Label {
 
         let client = client.connect().await?;
         let message = v1::LabelNodeRequest { node_id: self.name.clone(), set, remove };
-        let response = client.nodes().label_node(change(message)?).await.map_err(of_node)?;
+        let response = client.nodes().label_node(change(message)?).await.map_err(node_error)?;
         let node = response.into_inner().node.unwrap_or_default();
 
         let labels: Vec<String> =

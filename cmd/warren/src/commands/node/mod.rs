@@ -6,7 +6,7 @@ pub mod inspect;
 pub mod label;
 pub mod ls;
 
-use crate::client::{Client, ClientArgs, change, of_node};
+use crate::client::{Client, ClientArgs, change, node_error};
 use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::output;
@@ -111,7 +111,7 @@ impl Run for Rm {
             confirm(self.yes, &format!("Remove {} and give up its tasks?", self.name))?;
         }
         let message = v1::RemoveNodeRequest { node_id: self.name.clone(), force: self.force };
-        let removed = client.nodes().remove_node(change(message)?).await.map_err(of_node)?;
+        let removed = client.nodes().remove_node(change(message)?).await.map_err(node_error)?;
         output::say(format_args!("removed {} from the cluster", self.name));
         warn(&removed.into_inner().warning);
         Ok(())
@@ -123,7 +123,7 @@ async fn set_role(client: &ClientArgs, node_id: String, role: NodeRole, becomes:
     let client = client.connect().await?;
     let message = v1::SetNodeRoleRequest { node_id, role: role.into() };
     let changed =
-        client.nodes().set_node_role(change(message)?).await.map_err(of_node)?.into_inner();
+        client.nodes().set_node_role(change(message)?).await.map_err(node_error)?.into_inner();
     output::say(format_args!("{} becomes {becomes}", changed.node.unwrap_or_default().hostname));
     warn(&changed.warning);
     Ok(())
@@ -156,6 +156,7 @@ async fn set_availability(
         availability: availability.into(),
         within_ms: within.map(millis),
     };
-    let response = client.nodes().set_node_availability(change(message)?).await.map_err(of_node)?;
+    let response =
+        client.nodes().set_node_availability(change(message)?).await.map_err(node_error)?;
     Ok(response.into_inner().node.unwrap_or_default())
 }

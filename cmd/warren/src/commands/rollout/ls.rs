@@ -1,6 +1,6 @@
 //! `warren rollout ls`
 
-use crate::client::{Client, ClientArgs, StaleArgs, of_service, request};
+use crate::client::{Client, ClientArgs, StaleArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -33,7 +33,7 @@ impl Run for Ls {
 
 async fn of(client: &Client, name: String) -> Result<Vec<v1::Rollout>> {
     let message = v1::ListRolloutsRequest { service_id: name };
-    let list = client.rollouts().list_rollouts(request(message)).await.map_err(of_service)?;
+    let list = client.rollouts().list_rollouts(request(message)).await.map_err(service_error)?;
     Ok(list.into_inner().rollouts)
 }
 
@@ -54,7 +54,7 @@ fn table(rollouts: &[v1::Rollout]) -> String {
             rollout.id.clone(),
             rollout.service.clone(),
             rollout.kind().to_string(),
-            rollout::way(rollout),
+            rollout::version_change(rollout),
             rollout.strategy().to_string(),
             rollout::phase_summary(rollout),
             output::moment(rollout.started_unix_ms),

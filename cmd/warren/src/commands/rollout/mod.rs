@@ -6,7 +6,7 @@ pub mod simulate;
 pub mod timeline;
 pub mod watch;
 
-use crate::client::{ClientArgs, StaleArgs, change, of_service};
+use crate::client::{ClientArgs, StaleArgs, change, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -54,7 +54,7 @@ pub struct Status {
 impl Run for Status {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let rollout = rollout::one(&client, &self.name).await?;
+        let rollout = rollout::latest(&client, &self.name).await?;
         output::print(self.output.output, &rollout, rollout::page)
     }
 }
@@ -78,7 +78,7 @@ impl Run for Pause {
         let reason = self.reason.unwrap_or_default();
         let message = v1::PauseRolloutRequest { service_id: self.name, reason };
         let response =
-            client.rollouts().pause_rollout(change(message)?).await.map_err(of_service)?;
+            client.rollouts().pause_rollout(change(message)?).await.map_err(service_error)?;
         print_state("paused", response.into_inner().rollout);
         Ok(())
     }
@@ -101,7 +101,7 @@ impl Run for Resume {
         let reason = self.reason.unwrap_or_default();
         let message = v1::ResumeRolloutRequest { service_id: self.name, reason };
         let response =
-            client.rollouts().resume_rollout(change(message)?).await.map_err(of_service)?;
+            client.rollouts().resume_rollout(change(message)?).await.map_err(service_error)?;
         print_state("resumed", response.into_inner().rollout);
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Run for Promote {
             step: None,
         };
         let response =
-            client.rollouts().promote_rollout(change(message)?).await.map_err(of_service)?;
+            client.rollouts().promote_rollout(change(message)?).await.map_err(service_error)?;
         print_state("promoted", response.into_inner().rollout);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Run for Retry {
         let reason = self.reason.unwrap_or_default();
         let message = v1::RetryRolloutRequest { service_id: self.name, reason };
         let response =
-            client.rollouts().retry_rollout(change(message)?).await.map_err(of_service)?;
+            client.rollouts().retry_rollout(change(message)?).await.map_err(service_error)?;
         print_state("retried", response.into_inner().rollout);
         Ok(())
     }
@@ -194,7 +194,7 @@ impl Run for Approve {
         let comment = self.comment.unwrap_or_default();
         let message = v1::ApproveRolloutRequest { service_id: self.name, comment, step: self.step };
         let response =
-            client.rollouts().approve_rollout(change(message)?).await.map_err(of_service)?;
+            client.rollouts().approve_rollout(change(message)?).await.map_err(service_error)?;
         print_state("approved", response.into_inner().rollout);
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `warren rollout timeline`
 
-use crate::client::{ClientArgs, of_service, request};
+use crate::client::{ClientArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
@@ -30,11 +30,11 @@ impl Run for Timeline {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let rollout = match &self.id {
-            None => rollout::one(&client, &self.name).await?,
+            None => rollout::latest(&client, &self.name).await?,
             Some(id) => {
                 let message = v1::ListRolloutsRequest { service_id: self.name.clone() };
                 let list = client.rollouts().list_rollouts(request(message)).await;
-                let list = list.map_err(of_service)?.into_inner().rollouts;
+                let list = list.map_err(service_error)?.into_inner().rollouts;
                 let found = list.into_iter().find(|rollout| rollout.id == *id);
                 found.ok_or_else(|| {
                     Error::new(Exit::NotFound, format!("{} has no rollout {id}", self.name))

@@ -60,7 +60,7 @@ impl Run for Watch {
             started_at: None,
         };
 
-        let current = rollout::one(&client, &self.name).await?;
+        let current = rollout::latest(&client, &self.name).await?;
         // A rollout that prepares its first step is at step 0.
         let step = self.step.then_some(current.step.max(1));
         let awaited = AwaitedRollout { id: current.id, version: 0, step };

@@ -1,6 +1,6 @@
 //! `warren service canary`
 
-use crate::client::{Client, ClientArgs, change, of_service};
+use crate::client::{Client, ClientArgs, change, service_error};
 use crate::commands::Run;
 use crate::commands::rollout::print_state;
 use crate::error::{Error, Exit, Result};
@@ -38,7 +38,7 @@ impl Run for Status {
 
 /// The last rollout of a service, which must be a canary.
 async fn canary(client: &Client, name: &str) -> Result<v1::Rollout> {
-    let rollout = rollout::one(client, name).await?;
+    let rollout = rollout::latest(client, name).await?;
     if rollout.strategy() == DeploymentStrategy::Canary {
         return Ok(rollout);
     }
@@ -76,7 +76,7 @@ impl Run for Promote {
             ..Default::default()
         };
         let response =
-            client.rollouts().promote_rollout(change(message)?).await.map_err(of_service)?;
+            client.rollouts().promote_rollout(change(message)?).await.map_err(service_error)?;
         print_state("promoted to the end", response.into_inner().rollout);
         Ok(())
     }

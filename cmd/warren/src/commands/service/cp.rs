@@ -4,7 +4,7 @@
 //! unpacks as the node's root, in a file system that a deployer controls (CVE-2018-15664).
 
 use super::exec::{INPUT_BYTES_MAX, INPUT_QUEUE};
-use crate::client::{Client, ClientArgs, of_service};
+use crate::client::{Client, ClientArgs, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -223,7 +223,7 @@ async fn run_script(
     let (requests, queue) = mpsc::channel(INPUT_QUEUE);
     send(&requests, Sent::Start(v1::ExecStart { interactive: input.is_some(), ..start })).await;
     let mut responses =
-        client.tasks().exec(ReceiverStream::new(queue)).await.map_err(of_service)?.into_inner();
+        client.tasks().exec(ReceiverStream::new(queue)).await.map_err(service_error)?.into_inner();
 
     let mut sending = std::pin::pin!(send_file(&requests, input));
     let mut is_sent = false;

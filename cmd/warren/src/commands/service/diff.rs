@@ -1,7 +1,7 @@
 //! `warren service diff`
 
 use super::inspect::version;
-use crate::client::{Client, ClientArgs, of_service, read_spec, request};
+use crate::client::{Client, ClientArgs, read_spec, request, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -53,7 +53,7 @@ impl Run for Diff {
 async fn get_version(client: &Client, name: &str, version: u32) -> Result<v1::Revision> {
     let message = v1::GetServiceVersionRequest { service_id: name.to_owned(), version };
     let response =
-        client.services().get_service_version(request(message)).await.map_err(of_service)?;
+        client.services().get_service_version(request(message)).await.map_err(service_error)?;
     Ok(response.into_inner().revision.unwrap_or_default())
 }
 

@@ -1,6 +1,6 @@
 //! `warren service exec`
 
-use crate::client::{Client, ClientArgs, of_service};
+use crate::client::{Client, ClientArgs, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
@@ -89,7 +89,7 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
     let (requests, queue) = mpsc::channel(INPUT_QUEUE);
     send(&requests, Sent::Start(v1::ExecStart { size, ..start })).await;
     let mut tasks = client.tasks();
-    let stream = tasks.exec(ReceiverStream::new(queue)).await.map_err(of_service)?;
+    let stream = tasks.exec(ReceiverStream::new(queue)).await.map_err(service_error)?;
     let mut stream = stream.into_inner();
 
     let _raw = if tty { Some(RawTerminal::enter()?) } else { None };

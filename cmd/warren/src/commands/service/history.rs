@@ -1,6 +1,6 @@
 //! `warren service history`
 
-use crate::client::{ClientArgs, StaleArgs, of_service, request};
+use crate::client::{ClientArgs, StaleArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -29,11 +29,13 @@ impl Run for History {
         let client = self.stale.connect(client).await?;
 
         let message = v1::ListVersionsRequest { service_id: self.name.clone() };
-        let list = client.services().list_versions(request(message)).await.map_err(of_service)?;
+        let list =
+            client.services().list_versions(request(message)).await.map_err(service_error)?;
         let versions = list.into_inner().revisions;
 
         let message = v1::ListRolloutsRequest { service_id: self.name };
-        let list = client.rollouts().list_rollouts(request(message)).await.map_err(of_service)?;
+        let list =
+            client.rollouts().list_rollouts(request(message)).await.map_err(service_error)?;
         let rollouts = list.into_inner().rollouts;
 
         output::print(self.output.output, &ServiceHistory { versions, rollouts }, |history| {

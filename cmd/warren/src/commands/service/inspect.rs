@@ -1,6 +1,6 @@
 //! `warren service inspect`
 
-use crate::client::{ClientArgs, StaleArgs, of_service, read_spec, request};
+use crate::client::{ClientArgs, StaleArgs, read_spec, request, service_error};
 use crate::commands::{Run, freeze};
 use crate::error::Result;
 use crate::output::{self, Format, OutputArgs};
@@ -47,7 +47,7 @@ impl Run for Inspect {
             let message =
                 v1::GetServiceVersionRequest { service_id: self.name.clone(), version: number };
             let response = client.services().get_service_version(request(message)).await;
-            let response = response.map_err(of_service)?;
+            let response = response.map_err(service_error)?;
             let version = response.into_inner().revision.unwrap_or_default();
             if self.output.output == Format::Json {
                 return output::line(output::json(&version)?);
@@ -89,7 +89,7 @@ fn table(details: &v1::GetServiceResponse) -> Result<String> {
     let queued = service.rollout.as_ref().and_then(|rollout| rollout.queued.as_ref());
     let tasks = format!("{} ready", super::ls::ready(&service));
     let ports = service.spec.as_ref().map(super::ls::ports).unwrap_or_default();
-    let routes: Vec<String> = spec.routes.iter().map(IngressRoute::place).collect();
+    let routes: Vec<String> = spec.routes.iter().map(IngressRoute::host_and_path).collect();
 
     let mut text = output::pairs(&[
         ("name", spec.name.to_string()),

@@ -1,7 +1,7 @@
 //! `warren service logs`
 
 use super::inspect::version;
-use crate::client::{ClientArgs, of_service};
+use crate::client::{ClientArgs, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Result};
 use crate::flags::parse;
@@ -61,7 +61,7 @@ impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let request = self.request();
-        let mut stream = client.tasks().logs(request).await.map_err(of_service)?.into_inner();
+        let mut stream = client.tasks().logs(request).await.map_err(service_error)?.into_inner();
 
         let mut problems = 0_usize;
         while let Some(log) = output::while_read(stream.message()).await?? {

@@ -17,7 +17,7 @@ pub mod shared_volumes;
 pub mod traffic;
 pub mod update;
 
-use crate::client::{ClientArgs, change, of_service};
+use crate::client::{ClientArgs, change, service_error};
 use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::progress::{self, Goal, WaitArgs};
@@ -69,7 +69,7 @@ impl Run for Restart {
         let client = client.connect().await?;
         let message = v1::RestartServiceRequest { service_id: self.name.clone() };
         let response =
-            client.services().restart_service(change(message)?).await.map_err(of_service)?;
+            client.services().restart_service(change(message)?).await.map_err(service_error)?;
         let service = response.into_inner().service.unwrap_or_default();
         progress::wait(&client, &self.name, Goal::of(&service), &self.wait).await
     }
@@ -102,7 +102,7 @@ impl Run for Rm {
 
         for name in &self.names {
             let message = v1::DeleteServiceRequest { service_id: name.clone() };
-            client.services().delete_service(change(message)?).await.map_err(of_service)?;
+            client.services().delete_service(change(message)?).await.map_err(service_error)?;
         }
 
         let wait = self.wait.with_shared_timeout();

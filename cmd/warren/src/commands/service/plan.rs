@@ -1,7 +1,7 @@
 //! `warren service update --dry-run`
 
 use super::diff;
-use crate::client::{Client, of_service, read_spec, request};
+use crate::client::{Client, read_spec, request, service_error};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
 use crate::rollout::span;
@@ -19,7 +19,7 @@ pub async fn preview(
     format: Format,
 ) -> Result {
     let message = v1::PlanUpdateRequest { update: Some(update) };
-    let response = client.services().plan_update(request(message)).await.map_err(of_service)?;
+    let response = client.services().plan_update(request(message)).await.map_err(service_error)?;
     let plan = response.into_inner();
 
     let image = service.spec.as_ref().map_or("", |spec| &spec.image);

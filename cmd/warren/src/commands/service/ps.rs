@@ -1,6 +1,6 @@
 //! `warren service ps`
 
-use crate::client::{ClientArgs, StaleArgs, of_service, request};
+use crate::client::{ClientArgs, StaleArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -36,7 +36,7 @@ impl Run for Ps {
             node_id: self.node.unwrap_or_default(),
             include_runs: true,
         };
-        let response = client.tasks().list_tasks(request(message)).await.map_err(of_service)?;
+        let response = client.tasks().list_tasks(request(message)).await.map_err(service_error)?;
         let mut tasks = response.into_inner().tasks;
         if !self.all {
             tasks.retain(|task| !is_past(task));

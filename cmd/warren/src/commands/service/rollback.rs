@@ -1,7 +1,7 @@
 //! `warren service rollback`
 
 use super::inspect::version;
-use crate::client::{Client, ClientArgs, change, of_service};
+use crate::client::{Client, ClientArgs, change, service_error};
 use crate::commands::{Run, confirm_interruption};
 use crate::error::Result;
 use crate::output;
@@ -74,7 +74,7 @@ async fn start_and_follow(
 ) -> Result {
     let name = message.service_id.clone();
     let response =
-        client.rollouts().rollback_service(change(message)?).await.map_err(of_service)?;
+        client.rollouts().rollback_service(change(message)?).await.map_err(service_error)?;
     let response = response.into_inner();
     let rollout = response.rollout.unwrap_or_default();
 

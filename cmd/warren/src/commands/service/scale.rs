@@ -1,6 +1,6 @@
 //! `warren service scale`
 
-use crate::client::{Client, ClientArgs, change, of_service};
+use crate::client::{Client, ClientArgs, change, service_error};
 use crate::commands::Run;
 use crate::commands::service::shared_volumes;
 use crate::error::{Error, Result};
@@ -50,7 +50,8 @@ async fn scale(client: &Client, name: &str, replicas: u32, for_ms: u64) -> Resul
         expect_generation: 0,
         for_ms,
     };
-    let response = client.services().scale_service(change(message)?).await.map_err(of_service)?;
+    let response =
+        client.services().scale_service(change(message)?).await.map_err(service_error)?;
     let service = response.into_inner().service.unwrap_or_default();
 
     if let Some(warning) = shared_volumes::warning(None, Some(&service)) {

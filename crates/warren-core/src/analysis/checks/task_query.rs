@@ -61,7 +61,7 @@ impl TaskQuery {
                 MetricSource::Container => container = true,
                 MetricSource::Gpu => gpu = true,
                 MetricSource::Scrape(target) => {
-                    let target = service.serving_place(target);
+                    let target = service.scrape_target(target);
                     let new = || Scrape { target: target.clone(), names: BTreeSet::new() };
                     let scrape = scrapes.entry(target.to_string()).or_insert_with(new);
                     scrape.names.extend(identifiers(&check.query));

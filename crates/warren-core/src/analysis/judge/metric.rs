@@ -1,6 +1,6 @@
 //! What the judge counts: how many requests there were, and how many of them were bad.
 
-use crate::analysis::request_counts::{Counts, Histogram, PATIENCE, RequestOutcome, STALL};
+use crate::analysis::request_counts::{Counts, Histogram, RequestOutcome, STALL, STALL_FACTOR};
 use crate::id::TaskId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -108,7 +108,7 @@ pub(super) fn slow_for_new(stable: usize) -> usize {
 
 /// The last latency bucket that isn't a stall, given the stable version's quantiles.
 pub(super) fn stall_threshold(slow: &[usize; WAYS]) -> usize {
-    Histogram::bucket((Histogram::upper_end(slow[WAYS - 1]) * PATIENCE).max(STALL))
+    Histogram::bucket((Histogram::upper_end(slow[WAYS - 1]) * STALL_FACTOR).max(STALL))
 }
 
 /// The number of durations above a bucket.

@@ -17,7 +17,7 @@
 //! | What happened before the rollout? | `history` |
 //! | What if no stable task is left? | `past` |
 //!
-//! A [`Judge`] lives in the leader's memory. A new leader continues from its [`Memory`].
+//! A [`Judge`] lives in the leader's memory. A new leader continues from its [`Checkpoint`].
 
 mod blocks;
 mod evidence;
@@ -55,12 +55,12 @@ pub const CELL: Duration = Duration::from_secs(CELL_SECONDS);
 pub const HISTORY_SPAN: Duration = Duration::from_secs(HISTORY_CELLS as u64 * CELL_SECONDS);
 /// The evidence threshold for a rollback. By Ville's inequality, each metric reaches it for at most 1 in 200 versions
 /// that are within its tolerance.
-pub const NEEDED: f64 = 200.0;
+pub const EVIDENCE_THRESHOLD: f64 = 200.0;
 
 /// The evidence that is also needed from nodes that run both versions, if there are any. Otherwise, a bad node would
 /// look like a bad version.
 const NEEDED_ON_SAME_NODE: f64 = 10.0;
-/// The maximum number of blocks that [`blocks_to_find`] counts: half an hour. No step should need so many.
+/// The maximum number of blocks that [`blocks_to_detect`] counts: half an hour. No step should need so many.
 const BLOCKS_MAX: u32 = 1000;
 
 /// The traffic of a service during a rollout.
@@ -81,7 +81,7 @@ pub struct Traffic<'a> {
 /// back more often.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Memory {
+pub struct Checkpoint {
     evidence: Evidence,
     /// The evidence from nodes that run both versions.
     on_same_node: Evidence,
@@ -98,9 +98,9 @@ pub struct Memory {
 }
 
 /// No number in it is ever NaN.
-impl Eq for Memory {}
+impl Eq for Checkpoint {}
 
-impl Memory {
+impl Checkpoint {
     /// The amount of evidence against the new version.
     #[must_use]
     pub fn evidence(&self) -> f64 {
@@ -119,7 +119,7 @@ impl Memory {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Judge {
     metric: Metric,
-    memory: Memory,
+    memory: Checkpoint,
     past: Past,
     block: Block,
     /// See [`Self::excuse`].
@@ -143,7 +143,7 @@ struct Block {
 /// new version has the traffic weight `share`, and is compared in `groups` groups.
 ///
 /// If it gets most of the requests, it would get most of the bad ones anyway. So each block says little.
-pub(crate) fn blocks_to_find(share: Weight, groups: u32) -> u32 {
+pub(crate) fn blocks_to_detect(share: Weight, groups: u32) -> u32 {
     let requests_at = |share: Weight| 1000 * u64::from(share.per_mille());
     let new = Requests { all: requests_at(share), bad: [requests_at(share) / 2, 0, 0] };
     let stable = Requests { all: requests_at(share.rest()), bad: [0; WAYS] };
@@ -152,7 +152,7 @@ pub(crate) fn blocks_to_find(share: Weight, groups: u32) -> u32 {
     let mut evidence = Evidence::new(Metric::Errors.ways());
     for count in 1..BLOCKS_MAX {
         let amount = evidence.add(&block, CELL.as_secs_f64());
-        if amount >= NEEDED {
+        if amount >= EVIDENCE_THRESHOLD {
             return count;
         }
     }
@@ -163,9 +163,9 @@ impl Judge {
     /// Starts to judge. `memory` is what an earlier leader has stored.
     ///
     /// Start again when the new version gets all requests at once, as in a blue-green rollout.
-    pub fn new(metric: Metric, memory: Option<Memory>, traffic: &Traffic<'_>) -> Self {
+    pub fn new(metric: Metric, memory: Option<Checkpoint>, traffic: &Traffic<'_>) -> Self {
         let past = Past::default();
-        let mut memory = memory.unwrap_or_else(|| Memory {
+        let mut memory = memory.unwrap_or_else(|| Checkpoint {
             evidence: Evidence::new(metric.ways()),
             on_same_node: Evidence::new(metric.ways()),
             lowest: 1.0,
@@ -181,7 +181,7 @@ impl Judge {
 
     /// Learns from the requests to stable tasks before the rollout how long blocks should be, and what is normal. Call
     /// this once, before the new version gets requests.
-    pub fn remember(&mut self, history: &History) {
+    pub fn load_history(&mut self, history: &History) {
         let cells = history.read(self.metric);
         self.memory.ladder = blocks::ladder(self.metric, &cells);
         self.past.remember(&cells, history.latencies());
@@ -212,7 +212,7 @@ impl Judge {
 
     /// What a new leader needs to continue.
     #[must_use]
-    pub const fn memory(&self) -> &Memory {
+    pub const fn memory(&self) -> &Checkpoint {
         &self.memory
     }
 
@@ -307,7 +307,7 @@ impl Judge {
 
         // Where both versions share a node, require evidence there too, or the node may be to blame.
         let may_be_bad_node = !same_node.is_empty() && same_node_evidence < NEEDED_ON_SAME_NODE;
-        if evidence >= NEEDED && !may_be_bad_node { Some(self.finding()) } else { None }
+        if evidence >= EVIDENCE_THRESHOLD && !may_be_bad_node { Some(self.finding()) } else { None }
     }
 
     /// The numbers behind the evidence so far.
@@ -325,7 +325,7 @@ impl Judge {
 
 impl Block {
     /// Opens a block, and notes in `memory` what has changed in the traffic.
-    fn open(metric: Metric, memory: &mut Memory, past: &Past, traffic: &Traffic<'_>) -> Self {
+    fn open(metric: Metric, memory: &mut Checkpoint, past: &Past, traffic: &Traffic<'_>) -> Self {
         if traffic.epoch != memory.epoch {
             memory.epoch = traffic.epoch;
             memory.epoch_seconds = 0;

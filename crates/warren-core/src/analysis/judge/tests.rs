@@ -55,7 +55,7 @@ fn recorded(bad: &[u64]) -> Recorder {
 /// An error judge that knows the history before the rollout.
 fn judge_with(past: &Recorder, traffic: &Traffic<'_>) -> Judge {
     let mut judge = Judge::new(Metric::Errors, None, traffic);
-    judge.remember(past.history());
+    judge.load_history(past.history());
     judge.block = Block::open(Metric::Errors, &mut judge.memory, &judge.past, traffic);
     judge
 }
@@ -421,7 +421,7 @@ proptest! {
         }
         let stored = crate::codec::encode(old.memory()).unwrap();
         prop_assert!(stored.len() < 500, "{} bytes are much for the log", stored.len());
-        let memory: Memory = crate::codec::decode(&stored).unwrap();
+        let memory: Checkpoint = crate::codec::decode(&stored).unwrap();
         let mut new = Judge::new(Metric::Errors, Some(memory), &traffic(&tasks));
         for reports in &after {
             // The latency thresholds aren't stored, and don't matter to a judge of errors.

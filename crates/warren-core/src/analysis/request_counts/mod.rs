@@ -55,7 +55,7 @@ impl RequestOutcome {
 pub const STALL: Duration = Duration::from_secs(3);
 /// A wait counts as unusually long at this multiple of the stable version's 99th percentile. With less, a brief
 /// slowdown of all tasks would count.
-pub const PATIENCE: u32 = 4;
+pub const STALL_FACTOR: u32 = 4;
 
 /// The number of buckets per doubling of the duration. One bucket is 9% wide.
 const BUCKETS_PER_DOUBLING: usize = 8;

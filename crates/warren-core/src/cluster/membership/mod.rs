@@ -250,7 +250,7 @@ pub struct Quorum {
 impl Quorum {
     /// The quorum after [`next`] has made all changes.
     #[must_use]
-    pub fn ahead(managers: &[VoterCandidate], raft: &RaftMembers) -> Self {
+    pub fn projected(managers: &[VoterCandidate], raft: &RaftMembers) -> Self {
         let view = View::new(managers, raft);
         let voters =
             view.desired_voters(raft).unwrap_or_else(|| raft.voters.keys().copied().collect());

@@ -149,7 +149,7 @@ fn leave_that_would_break_quorum_is_refused_with_node_names() {
 #[test]
 fn down_managers_count_against_fault_tolerance() {
     let three = seen(&[1, 2, 3], &[], &[]);
-    let ahead = |up: &[u64], down: &[u64]| Quorum::ahead(&managers(up, down), &three);
+    let ahead = |up: &[u64], down: &[u64]| Quorum::projected(&managers(up, down), &three);
     assert_eq!(ahead(&[1, 2, 3], &[]).may_fail(), 1);
     assert_eq!(ahead(&[1, 2, 3], &[]).warning(), None);
     assert_eq!(ahead(&[1, 2], &[3]).may_fail(), 0);
@@ -160,7 +160,7 @@ fn down_managers_count_against_fault_tolerance() {
     assert_eq!(Quorum { voters: 5, up: 2 }.may_fail(), 0);
     let mut demoted = managers(&[1, 2, 3], &[]);
     demoted[2].role = Role::Worker;
-    let alone = Quorum::ahead(&demoted, &three);
+    let alone = Quorum::projected(&demoted, &three);
     assert_eq!(alone, Quorum { voters: 1, up: 1 });
     assert!(alone.warning().unwrap().starts_with("only 1 manager has a vote now"));
 }

@@ -66,7 +66,7 @@ impl Measurer {
         service: &Service,
         counts: &ServiceCounts,
     ) {
-        let Some(rollout) = service.measured() else { return };
+        let Some(rollout) = service.measured_rollout() else { return };
         let longest = longest(rollout, |source| *source == MetricSource::Proxy);
         if longest.is_zero() {
             return;
@@ -92,7 +92,7 @@ impl Measurer {
         if !observed.is_ready(metrics.task) {
             return;
         }
-        let Some(rollout) = service.measured() else { return };
+        let Some(rollout) = service.measured_rollout() else { return };
         let Some(track) = track_of(state, rollout, metrics.task) else { return };
 
         let samples = self.samples.entry(rollout.id).or_default();
@@ -139,7 +139,7 @@ impl Measurer {
 
     /// The queries of one service that are due and have no response yet.
     fn open_queries(&self, view: LeaderView<'_>, service: &Service) -> Vec<OpenQuery> {
-        let Some(rollout) = service.measured() else { return Vec::new() };
+        let Some(rollout) = service.measured_rollout() else { return Vec::new() };
         let checks = &rollout.settings.analysis.metrics.checks;
         if !checks.iter().any(|check| check.source.is_server()) {
             return Vec::new();
@@ -179,7 +179,7 @@ impl Measurer {
         let mut before = std::mem::take(&mut self.samples);
         let mut measured = OrdMap::new();
         for service in view.state.services() {
-            let Some(rollout) = service.measured() else { continue };
+            let Some(rollout) = service.measured_rollout() else { continue };
             let mut samples = before.remove(&rollout.id).unwrap_or_default();
             samples.add_restarts(view, service, rollout);
             let found = samples.measure(view, service, rollout);
@@ -348,7 +348,7 @@ fn track_of(state: &State, rollout: &Rollout, task: TaskId) -> Option<Track> {
 fn has_task(view: LeaderView<'_>, service: &Service, rollout: &Rollout, track: Track) -> bool {
     let mut tasks = view.state.tasks_of(service.id);
     tasks.any(|task| {
-        let is_ready = task.serves() && view.observed.is_ready(task.id);
+        let is_ready = task.is_routable() && view.observed.is_ready(task.id);
         is_ready && track_of(view.state, rollout, task.id) == Some(track)
     })
 }

@@ -111,7 +111,7 @@ impl Stage {
     }
 
     fn questions(&self) -> Vec<MetricQuery> {
-        self.observer.questions(&self.feed.state, self.now())
+        self.observer.due_queries(&self.feed.state, self.now())
     }
 
     /// The text and revision of each pending query.
@@ -122,7 +122,7 @@ impl Stage {
 
     fn record(&mut self, question: &MetricQuery, response: Sample) {
         let now = self.now();
-        self.observer.answered(&self.feed.state, question, response, now);
+        self.observer.record_response(&self.feed.state, question, response, now);
     }
 
     /// Measures what is due, and stores the results.

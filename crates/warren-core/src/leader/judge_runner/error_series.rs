@@ -1,6 +1,6 @@
 //! Tells errors that last from a single outage, without a control group.
 
-use crate::analysis::judge::{CELL, NEEDED};
+use crate::analysis::judge::{CELL, EVIDENCE_THRESHOLD};
 use crate::analysis::request_counts::Counts;
 use crate::objects::baseline::ErrorCount;
 use crate::time::millis;
@@ -74,7 +74,7 @@ pub(super) fn exceeds(count: ErrorCount, rate: f64) -> bool {
     let expected = rate * count.requests as f64;
     count.errors >= ERRORS_MIN
         && seen > expected
-        && seen * (seen / expected).ln() - (seen - expected) >= NEEDED.ln()
+        && seen * (seen / expected).ln() - (seen - expected) >= EVIDENCE_THRESHOLD.ln()
 }
 
 fn cells_in(span: Duration) -> usize {

@@ -120,7 +120,7 @@ impl Judges {
         node: NodeId,
         history: &History,
     ) {
-        let Some(rollout) = service.analysed() else { return };
+        let Some(rollout) = service.analysed_rollout() else { return };
         let analysis = self.analyses.get(&rollout.id);
         let is_late =
             rollout.evidence.is_some() || analysis.is_some_and(RolloutAnalysis::has_begun);
@@ -162,7 +162,7 @@ impl Judges {
         let mut previous = std::mem::take(&mut self.releases);
         let mut alerts = OrdMap::new();
         for service in view.state.services() {
-            let Some(release) = service.released(view.now) else { continue };
+            let Some(release) = service.watched_rollout(view.now) else { continue };
             let mut monitor = previous.remove(&release.id).unwrap_or_default();
 
             let reports = self.reports.get(&service.spec.name).into_iter().flatten();
@@ -189,7 +189,7 @@ impl Judges {
         let mut history_budget = HISTORIES_AT_ONCE;
         let mut judgements = OrdMap::new();
         for service in view.state.services() {
-            let Some(rollout) = service.analysed() else { continue };
+            let Some(rollout) = service.analysed_rollout() else { continue };
             if let Some(collected) = old_histories.remove(&rollout.id) {
                 self.histories.insert(rollout.id, collected);
             }
@@ -273,7 +273,11 @@ fn tasks_in_traffic(
         let has_share = service.split.weight_of(task.revision) != Some(Weight::ZERO);
         let is_up = view.state.node(task.node).is_some_and(|node| node.up);
         let is_reachable = is_up && !is_suspect(view, task.node);
-        is_compared && has_share && is_reachable && task.serves() && view.observed.is_ready(task.id)
+        is_compared
+            && has_share
+            && is_reachable
+            && task.is_routable()
+            && view.observed.is_ready(task.id)
     };
     let judged =
         |task: &Arc<Task>| JudgedTask { node: task.node, is_new: task.revision == rollout.to };
@@ -285,7 +289,7 @@ fn tasks_in_traffic(
 /// The tasks of the stable revision whose history is read: those that have run for as long as proxies remember, or all
 /// of them if none has. If there are many, only the first ones.
 fn stable_tasks(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> BTreeSet<TaskId> {
-    let is_stable = |task: &&Arc<Task>| Some(task.revision) == rollout.from && task.serves();
+    let is_stable = |task: &&Arc<Task>| Some(task.revision) == rollout.from && task.is_routable();
     let tasks = view.state.tasks_of(service.id).filter(is_stable);
     let (old, young): (Vec<_>, Vec<_>) =
         tasks.partition(|task| task.created.after(HISTORY_SPAN) <= view.now);
@@ -299,7 +303,7 @@ fn stable_tasks(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> B
 fn knows_readiness(view: LeaderView<'_>, service: &Service) -> bool {
     view.state.tasks_of(service.id).all(|task| {
         let is_up = view.state.node(task.node).is_some_and(|node| node.up);
-        !task.serves() || !is_up || view.observed.tasks.contains_key(&task.id)
+        !task.is_routable() || !is_up || view.observed.tasks.contains_key(&task.id)
     })
 }
 

@@ -124,7 +124,7 @@ impl RolloutAnalysis {
     pub(super) fn add_history(&mut self, history: &History, is_warm: bool) {
         for (metric, judge) in &mut self.judges {
             if !self.endpoints.distorts(*metric) && (is_warm || *metric != Metric::Latency) {
-                judge.remember(history);
+                judge.load_history(history);
             }
         }
     }

@@ -47,7 +47,7 @@ impl Probes {
 
 /// A probe request: a suspect, and the peers that should probe it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Ask {
+pub struct ProbeRequest {
     /// The suspect.
     pub suspect: NodeId,
     /// The address at which it responds to probes.
@@ -64,7 +64,7 @@ pub fn due(
     now: ClusterTime,
     leases: Leases,
     leader: NodeId,
-) -> Vec<Ask> {
+) -> Vec<ProbeRequest> {
     let lease = leases.lease;
     let is_silent = |node: &Node| {
         let silence = now.since(last_heard(observed, node.id));
@@ -99,7 +99,7 @@ pub fn due(
         let peers = choose(node, &peers);
         if !peers.is_empty() {
             let address = SocketAddr::new(node.facts.address, node.facts.probe_port);
-            requests.push(Ask { suspect: node.id, address, peers });
+            requests.push(ProbeRequest { suspect: node.id, address, peers });
         }
     }
     requests

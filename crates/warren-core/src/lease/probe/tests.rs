@@ -20,7 +20,7 @@ struct Site {
     observer: Observer,
     now: ClusterTime,
     nodes: Vec<NodeId>,
-    asks: Vec<(ClusterTime, Ask)>,
+    asks: Vec<(ClusterTime, ProbeRequest)>,
 }
 
 const STEP: u64 = 250;
@@ -33,8 +33,8 @@ impl Site {
         let mut site =
             Self { feed, observer: Observer::new(now, now), now, nodes, asks: Vec::new() };
         for node in site.nodes.clone() {
-            site.observer.connected(node, true);
-            site.observer.heard(node, now);
+            site.observer.set_connected(node, true);
+            site.observer.record_heartbeat(node, now);
         }
         site
     }
@@ -49,14 +49,14 @@ impl Site {
         self.now = self.now.after(Duration::from_millis(STEP));
         let now = self.now;
         for node in &self.nodes[..self.nodes.len() - 1] {
-            self.observer.heard(*node, now);
+            self.observer.record_heartbeat(*node, now);
         }
         let own = self.nodes[0];
         for ask in due(&self.feed.state, self.observer.observed(), now, LEASES, own) {
-            self.observer.asked(ask.suspect, ask.peers.clone(), now);
+            self.observer.record_probe_request(ask.suspect, ask.peers.clone(), now);
             for peer in &ask.peers {
                 if let Some(reached) = reaches(*peer) {
-                    assert!(self.observer.probed(ask.suspect, (*peer, now), reached));
+                    assert!(self.observer.record_probe_result(ask.suspect, (*peer, now), reached));
                 }
             }
             self.asks.push((now, ask));
@@ -109,7 +109,7 @@ fn heartbeat_clears_probe_results() {
     }
     let silent = site.silent();
     assert_eq!(site.observer.observed().vouched().collect::<Vec<_>>(), [silent]);
-    site.observer.heard(silent, site.now);
+    site.observer.record_heartbeat(silent, site.now);
     assert!(site.observer.observed().probes.is_empty());
     // It dies a moment later: no peer reaches it, and it gets the normal grace period.
     assert_eq!(site.down_after(|_, _| Some(false)), Some(9_000));
@@ -152,12 +152,12 @@ fn brake_counts_only_unreachable_nodes() {
     let two = [site.nodes[4], site.nodes[5]];
     let at = late.after(Duration::from_secs(12));
     for node in &site.nodes[..4] {
-        site.observer.heard(*node, at);
+        site.observer.record_heartbeat(*node, at);
     }
     let held = check_leases(&site.feed.state, site.observer.observed(), at, LEASES);
     assert_eq!(held.held.map(|held| held.nodes), Some(two.to_vec()), "2 of 6 are too many");
-    site.observer.asked(two[0], vec![site.nodes[1]], at);
-    assert!(site.observer.probed(two[0], (site.nodes[1], at), true));
+    site.observer.record_probe_request(two[0], vec![site.nodes[1]], at);
+    assert!(site.observer.record_probe_result(two[0], (site.nodes[1], at), true));
     let changes = check_leases(&site.feed.state, site.observer.observed(), at, LEASES);
     assert_eq!(changes.held, None);
     assert_eq!(changes.commands, [Command::SetNodeUp { node: two[1], up: false }]);
@@ -238,7 +238,7 @@ proptest! {
         prop_assert!((9_000..=60_000).contains(&silence));
         prop_assert!(silence <= dies_at.max(3_000) + 6_000 + STEP, "a result is valid for 6s");
         if silence > 9_000 {
-            let vouched = |(at, ask): &(ClusterTime, Ask)| {
+            let vouched = |(at, ask): &(ClusterTime, ProbeRequest)| {
                 let asked_after = at.as_ms() - 100_000;
                 asked_after + 6_000 >= silence - STEP
                     && ask.peers.iter().any(|peer| record(*peer, asked_after) == Some(true))
@@ -259,8 +259,8 @@ proptest! {
         let heard = |i: usize| ClusterTime::from_ms(now.as_ms() - silences[i]);
         let mut observer = Observer::new(ClusterTime::START, now);
         for (i, node) in site.nodes.iter().enumerate() {
-            observer.connected(*node, connected[i]);
-            observer.heard(*node, heard(i));
+            observer.set_connected(*node, connected[i]);
+            observer.record_heartbeat(*node, heard(i));
         }
         site.observer = observer;
         let asks = due(&site.feed.state, site.observer.observed(), now, LEASES, own);
@@ -278,7 +278,7 @@ proptest! {
         for ask in &asks {
             prop_assert!((1..=PEERS).contains(&ask.peers.len()));
             prop_assert!(ask.peers.len() == 1 || ask.peers[0] != ask.peers[1]);
-            site.observer.asked(ask.suspect, ask.peers.clone(), now);
+            site.observer.record_probe_request(ask.suspect, ask.peers.clone(), now);
         }
         let soon = now.after(Duration::from_millis(later));
         let again = due(&site.feed.state, site.observer.observed(), soon, LEASES, own);
@@ -291,17 +291,17 @@ fn number_of_probed_suspects_is_capped() {
     let mut site = Site::new(SUSPECTS_MAX * 2 + 2);
     let at = site.now.after(Duration::from_secs(4));
     let own = site.nodes[0];
-    site.observer.heard(site.nodes[1], at);
+    site.observer.record_heartbeat(site.nodes[1], at);
     let ask = |site: &mut Site, at| {
         let asks = due(&site.feed.state, site.observer.observed(), at, LEASES, own);
         for ask in &asks {
-            site.observer.asked(ask.suspect, ask.peers.clone(), at);
+            site.observer.record_probe_request(ask.suspect, ask.peers.clone(), at);
         }
         asks.len()
     };
     assert_eq!((ask(&mut site, at), ask(&mut site, at)), (SUSPECTS_MAX, 0));
     let next = at.after(LEASES.lease);
-    site.observer.heard(site.nodes[1], next);
+    site.observer.record_heartbeat(site.nodes[1], next);
     let before: Vec<_> = site.observer.observed().probes.keys().copied().collect();
     assert_eq!(ask(&mut site, next), SUSPECTS_MAX);
     let all = site.observer.observed().probes.len();

@@ -27,7 +27,7 @@ use std::time::Duration;
 const FIRST_START_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) fn plan(planner: &mut Planner<'_>, app: &App) {
-    let Some(release) = app.live() else { return };
+    let Some(release) = app.active_release() else { return };
     let mut release_planner = ReleasePlanner { planner, app, release };
     let transitions = match &release.failure {
         None => release_planner.roll_forward(),
@@ -240,7 +240,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
                 return task.phase == TaskPhase::Completed;
             }
             match condition {
-                Condition::Started => task.serves(),
+                Condition::Started => task.is_routable(),
                 Condition::Ready | Condition::Completed => task.is_serving(),
             }
         });

@@ -166,7 +166,8 @@ impl ReleasePlanner<'_, '_> {
         let may_return = service.spec.update.on_changed_data == OnChangedData::Rollback;
 
         // Its files may be converted as soon as the new image has started, whether it became ready or not.
-        let has_started = |task: &TaskView<'_>| task.revision == service.current && task.serves();
+        let has_started =
+            |task: &TaskView<'_>| task.revision == service.current && task.is_routable();
         let has_run = service.spec.template.has_image_of(new)
             && service.spec.mode != Mode::Job
             && (service.is_settled() || self.tasks(service).iter().any(has_started));

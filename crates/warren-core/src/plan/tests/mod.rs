@@ -113,7 +113,7 @@ impl World {
                 let overdue = node.is_some_and(|node| node.is_overdue(self.now));
                 overdue || (drains && before.shares_volume_of_node(task))
             };
-            let ready = |task: &&Arc<Task>| task.serves() && self.observed.is_ready(task.id);
+            let ready = |task: &&Arc<Task>| task.is_routable() && self.observed.is_ready(task.id);
             let tasks = before.tasks_of(service.id).filter(ready);
             let gone = u32::try_from(tasks.filter(|task| evicted(task)).count()).unwrap();
             let stay = serving(before).saturating_sub(gone);
@@ -186,7 +186,7 @@ impl World {
 
 fn serving(state: &State, observed: &Observed, service: ServiceId) -> u32 {
     let up = |task: &Task| state.node(task.node).is_some_and(|node| node.up);
-    let ready = |task: &&Arc<Task>| task.serves() && observed.is_ready(task.id) && up(task);
+    let ready = |task: &&Arc<Task>| task.is_routable() && observed.is_ready(task.id) && up(task);
     u32::try_from(state.tasks_of(service).filter(ready).count()).unwrap()
 }
 
@@ -369,7 +369,7 @@ fn tasks_that_have_left_traffic_do_not_delay_the_next_ones() {
     // The world needs three seconds for a task: to start it, to count it, and to take the old one out of traffic.
     let (world, web) = updated_for(45, Duration::ZERO);
     let new = world.feed.state.tasks_of(web).filter(|task| task.revision.0 == 2);
-    assert_eq!(new.filter(|task| task.serves()).count(), 12);
+    assert_eq!(new.filter(|task| task.is_routable()).count(), 12);
 
     let (world, web) = updated_for(100, Duration::from_secs(600));
     let leaving = |task: &&Arc<Task>| task.is_live() && !task.is_wanted();
@@ -499,7 +499,7 @@ fn the_failed_task_of_a_canary_stays_after_the_rollback_and_beside_the_next_cana
     world.update(web, "web:v2");
     let running = |world: &World, revision| {
         let mut tasks = world.feed.state.tasks_of(web);
-        let is_new = |task: &&Arc<Task>| task.revision.0 == revision && task.serves();
+        let is_new = |task: &&Arc<Task>| task.revision.0 == revision && task.is_routable();
         tasks.find(is_new).cloned()
     };
     let failed = loop {

@@ -6,7 +6,7 @@ use crate::command::{Command, TaskEdge};
 use crate::id::{NodeId, ServiceId};
 use crate::objects::service::Actor;
 use crate::objects::task::{TaskEnd, TaskPhase};
-use crate::objects::volume::{VolumeChange, restore};
+use crate::objects::volume::{VolumeChange, restore_advice};
 use crate::plan::plan;
 use crate::spec::{ApprovalRule, Image, Mount, MountKind, VolumeName};
 use proptest::prelude::*;
@@ -152,7 +152,7 @@ fn task_with_missing_volume_waits_for_an_operator() {
         perform(&mut world, db, &Op::Rounds(100));
         let report = plan(&world.feed.state, &world.observed, world.now).report;
         let waits = report.services[&db].waits.iter().map(|wait| wait.reason.to_string());
-        let told = restore(&named("data"), &world.feed.state.host(node));
+        let told = restore_advice(&named("data"), &world.feed.state.host(node));
         assert_eq!(waits.collect::<Vec<_>>(), [told]);
         let (name, by) = (named("data"), Actor::named("test"));
         world.apply(Command::ChangeVolume { name, change, by });

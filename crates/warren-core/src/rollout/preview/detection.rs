@@ -1,6 +1,6 @@
 //! How soon the analysis finds a fault in a step.
 
-use crate::analysis::judge::{CELL, blocks_to_find};
+use crate::analysis::judge::{CELL, blocks_to_detect};
 use crate::objects::service::Service;
 use crate::spec::Step;
 use crate::state::State;
@@ -94,8 +94,8 @@ impl Detection {
         let rate = self.per_second * f64::from(weight.per_mille());
         let seconds_for = |requests: u32| f64::from(requests) * 1000.0 / rate;
         let block = seconds_for(REQUESTS_IN_BLOCK.saturating_mul(tasks)).max(CELL.as_secs_f64());
-        let blocks = f64::from(blocks_to_find(weight, tasks.min(self.nodes).max(1)));
-        let seconds = seconds_for(requests * blocks_to_find(weight, 1)).max(blocks * block);
+        let blocks = f64::from(blocks_to_detect(weight, tasks.min(self.nodes).max(1)));
+        let seconds = seconds_for(requests * blocks_to_detect(weight, 1)).max(blocks * block);
 
         let unit = if seconds > 120.0 { 60.0 } else { 1.0 };
         let rounded = (seconds / unit).ceil() * unit;

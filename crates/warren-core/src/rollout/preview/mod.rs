@@ -7,7 +7,7 @@ mod room;
 mod words;
 
 use super::traffic_split::needed_for;
-use super::{Rollout, needs_requests, steps_of, trial, unanalysed, watch};
+use super::{Rollout, monitor_period, needs_requests, steps_of, trial_steps, unanalysed};
 use crate::command::Rejection;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -426,7 +426,7 @@ impl Describer<'_> {
     fn monitor(&self, preview: &mut Preview) {
         let settings = &self.spec.update;
         let monitor = if self.is_analysed {
-            watch(self.spec, settings, self.timings)
+            monitor_period(self.spec, settings, self.timings)
         } else {
             settings.monitor
         };
@@ -472,7 +472,8 @@ impl Describer<'_> {
 
     /// The steps that the rollout will have.
     fn steps(&self) -> Vec<Step> {
-        let trial = if self.is_analysed { trial(self.spec, self.timings) } else { Vec::new() };
+        let trial =
+            if self.is_analysed { trial_steps(self.spec, self.timings) } else { Vec::new() };
         steps_of(&self.spec.update).into_iter().chain(trial).collect()
     }
 

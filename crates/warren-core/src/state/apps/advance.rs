@@ -22,7 +22,7 @@ impl State {
         transition: Transition,
     ) -> Result<Applied, Rejection> {
         let stale = || Rejection::Stale(format!("release {number} of {name} has moved on"));
-        let mut release = match self.app(name).ok().and_then(|app| app.live()) {
+        let mut release = match self.app(name).ok().and_then(|app| app.active_release()) {
             Some(release) if release.number == number && release.seq == seq => {
                 Release::clone(release)
             }

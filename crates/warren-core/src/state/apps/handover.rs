@@ -28,7 +28,7 @@ impl State {
 
     /// The ports that a release of these members moves, after those of the unfinished release that it replaces.
     pub(super) fn moved_ports(&self, app: &AppName, members: &[Member]) -> Vec<MovedPort> {
-        let unfinished = self.app(app).ok().and_then(|app| app.live());
+        let unfinished = self.app(app).ok().and_then(|app| app.active_release());
         let mut moved = unfinished.map(|release| release.moved_ports.clone()).unwrap_or_default();
         moved.retain(|old| self.own_service(app, &old.from).is_some());
 

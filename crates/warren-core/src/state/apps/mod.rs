@@ -212,7 +212,7 @@ impl State {
         self.begin_release_baselines(now, name, &release);
         self.end_probations(now, name, &format!("release {}", release.number));
 
-        if self.app(name).is_ok_and(|app| app.live().is_some()) {
+        if self.app(name).is_ok_and(|app| app.active_release().is_some()) {
             self.end_release(now, name, Outcome::Superseded);
         }
 

@@ -16,7 +16,7 @@ impl State {
         stopped: bool,
         by: &Actor,
     ) -> Result<Applied, Rejection> {
-        if let Some(release) = self.app(app)?.live() {
+        if let Some(release) = self.app(app)?.active_release() {
             return Err(Rejection::NotNow(format!(
                 "release {} of {app} is in progress: wait for its end, and see `warren why {app}`",
                 release.number

@@ -42,7 +42,7 @@ impl State {
     pub fn interim_secret(&self, host: &RouteHost) -> Option<&FileName> {
         let name = self.stored.certificates.interim.get(host)?;
         let is_issued = self.host_certificate(host).is_some_and(|known| known.issued.is_some());
-        let exists = self.item(FileKind::Secret, name).is_some();
+        let exists = self.stored_file(FileKind::Secret, name).is_some();
         (exists && !is_issued).then_some(name)
     }
 
@@ -84,7 +84,7 @@ impl State {
     }
 
     /// The private keys of certificates that are sealed with a key other than the current one.
-    pub fn certificates_sealed_before(&self) -> impl Iterator<Item = (&RouteHost, &StoredContent)> {
+    pub fn certificates_to_reseal(&self) -> impl Iterator<Item = (&RouteHost, &StoredContent)> {
         let hosts = self.stored.certificates.hosts.iter();
         let keys = hosts.filter_map(|(host, known)| Some((host, &known.issued.as_ref()?.key)));
         keys.filter(move |(_, key)| !self.has_current_seal(key))
@@ -92,19 +92,19 @@ impl State {
 
     /// The account at an ACME server, if it is sealed with a key other than the current one.
     #[must_use]
-    pub fn account_sealed_before(&self) -> Option<&Arc<AcmeAccount>> {
+    pub fn account_to_reseal(&self) -> Option<&Arc<AcmeAccount>> {
         self.acme_account().filter(|account| !self.has_current_seal(&account.credentials))
     }
 
     /// The number of secrets, private keys, accounts and logins that are sealed with a key other than the current one.
     #[must_use]
     pub fn left_to_reseal(&self) -> usize {
-        let account = usize::from(self.account_sealed_before().is_some());
-        self.sealed_before().count()
-            + self.certificates_sealed_before().count()
+        let account = usize::from(self.account_to_reseal().is_some());
+        self.secrets_to_reseal().count()
+            + self.certificates_to_reseal().count()
             + account
-            + self.logins_sealed_before().count()
-            + self.sources_sealed_before().count()
+            + self.logins_to_reseal().count()
+            + self.sources_to_reseal().count()
     }
 
     /// Whether `body` is sealed with the current seal key. A cluster without a CA has none.
@@ -148,7 +148,7 @@ impl State {
 
                 // Ignore `key` if the certificate was renewed in the meantime: it belongs to the old one.
                 let needs_reseal =
-                    self.certificates_sealed_before().any(|(other_host, _)| *other_host == host);
+                    self.certificates_to_reseal().any(|(other_host, _)| *other_host == host);
                 if needs_reseal
                     && let Some(certificate) = self.stored.certificates.hosts.get_mut(&host)
                     && let Some(issued) = &mut Arc::make_mut(certificate).issued

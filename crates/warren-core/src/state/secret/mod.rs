@@ -18,20 +18,20 @@ use std::sync::Arc;
 
 impl State {
     /// All secrets or all configs, by name.
-    pub fn items(&self, kind: FileKind) -> impl Iterator<Item = &Arc<StoredFile>> {
+    pub fn stored_files(&self, kind: FileKind) -> impl Iterator<Item = &Arc<StoredFile>> {
         self.stored.files.values().filter(move |item| item.kind == kind)
     }
 
     /// One secret or config.
     #[must_use]
-    pub fn item(&self, kind: FileKind, name: &FileName) -> Option<&Arc<StoredFile>> {
+    pub fn stored_file(&self, kind: FileKind, name: &FileName) -> Option<&Arc<StoredFile>> {
         self.stored.files.get(&(kind, name.clone()))
     }
 
     /// The content to which `file` refers. `None` if it names no version, or one that no longer exists.
     #[must_use]
     pub fn content(&self, file: &FileRef) -> Option<&Arc<StoredVersion>> {
-        self.item(file.kind, &file.name)?.versions.get(&file.version?)
+        self.stored_file(file.kind, &file.name)?.versions.get(&file.version?)
     }
 
     /// Sets the newest version in every reference that names none.
@@ -42,7 +42,7 @@ impl State {
         for file in &mut template.files {
             let kind = file.kind;
             let name = &file.name;
-            let item = self.item(kind, name).ok_or_else(|| no_item(kind, name))?;
+            let item = self.stored_file(kind, name).ok_or_else(|| no_item(kind, name))?;
 
             let version = *file.version.get_or_insert(item.newest);
             if !item.versions.contains_key(&version) {
@@ -63,7 +63,7 @@ impl State {
     /// The first one that does not.
     pub(super) fn check_metric_secrets(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         let update = self.with_templates(spec)?;
-        let is_missing = |name: &&FileName| self.item(FileKind::Secret, name).is_none();
+        let is_missing = |name: &&FileName| self.stored_file(FileKind::Secret, name).is_none();
         let missing = metric_secrets(&update).chain(scale_secret(spec)).find(is_missing);
         missing.map_or(Ok(()), |name| Err(no_item(FileKind::Secret, name)))
     }
@@ -89,7 +89,7 @@ impl State {
     /// The kept revisions, queued updates, routes and metrics that use a secret or a config.
     #[must_use]
     pub fn uses(&self, kind: FileKind, name: &FileName) -> Vec<FileUse> {
-        let secret = self.item(kind, name).filter(|item| item.kind == FileKind::Secret);
+        let secret = self.stored_file(kind, name).filter(|item| item.kind == FileKind::Secret);
 
         let mut uses = BTreeSet::new();
         for service in self.services() {
@@ -126,7 +126,7 @@ impl State {
     /// The content of a secret or a config, for a node. `None` unless the node has this live task, and the task uses
     /// that version.
     #[must_use]
-    pub fn handed_out(
+    pub fn content_for_task(
         &self,
         node: NodeId,
         task: TaskId,
@@ -143,8 +143,10 @@ impl State {
     }
 
     /// The versions of secrets that are sealed with a key other than the current one.
-    pub fn sealed_before(&self) -> impl Iterator<Item = (&FileName, FileVersion, &StoredContent)> {
-        let versions = self.items(FileKind::Secret).flat_map(|item| {
+    pub fn secrets_to_reseal(
+        &self,
+    ) -> impl Iterator<Item = (&FileName, FileVersion, &StoredContent)> {
+        let versions = self.stored_files(FileKind::Secret).flat_map(|item| {
             item.versions.iter().map(|(version, content)| (&item.name, *version, &content.body))
         });
         versions.filter(move |(_, _, body)| !self.has_current_seal(body))
@@ -176,10 +178,10 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let kind = new.kind;
         let name = new.name.clone();
-        if self.item(kind, &name).is_some() {
+        if self.stored_file(kind, &name).is_some() {
             return Err(Rejection::FileTaken { kind, name });
         }
-        Rejection::limit(format!("{kind}s"), self.items(kind).count() + 1, ITEMS_MAX)?;
+        Rejection::limit(format!("{kind}s"), self.stored_files(kind).count() + 1, ITEMS_MAX)?;
         self.check_content(&new, 0)?;
 
         let version = FileVersion(1);
@@ -203,7 +205,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let kind = new.kind;
         let name = new.name.clone();
-        let file = self.item(kind, &name).ok_or_else(|| no_item(kind, &name))?;
+        let file = self.stored_file(kind, &name).ok_or_else(|| no_item(kind, &name))?;
         let newest = file.newest;
         if version.0 != newest.0.saturating_add(1) {
             return Err(Rejection::Stale(format!("{kind} {name} is at version {newest}")));
@@ -243,7 +245,7 @@ impl State {
         name: FileName,
         by: Actor,
     ) -> Result<Applied, Rejection> {
-        if self.item(kind, &name).is_none() {
+        if self.stored_file(kind, &name).is_none() {
             return Err(no_item(kind, &name));
         }
         let uses = self.uses(kind, &name);

@@ -143,7 +143,7 @@ fn old_versions_are_pruned_unless_a_revision_uses_them() {
     for version in 2..=last {
         feed.apply(renew("db", version, b"next")).unwrap();
     }
-    let item = feed.state.item(SECRET, &named("db")).unwrap();
+    let item = feed.state.stored_file(SECRET, &named("db")).unwrap();
     let kept: Vec<u32> = item.versions.keys().map(|version| version.0).collect();
     assert_eq!(kept[0], 1, "the version in use stays");
     assert_eq!((kept.len(), kept[kept.len() - 1]), (VERSIONS_KEPT + 1, last));

@@ -176,7 +176,7 @@ fn the_reason_of_each_decision_is_in_the_timeline_and_in_the_audit_log() {
         let live = feed.state.service(web).unwrap().rollout.clone().unwrap();
         let told = live.timeline.last().unwrap().what.clone();
         let noted = feed.state.audit().entries().next_back().unwrap().detail.clone();
-        (told.word(), told.text(live.from, live.to), noted)
+        (told.code(), told.text(live.from, live.to), noted)
     };
     let expect = |seen: (String, String, String), expected: [&str; 3]| {
         assert_eq!([seen.0, seen.1, seen.2], expected);

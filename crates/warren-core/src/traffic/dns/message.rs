@@ -11,12 +11,12 @@ pub struct Question<'a> {
     /// The requested record type.
     pub kind: QueryType,
     /// How many endpoints the answer may contain.
-    pub room: Room,
+    pub room: AnswerLimit,
 }
 
 /// How many endpoints an answer may contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
+pub enum AnswerLimit {
     /// [`ANSWER_SIZE_MAX`](super::ANSWER_SIZE_MAX), as over UDP.
     Packet,
     /// All of them, as over TCP.
@@ -29,7 +29,7 @@ impl<'a> Question<'a> {
     pub fn new(name: &'a str, kind: QueryType) -> Self {
         let name = name.strip_suffix('.').unwrap_or(name);
         let labels = name.split('.').filter(|label| !label.is_empty()).map(str::as_bytes);
-        Self { labels: labels.collect(), kind, room: Room::Packet }
+        Self { labels: labels.collect(), kind, room: AnswerLimit::Packet }
     }
 }
 

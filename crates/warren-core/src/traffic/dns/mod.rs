@@ -23,7 +23,7 @@ mod message;
 mod names;
 mod pool;
 
-pub use message::{Answer, Data, QueryType, Question, Room};
+pub use message::{Answer, AnswerLimit, Data, QueryType, Question};
 use message::{parse_label, records};
 use names::{Names, unready_of};
 pub use pool::{ANSWER_SIZE_MAX, Drawn, Pool, Target};
@@ -357,10 +357,10 @@ impl Hosts {
 }
 
 /// The endpoints that an answer names, in its order.
-fn pick_targets(pool: &Pool, room: Room, draw: u64) -> Vec<&Target> {
+fn pick_targets(pool: &Pool, room: AnswerLimit, draw: u64) -> Vec<&Target> {
     match room {
-        Room::Packet => pool.draw(draw).iter().collect(),
-        Room::Stream => pool.draw_all(draw),
+        AnswerLimit::Packet => pool.draw(draw).iter().collect(),
+        AnswerLimit::Stream => pool.draw_all(draw),
     }
 }
 

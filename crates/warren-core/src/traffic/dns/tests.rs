@@ -337,7 +337,7 @@ fn over_tcp_an_answer_names_every_task_that_its_share_allows() {
         let view = view([("web", service(&weights, tasks()))]);
         for kind in [QueryType::A, QueryType::Srv] {
             let name = if kind == QueryType::A { "web.warren" } else { "_http._tcp.web.warren" };
-            let question = Question { room: Room::Stream, ..Question::new(name, kind) };
+            let question = Question { room: AnswerLimit::Stream, ..Question::new(name, kind) };
             let Answer::Records { data, .. } = answer(&view, &question, 7) else {
                 panic!("{name}")
             };
@@ -346,7 +346,8 @@ fn over_tcp_an_answer_names_every_task_that_its_share_allows() {
     }
     // More would give the new version less than its half.
     let view = view([("web", service(&[(1, 500), (2, 500)], tasks()))]);
-    let question = Question { room: Room::Stream, ..Question::new("web.warren", QueryType::A) };
+    let question =
+        Question { room: AnswerLimit::Stream, ..Question::new("web.warren", QueryType::A) };
     assert_eq!(addresses(&answer(&view, &question, 7)).len(), 8);
 }
 
@@ -545,7 +546,7 @@ proptest! {
     ) {
         let labels: Vec<_> = labels.iter().map(String::as_bytes).collect();
         let inside = labels.last() == Some(&b"warren".as_slice());
-        let question = Question { labels, kind: KINDS[kind], room: Room::Stream };
+        let question = Question { labels, kind: KINDS[kind], room: AnswerLimit::Stream };
         let answer = answer(&view, &question, draw);
         prop_assert!(inside || answer != Answer::NoSuchName);
         prop_assert!(!inside || answer != Answer::Foreign);

@@ -191,7 +191,7 @@ proptest! {
         web(&mut view).routes = places.iter().map(traffic).collect();
         let routes = Routes::new(&view, NodeId(1), &BTreeSet::new());
         let found = routes.find_host(&host, &path);
-        let found = found.map(|route| route.ingress.as_ref().unwrap().place());
+        let found = found.map(|route| route.ingress.as_ref().unwrap().host_and_path());
 
         let is_x = host.to_lowercase().starts_with('x');
         let segments = |path: &str| path.split('/').skip(1).map(str::to_owned).collect::<Vec<_>>();

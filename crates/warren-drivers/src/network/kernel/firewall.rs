@@ -114,8 +114,8 @@ fn not_installed(program: &str) -> NetworkError {
         "modprobe" => "kmod",
         _ => "iptables",
     };
-    let way_out = format!("install it (apt install {package})");
-    NetworkError::Unsupported { what: package.into(), way_out }
+    let remedy = format!("install it (apt install {package})");
+    NetworkError::Unsupported { what: package.into(), remedy }
 }
 
 async fn run_with_input(

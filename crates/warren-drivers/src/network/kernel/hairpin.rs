@@ -14,7 +14,7 @@ use std::net::Ipv4Addr;
 pub(super) async fn enable(gateway: Ipv4Addr) -> Result<(), NetworkError> {
     let missing = || NetworkError::Unsupported {
         what: "bridges".into(),
-        way_out: "load the kernel module bridge".into(),
+        remedy: "load the kernel module bridge".into(),
     };
 
     with_kernel("enabling hairpin mode", missing, async |kernel| {

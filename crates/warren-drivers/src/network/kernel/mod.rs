@@ -86,7 +86,7 @@ impl NodeNetwork for Kernel {
         match change {
             Change::AllowForwarding => {
                 std::fs::write(FORWARDING, "1").map_err(|error| NetworkError::Refused {
-                    what: change.words(),
+                    what: change.describe(),
                     why: format!("{FORWARDING}: {error}"),
                 })
             }
@@ -98,7 +98,7 @@ impl NodeNetwork for Kernel {
             | Change::RemoveWireGuardPeer(_) => {
                 let missing = NetworkError::no_wireguard;
                 let access = self.access.as_ref().ok_or_else(missing)?;
-                with_timeout(&change.words(), access.change(&self.owner, change)).await
+                with_timeout(&change.describe(), access.change(&self.owner, change)).await
             }
             Change::MakeTunnel(_)
             | Change::RemoveTunnel
@@ -108,7 +108,7 @@ impl NodeNetwork for Kernel {
             | Change::RemoveForward(_)
             | Change::SetRoute(..)
             | Change::RemoveRoute(_) => {
-                with_timeout(&change.words(), netlink::change(&self.owner, change)).await
+                with_timeout(&change.describe(), netlink::change(&self.owner, change)).await
             }
         }
     }

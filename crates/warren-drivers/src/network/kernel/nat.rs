@@ -75,7 +75,7 @@ impl Nat {
 
         tokio::fs::write(SWITCH, "1").await.map_err(|error| NetworkError::Unsupported {
             what: "filtering of bridged packets".into(),
-            way_out: format!(
+            remedy: format!(
                 "Warren couldn't turn it on ({error}). Run `sudo sysctl net.bridge.bridge-nf-call-iptables=1` on \
                  this node"
             ),
@@ -323,7 +323,7 @@ async fn load_bridge_filter() -> Result<(), NetworkError> {
         Ok(_) => Ok(()),
         Err(error) => Err(NetworkError::Unsupported {
             what: "br_netfilter".into(),
-            way_out: format!(
+            remedy: format!(
                 "Warren couldn't load that kernel module ({error}). Run `sudo modprobe br_netfilter` on this node"
             ),
         }),

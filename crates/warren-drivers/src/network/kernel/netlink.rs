@@ -335,7 +335,7 @@ fn parse_neighbour(message: &NeighbourMessage) -> Option<(Ipv4Addr, Mac)> {
 
 /// Applies a change, unless it's a firewall change.
 pub(super) async fn change(owner: &Owner, change: &Change) -> Result<(), NetworkError> {
-    with_kernel(&change.words(), NetworkError::no_vxlan, async |kernel| match change {
+    with_kernel(&change.describe(), NetworkError::no_vxlan, async |kernel| match change {
         Change::MakeTunnel(tunnel) => make_tunnel(&kernel, owner, tunnel).await,
         Change::RemoveTunnel => remove_link(&kernel, &owner.tunnel()).await,
         Change::SetRoute(subnet, route) => set_route(&kernel, owner, *subnet, *route).await,

@@ -167,5 +167,5 @@ fn refused(error: impl std::fmt::Display) -> NetworkError {
 }
 
 fn no_veth() -> NetworkError {
-    NetworkError::Unsupported { what: "veth".into(), way_out: "load the kernel module veth".into() }
+    NetworkError::Unsupported { what: "veth".into(), remedy: "load the kernel module veth".into() }
 }

@@ -60,6 +60,6 @@ fn table(pool: Ipv4Net) -> u32 {
 fn missing() -> NetworkError {
     NetworkError::Unsupported {
         what: "policy routing".into(),
-        way_out: "use a kernel with CONFIG_IP_MULTIPLE_TABLES".into(),
+        remedy: "use a kernel with CONFIG_IP_MULTIPLE_TABLES".into(),
     }
 }

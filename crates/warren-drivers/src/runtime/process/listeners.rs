@@ -32,7 +32,7 @@ fn listeners(protocol: Protocol) -> impl Iterator<Item = Listener> {
 ///
 /// # Errors
 /// A user's processes can't be listed, or don't exit.
-pub fn end_listeners(port: u16, supervisor: &[OsString]) -> io::Result<bool> {
+pub fn kill_listeners(port: u16, supervisor: &[OsString]) -> io::Result<bool> {
     let all = listeners(Protocol::Tcp).chain(listeners(Protocol::Udp));
     let users = all.filter(|socket| socket.address.port() == port).map(|socket| socket.uid);
     let users: BTreeSet<u32> = users.filter(|uid| UserIds::is_of_task(*uid)).collect();
@@ -64,7 +64,7 @@ pub fn listener_at(address: SocketAddr, protocol: Protocol) -> Option<String> {
 ///
 /// # Errors
 /// A process doesn't exit.
-pub fn end_lost_listeners(dir: &Path) -> io::Result<bool> {
+pub fn kill_orphaned_listeners(dir: &Path) -> io::Result<bool> {
     let table = std::fs::read_to_string("/proc/net/unix")?;
     let mut killed_any = false;
     for (path, inode) in table.lines().filter_map(parse_unix) {
@@ -142,11 +142,11 @@ mod tests {
         let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
         let mut child = Command::new("sleep").arg("1000").stdin(OwnedFd::from(listener)).spawn();
         let child = child.as_mut().unwrap();
-        assert!(!end_lost_listeners(dir.path()).unwrap(), "its file is there");
+        assert!(!kill_orphaned_listeners(dir.path()).unwrap(), "its file is there");
         std::fs::remove_file(&path).unwrap();
-        assert!(end_lost_listeners(dir.path()).unwrap());
+        assert!(kill_orphaned_listeners(dir.path()).unwrap());
         assert_eq!(child.wait().unwrap().signal(), Some(9));
-        assert!(!end_lost_listeners(dir.path()).unwrap());
+        assert!(!kill_orphaned_listeners(dir.path()).unwrap());
     }
 
     #[test]

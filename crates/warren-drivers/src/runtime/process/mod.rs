@@ -39,7 +39,7 @@ mod supervise;
 mod tty;
 mod user;
 
-pub use listeners::{end_listeners, end_lost_listeners, listener_at};
+pub use listeners::{kill_listeners, kill_orphaned_listeners, listener_at};
 pub use supervise::supervise_main;
 pub use user::owner;
 

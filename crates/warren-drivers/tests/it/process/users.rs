@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 use warren_core::spec::{Image, PullPolicy};
 use warren_drivers::runtime::contract::{Bench, Fixture};
-use warren_drivers::runtime::process::end_listeners;
+use warren_drivers::runtime::process::kill_listeners;
 use warren_drivers::runtime::{
     ContainerSpec, ContainerState, ExecSpec, LogOptions, Options, RuntimeError, TtySize, open,
 };
@@ -169,13 +169,13 @@ async fn a_task_cannot_keep_a_port_of_its_node() {
         let takes = async || tokio::net::TcpStream::connect((spec.address, free)).await.is_ok();
         eventually("the task takes the port", takes).await;
         let supervisor = options(fixture.dir.path(), fixture.scope()).supervisor;
-        assert!(end_listeners(free, &supervisor).unwrap());
+        assert!(kill_listeners(free, &supervisor).unwrap());
         let ended = async || {
             let state = bench.runtime.inspect(&id).await.unwrap().state;
             matches!(state, ContainerState::Exited { .. })
         };
         eventually("the task has ended", ended).await;
-        assert!(!end_listeners(free, &supervisor).unwrap());
+        assert!(!kill_listeners(free, &supervisor).unwrap());
     })
     .await;
 }

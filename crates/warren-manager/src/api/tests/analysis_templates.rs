@@ -3,7 +3,7 @@
 use super::*;
 use v1::analysis_templates_client::AnalysisTemplatesClient;
 use warren_core::observed::TaskObserved;
-use warren_outbound::hook::fake::Answer;
+use warren_outbound::hook::fake::ScriptedResponse;
 use warren_outbound::metric_server::fake::vector;
 use warren_wire::v1::MetricVerdict;
 
@@ -128,15 +128,19 @@ async fn update_with_a_broken_metric_is_rejected() {
     assert_eq!(refused.field.as_deref(), Some("spec.analysis"));
     assert!(refused.message.contains("no metric jobs_wating"), "{refused}");
     let server = metric("failed", "prometheus=http://metrics", "jobs_failed");
-    cluster.metric_servers.script.respond("/api/v1/query", [Answer::Close]);
+    cluster.metric_servers.script.respond("/api/v1/query", [ScriptedResponse::Close]);
     let refused = refusal(services.update_service(update(server.clone())).await);
     assert!(refused.message.starts_with("failed: "), "{refused}");
-    let said = Answer::Status(400, r#"{"errorType":"bad_data","error":"1:3: typo"}"#.to_owned());
+    let said =
+        ScriptedResponse::Status(400, r#"{"errorType":"bad_data","error":"1:3: typo"}"#.to_owned());
     cluster.metric_servers.script.respond("/api/v1/query", [said]);
     let refused = refusal(services.update_service(update(server.clone())).await);
     assert!(refused.message.contains("1:3: typo"), "deployers see the details: {refused}");
 
-    cluster.metric_servers.script.respond("/api/v1/query", [vector(&["2"]), Answer::Close]);
+    cluster
+        .metric_servers
+        .script
+        .respond("/api/v1/query", [vector(&["2"]), ScriptedResponse::Close]);
     services.update_service(update(server.clone())).await.unwrap();
     // The service has this metric already, so the server may be down now.
     let other = v1::MetricCheck {

@@ -40,7 +40,9 @@ use warren_core::rollout::Transition;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, VolumeName};
 use warren_core::timings::Timings;
 use warren_outbound::metric_server::fake::FakeMetricServers;
-use warren_raft::{Alone, Leadership, Options, Raft, SNAPSHOTS, StoreKind, TIMERS, Timers};
+use warren_raft::{
+    Leadership, Options, Raft, SNAPSHOTS, SingleNodeTransport, StoreKind, TIMERS, Timers,
+};
 use warren_wire::channel::{Target, connect, listen_unix};
 use warren_wire::internal;
 use warren_wire::internal::relay_reply::Reply;
@@ -65,20 +67,23 @@ struct Cluster {
     _dir: tempfile::TempDir,
 }
 
+fn raft_options(dir: &std::path::Path) -> Options {
+    Options {
+        data_dir: dir.to_owned(),
+        store: StoreKind::Redb,
+        node: NodeId(1),
+        had_log: false,
+        address: String::new(),
+        timers: Timers { propose: SOON, ..TIMERS },
+        snapshots: SNAPSHOTS,
+        transport: Arc::new(SingleNodeTransport),
+    }
+}
+
 impl Cluster {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let options = Options {
-            data_dir: dir.path().to_owned(),
-            store: StoreKind::Redb,
-            node: NodeId(1),
-            had_log: false,
-            address: String::new(),
-            timers: Timers { propose: SOON, ..TIMERS },
-            snapshots: SNAPSHOTS,
-            transport: Arc::new(Alone),
-        };
-        let (raft, runner) = warren_raft::start(options).await.unwrap();
+        let (raft, runner) = warren_raft::start(raft_options(dir.path())).await.unwrap();
         let (shutdown, mut running) = (CancellationToken::new(), JoinSet::new());
         let (stop, stop_raft) = (shutdown.clone(), shutdown.clone());
         running.spawn(async move { runner.run(stop_raft).await.unwrap() });

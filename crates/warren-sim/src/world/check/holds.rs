@@ -40,7 +40,7 @@ impl World {
             let ready = self.state.tasks_of(service.id).filter(|task| {
                 let is_node_up = self.state.node(task.node).is_some_and(|node| node.up);
                 task.revision == rollout.to
-                    && task.serves()
+                    && task.is_routable()
                     && is_node_up
                     && self.leader.observed.is_ready(task.id)
             });

@@ -160,7 +160,7 @@ impl World {
         let serves = |task: &&Arc<Task>| {
             let up = state.node(task.node).is_some_and(|node| node.up);
             let is_of_revision = revision.is_none_or(|revision| task.revision == revision);
-            is_of_revision && up && task.serves() && self.leader.observed.is_ready(task.id)
+            is_of_revision && up && task.is_routable() && self.leader.observed.is_ready(task.id)
         };
         u32::try_from(state.tasks_of(id).filter(serves).count()).unwrap_or(u32::MAX)
     }

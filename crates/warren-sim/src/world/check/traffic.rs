@@ -43,7 +43,7 @@ impl World {
         let mut ready = BTreeMap::new();
         for task in self.state.tasks_of(id) {
             let up = self.state.node(task.node).is_some_and(|node| node.up);
-            let serves = up && task.serves() && self.leader.observed.is_ready(task.id);
+            let serves = up && task.is_routable() && self.leader.observed.is_ready(task.id);
             *ready.entry(task.revision).or_default() += u32::from(serves);
         }
         ready

@@ -22,7 +22,7 @@ use maud::{Markup, html};
 use std::time::Duration;
 use warren_view::comparison::traffic;
 use warren_view::diff::DiffLine;
-use warren_view::format::{duration, image, share, step, way};
+use warren_view::format::{duration, image, share, step, version_change};
 use warren_view::summary::{RolloutState, Summary};
 use warren_wire::v1;
 
@@ -82,7 +82,7 @@ impl Page for RolloutPage {
         let last_lines = self.last_lines.read(api, &tasks::dead(&tasks, &rollout)).await;
         let changes = version_diff::of_rollout(visit, &rollout).await.unwrap_or_default();
         let data = Data { rollout, samples, tasks, last_lines, changes };
-        let title = format!("{} {}", data.rollout.service, way(&data.rollout));
+        let title = format!("{} {}", data.rollout.service, version_change(&data.rollout));
         Ok(View { title, parts: parts(visit, &data), ..View::default() })
     }
 
@@ -114,11 +114,11 @@ fn headline(visit: &Visit, data: &Data) -> Markup {
     let summary = Summary::of(rollout);
     let class = class(summary.state);
     // Without the health: it has counts, and a screen reader would read them aloud every ten seconds.
-    let announcement = [summary.state.words(), &summary.next, &summary.to_do].join(" ");
+    let announcement = [summary.state.label(), &summary.next, &summary.to_do].join(" ");
 
     html! {
         p.state.(class) data-say=(announcement) {
-            strong { (summary.state.words()) } " " (summary.health)
+            strong { (summary.state.label()) } " " (summary.health)
         }
         (bar(rollout))
         dl.facts {
@@ -160,7 +160,7 @@ pub(super) const fn class(state: RolloutState) -> &'static str {
         RolloutState::Suspicious => "suspicious",
         RolloutState::Waiting => "waiting",
         RolloutState::Failed => "failed",
-        RolloutState::Returned | RolloutState::Dropped => "returned",
+        RolloutState::RolledBack | RolloutState::Dropped => "returned",
         RolloutState::Completed => "fine",
     }
 }

@@ -94,7 +94,7 @@ impl Service {
         let both = Traffic { epoch: 2, new_share, tasks, is_trial: false };
         let alone = Traffic { epoch: 1, new_share: Weight::ZERO, tasks: &stable, is_trial: false };
         let mut judge = Judge::new(metric, None, &alone);
-        judge.remember(recorder.history());
+        judge.load_history(recorder.history());
         let start = before.len().saturating_sub(START);
         for (left, cell) in (0..START).rev().zip(before.skip(start)) {
             read(metric, cell, &mut reports[0].1.tasks[new_tasks..]);

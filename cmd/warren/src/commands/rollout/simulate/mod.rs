@@ -2,7 +2,7 @@
 
 mod show;
 
-use crate::client::{Client, ClientArgs, of_service, read_spec, read_template, request};
+use crate::client::{Client, ClientArgs, read_spec, read_template, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::flags::ChangeFlags;
@@ -168,7 +168,7 @@ impl Simulate {
 
         let message = v1::ListVersionsRequest { service_id: name };
         let response =
-            client.services().list_versions(request(message)).await.map_err(of_service)?;
+            client.services().list_versions(request(message)).await.map_err(service_error)?;
         let versions = response.into_inner().revisions;
         let last_version = versions.iter().map(|version| version.number).max().unwrap_or(1);
 

@@ -128,8 +128,8 @@ fn has_gone_down(view: LeaderView<'_>, service: &Service, start: ClusterTime) ->
     for task in view.state.tasks_of(service.id).filter(|task| task.revision == service.current) {
         let heard = view.observed.tasks.get(&task.id);
         let unready_since = heard.and_then(|heard| heard.unready_since);
-        let is_ready = task.serves() && view.observed.is_ready(task.id);
-        let was_unready = task.serves() && unready_since.is_some_and(|since| since < start);
+        let is_ready = task.is_routable() && view.observed.is_ready(task.id);
+        let was_unready = task.is_routable() && unready_since.is_some_and(|since| since < start);
         let was_crashing = task.phase == TaskPhase::Failed
             && task.changed < start
             && start.since(task.changed) < service.spec.restart.window;

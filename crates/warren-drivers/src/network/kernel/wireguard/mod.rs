@@ -96,7 +96,7 @@ impl WireGuardAccess {
             Change::MakeWireGuard(wireguard) => {
                 if wireguard.key != self.secret.public() {
                     let why = "the announced key is not this node's".to_owned();
-                    return Err(NetworkError::Refused { what: change.words(), why });
+                    return Err(NetworkError::Refused { what: change.describe(), why });
                 }
 
                 if device.is_none() {
