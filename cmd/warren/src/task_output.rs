@@ -19,11 +19,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prints the output of the current tasks of a one-off service to standard error.
 pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
-    let version = snapshot.service.as_ref().map(|service| service.revision);
+    let version = snapshot.service.as_ref().map(|service| service.version);
     let current_tasks = snapshot
         .tasks
         .iter()
-        .filter(|task| Some(task.revision) == version && task.desired() == DesiredState::Run);
+        .filter(|task| Some(task.version) == version && task.desired() == DesiredState::Run);
 
     let print = async {
         for task in current_tasks.take(TASKS_MAX) {
@@ -63,7 +63,7 @@ pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
     if let Some(task) = listed.get_ref().tasks.iter().find(is_killed) {
         output::say(format_args!(
             "warning: {name}.{} (v{}) was {}",
-            task.slot, task.revision, task.detail
+            task.slot, task.version, task.detail
         ));
     }
 }

@@ -17,7 +17,7 @@ pub struct ComparedMetric {
     /// Its query name in rollout analysis.
     query: &'static str,
     /// Its value in a sample. Absent without requests.
-    pub of: fn(&v1::RevisionTraffic) -> Option<f64>,
+    pub of: fn(&v1::VersionTraffic) -> Option<f64>,
     /// Formats a value.
     pub format: fn(f64) -> String,
 }
@@ -71,7 +71,7 @@ impl ComparedMetric {
     }
 }
 
-fn error_share(traffic: &v1::RevisionTraffic) -> Option<f64> {
+fn error_share(traffic: &v1::VersionTraffic) -> Option<f64> {
     (traffic.requests_per_second > 0.0).then_some(traffic.error_share)
 }
 
@@ -91,8 +91,8 @@ pub struct Row {
 /// The latest values for both versions. `samples` covers the last half hour, oldest first.
 #[must_use]
 pub fn rows(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Vec<Row> {
-    let old = rollout.from_revision;
-    let new = rollout.to_revision;
+    let old = rollout.from_version;
+    let new = rollout.to_version;
     let tasks_row = Row {
         name: "Tasks ready",
         old: ready(rollout, old),
@@ -119,20 +119,20 @@ pub fn rows(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Vec<Row> {
 /// Whether any version got requests in the time of the samples. Without them, there is nothing to compare.
 #[must_use]
 pub fn has_requests(samples: &[v1::TrafficSample]) -> bool {
-    let mut versions = samples.iter().flat_map(|sample| &sample.revisions);
+    let mut versions = samples.iter().flat_map(|sample| &sample.versions);
     versions.any(|version| version.requests_per_second > 0.0)
 }
 
 fn ready(rollout: &v1::Rollout, version: u32) -> String {
-    let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == version);
+    let tasks = rollout.tasks.iter().find(|tasks| tasks.version == version);
     tasks.map_or_else(|| "–".to_owned(), |tasks| format!("{} of {}", tasks.ready(), tasks.live))
 }
 
 /// Summarizes failed requests since the new version started getting traffic. `None` if Warren doesn't analyze them.
 #[must_use]
 pub fn failed(rollout: &v1::Rollout) -> Option<String> {
-    let old = rollout.from_revision;
-    let new = rollout.to_revision;
+    let old = rollout.from_version;
+    let new = rollout.to_version;
     let analysis = rollout.analysis.as_ref()?;
     let stable = match analysis.stable_requests {
         0 => String::new(),
@@ -158,7 +158,7 @@ pub fn traffic(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> String {
         format!("{} still to change: {}.", counted(behind.len(), "node"), behind.join(", "))
     };
     if let Some(share) = new_share(rollout, samples) {
-        text.push_str(&format!(" v{} got {share} of the last requests.", rollout.to_revision));
+        text.push_str(&format!(" v{} got {share} of the last requests.", rollout.to_version));
     }
     text
 }
@@ -166,13 +166,13 @@ pub fn traffic(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> String {
 /// The share of the newest requests that the new version got. Absent if there were none.
 fn new_share(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Option<String> {
     let all: f64 =
-        current(samples)?.revisions.iter().map(|traffic| traffic.requests_per_second).sum();
+        current(samples)?.versions.iter().map(|traffic| traffic.requests_per_second).sum();
     let new =
-        newest(samples, rollout.to_revision).map_or(0.0, |traffic| traffic.requests_per_second);
+        newest(samples, rollout.to_version).map_or(0.0, |traffic| traffic.requests_per_second);
     (all > 0.0).then(|| percent(new / all))
 }
 
-fn newest(samples: &[v1::TrafficSample], version: u32) -> Option<&v1::RevisionTraffic> {
+fn newest(samples: &[v1::TrafficSample], version: u32) -> Option<&v1::VersionTraffic> {
     of(current(samples)?, version)
 }
 
@@ -183,8 +183,8 @@ fn current(samples: &[v1::TrafficSample]) -> Option<&v1::TrafficSample> {
 
 /// The traffic of one version in a sample.
 #[must_use]
-pub fn of(sample: &v1::TrafficSample, version: u32) -> Option<&v1::RevisionTraffic> {
-    sample.revisions.iter().find(|traffic| traffic.revision == version)
+pub fn of(sample: &v1::TrafficSample, version: u32) -> Option<&v1::VersionTraffic> {
+    sample.versions.iter().find(|traffic| traffic.version == version)
 }
 
 #[cfg(test)]

@@ -70,9 +70,9 @@ pub fn size(bytes: u64) -> String {
 /// Formats the versions of a rollout: `v1 → v2`, or `v1` for a first deployment.
 #[must_use]
 pub fn version_change(rollout: &v1::Rollout) -> String {
-    match rollout.from_revision {
-        0 => format!("v{}", rollout.to_revision),
-        from => format!("v{from} → v{}", rollout.to_revision),
+    match rollout.from_version {
+        0 => format!("v{}", rollout.to_version),
+        from => format!("v{from} → v{}", rollout.to_version),
     }
 }
 
@@ -108,7 +108,7 @@ pub fn versions(rollout: &v1::Rollout) -> String {
     let images = images(&rollout.from_image, &rollout.to_image);
     match images.split_once(" → ") {
         Some((old, new)) => {
-            format!("v{} ({old}) → v{} ({new})", rollout.from_revision, rollout.to_revision)
+            format!("v{} ({old}) → v{} ({new})", rollout.from_version, rollout.to_version)
         }
         None if images.is_empty() => version_change(rollout),
         None => format!("{} ({images})", version_change(rollout)),

@@ -30,9 +30,9 @@ impl<'a> Slot<'a> {
     /// The tasks of the old version, and those of the new one. In a first deployment, all are new.
     #[must_use]
     pub fn pair(&self, rollout: &v1::Rollout) -> (Vec<&'a v1::Task>, Vec<&'a v1::Task>) {
-        let from = rollout.from_revision;
-        let to = rollout.to_revision;
-        self.tasks.iter().copied().partition(|task| from != 0 && task.revision != to)
+        let from = rollout.from_version;
+        let to = rollout.to_version;
+        self.tasks.iter().copied().partition(|task| from != 0 && task.version != to)
     }
 
     /// Whether a task has a problem that no newer task has solved.
@@ -80,14 +80,7 @@ mod tests {
 
     fn task(id: &str, slot: u32, version: u32, phase: TaskPhase) -> v1::Task {
         let ready = Some(phase == TaskPhase::Running);
-        v1::Task {
-            id: id.into(),
-            slot,
-            revision: version,
-            phase: phase.into(),
-            ready,
-            ..Default::default()
-        }
+        v1::Task { id: id.into(), slot, version, phase: phase.into(), ready, ..Default::default() }
     }
 
     #[test]
@@ -112,7 +105,7 @@ mod tests {
             pairs.collect::<Vec<_>>()
         };
         assert_eq!(pairs(&canary()), ["3: t3 | t6", "1: t1 | t4", "2:  | t5 t2"]);
-        let first = v1::Rollout { from_revision: 0, ..canary() };
+        let first = v1::Rollout { from_version: 0, ..canary() };
         assert_eq!(pairs(&first), ["3:  | t6 t3", "1:  | t4 t1", "2:  | t5 t2"]);
         let slots = Slot::all(&tasks);
         assert_eq!(rest(&slots), "3 more slots, 1 of them with problems.");

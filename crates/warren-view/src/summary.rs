@@ -129,7 +129,7 @@ impl Health {
 }
 
 fn health(rollout: &v1::Rollout) -> Health {
-    let new = format!("v{}", rollout.to_revision);
+    let new = format!("v{}", rollout.to_version);
     if rollout.has_ended() || rollout.is_aborted() {
         return Health::neutral(ended(rollout, &new));
     }
@@ -170,7 +170,7 @@ fn health(rollout: &v1::Rollout) -> Health {
         ));
     }
 
-    let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
+    let tasks = rollout.tasks.iter().find(|tasks| tasks.version == rollout.to_version);
     let (total, ready) = tasks.map_or((0, 0), |tasks| (tasks.live, tasks.ready()));
     if total == 0 {
         return Health::neutral(format!("{new} has no tasks yet."));
@@ -215,8 +215,8 @@ fn ended(rollout: &v1::Rollout, new: &str) -> String {
 
 /// Describes the next automatic step, and when it happens.
 fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
-    let old = rollout.from_revision;
-    let new = rollout.to_revision;
+    let old = rollout.from_version;
+    let new = rollout.to_version;
 
     // Only count down while the hold's timer runs. When it's stopped, no wait starts with the name of the phase.
     let waits = &rollout.waits;
@@ -306,7 +306,7 @@ mod tests {
     fn tasks_that_are_not_ready_are_normal_only_while_they_start() {
         let of = |phase: RolloutPhase, live, ready| {
             let ready = Some(ready);
-            let tasks = v1::RevisionTasks { revision: 2, live, ready, ..Default::default() };
+            let tasks = v1::VersionTasks { version: 2, live, ready, ..Default::default() };
             let rollout = v1::Rollout { phase: phase.into(), tasks: vec![tasks], ..canary() };
             let Summary { state, health, .. } = Summary::of(&rollout);
             (state, health)

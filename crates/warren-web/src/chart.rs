@@ -104,15 +104,15 @@ fn charted_versions(
     rollout: &v1::Rollout,
 ) -> BTreeMap<u32, &'static str> {
     let mut versions = BTreeMap::new();
-    if rollout.from_revision == 0 {
+    if rollout.from_version == 0 {
         // Outside a rollout, omitting earlier versions would hide their incidents, and show steady traffic as growth.
-        for traffic in samples.iter().flat_map(|sample| &sample.revisions) {
-            versions.insert(traffic.revision, "old");
+        for traffic in samples.iter().flat_map(|sample| &sample.versions) {
+            versions.insert(traffic.version, "old");
         }
     } else {
-        versions.insert(rollout.from_revision, "old");
+        versions.insert(rollout.from_version, "old");
     }
-    versions.insert(rollout.to_revision, "new");
+    versions.insert(rollout.to_version, "new");
 
     // The API uses 0 for "no version".
     versions.remove(&0);
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn service_chart_includes_earlier_versions() {
-        let steady = v1::Rollout { to_revision: 1, ..Default::default() };
+        let steady = v1::Rollout { to_version: 1, ..Default::default() };
         assert!(traffic(&samples(), &steady).into_string().contains("v2 12.5%"));
     }
 

@@ -281,9 +281,8 @@ mod tests {
         let api = fake_cluster::api(|call, request| {
             assert_eq!(call, "WatchEvents");
             let asked = v1::WatchEventsRequest::decode(request).unwrap();
-            let new = asked.after_revision() + 1..=200;
-            let messages =
-                new.map(|index| v1::WatchEventsResponse { revision: index, events: vec![] });
+            let new = asked.after_index() + 1..=200;
+            let messages = new.map(|index| v1::WatchEventsResponse { index, events: vec![] });
             Ok(messages.map(|message| message.encode_to_vec()).collect())
         });
         for (api, third_look) in [

@@ -96,18 +96,18 @@ async fn events(api: Api, seen_index: Option<u64>) -> Result<Indexes, Status> {
     };
 
     let request = v1::WatchEventsRequest {
-        after_revision: Some(after),
+        after_index: Some(after),
         follow: true,
         service_id: String::new(),
     };
     let events = api.events().watch_events(request).await?.into_inner();
-    Ok(events.map_ok(|message| message.revision).boxed())
+    Ok(events.map_ok(|message| message.index).boxed())
 }
 
 async fn rollout(api: Api, service_id: String) -> Result<Indexes, Status> {
     let request = v1::WatchRolloutRequest { service_id, rollout_id: String::new() };
     let rollouts = api.rollouts().watch_rollout(request).await?.into_inner();
-    Ok(rollouts.map_ok(|message| message.revision).boxed())
+    Ok(rollouts.map_ok(|message| message.index).boxed())
 }
 
 /// Keeps the nodes counting a service's requests. It never yields, because the numbers change constantly.

@@ -71,12 +71,12 @@ impl Watchers {
         let begins = committed.first().and_then(|entry| entry.events.first());
         let begins = begins.context("events")?;
         ensure!(begins.subject == "cluster", "the first events are not kept: {begins:?}");
-        let last = committed.last().map_or(0, |entry| entry.revision);
+        let last = committed.last().map_or(0, |entry| entry.index);
         for (place, seen) in self.seen.iter().enumerate() {
             let what = format!("the watcher of manager {place} has revision {last}");
             wait::until(&what, SOON, async || {
                 let seen = lock(seen);
-                let came = seen.entries.last().map_or(0, |entry| entry.revision);
+                let came = seen.entries.last().map_or(0, |entry| entry.index);
                 // A watcher that must start over receives nothing more.
                 ensure!(came >= last || seen.over.is_some(), "{came} after {}", seen.streams);
                 Ok(())
@@ -92,8 +92,9 @@ impl Watchers {
 async fn watch(socket: PathBuf, seen: Arc<Mutex<Seen>>) {
     let mut events = EventsClient::new(channel(&socket));
     loop {
-        let after_revision = lock(&seen).entries.last().map(|entry| entry.revision);
-        let request = WatchEventsRequest { after_revision, follow: true, ..Default::default() };
+        let after_revision = lock(&seen).entries.last().map(|entry| entry.index);
+        let request =
+            WatchEventsRequest { after_index: after_revision, follow: true, ..Default::default() };
         match timeout(BEGIN_TIME_MAX, events.watch_events(request)).await {
             Ok(Ok(stream)) => {
                 lock(&seen).streams += 1;

@@ -72,7 +72,7 @@ once. `warren` does this for every command.
 new id for each change.
 - Repeat the request after `UNAVAILABLE`, `UNKNOWN`, `DEADLINE_EXCEEDED`, `CANCELLED`, or a broken connection. Any \
 manager will do.
-- A repeated request gets the result of the first one: the same error, or the same ids, generation and revision. Other \
+- A repeated request gets the result of the first one: the same error, or the same ids, generation and version. Other \
 fields show the present state. A token is shown only once: if that answer is lost, create another token.
 - An id that was used for another request, or by another caller, is refused with `INVALID_ARGUMENT`.
 - The cluster remembers the last 1,024 requests of each caller for 10 minutes. The time stands still while there is no \

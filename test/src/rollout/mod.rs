@@ -153,7 +153,7 @@ impl Web {
         call(async || self.api.services.clone().create_service(request.clone()).await).await?;
         wait::until(&format!("{} runs", self.name), ROLLOUT_TIME_MAX, async || {
             let service = self.service().await?;
-            ensure!(service.stable_revision == 1 && service.ready() == replicas, "{service:?}");
+            ensure!(service.stable_version == 1 && service.ready() == replicas, "{service:?}");
             ensure!(service.rollout.is_none(), "{:?}", service.rollout);
             Ok(())
         })
@@ -353,7 +353,7 @@ impl Web {
     /// The same as for [`Self::service`].
     pub async fn addresses(&self, revision: u32) -> anyhow::Result<BTreeSet<IpAddr>> {
         let tasks = self.tasks().await?;
-        let of = tasks.values().filter(|task| task.revision == revision);
+        let of = tasks.values().filter(|task| task.version == revision);
         Ok(of.map(|task| task.address.parse()).collect::<Result<_, _>>()?)
     }
 
@@ -379,7 +379,7 @@ impl Web {
             let first = found.first().map(ToString::to_string).unwrap_or_default();
             let task = tasks.values().find(|task| task.address == first);
             let task = task.with_context(|| format!("{first} is no task of {tasks:?}"))?;
-            *split.entry(task.revision).or_default() += 1;
+            *split.entry(task.version).or_default() += 1;
         }
         Ok(split)
     }
@@ -390,7 +390,7 @@ impl Web {
     /// The message contains the tasks.
     pub async fn runs_only(&self, revision: u32) -> anyhow::Result<()> {
         let (service, tasks) = (self.service().await?, self.tasks().await?);
-        let revisions: BTreeSet<u32> = tasks.values().map(|task| task.revision).collect();
+        let revisions: BTreeSet<u32> = tasks.values().map(|task| task.version).collect();
         let whole = service.ready() == service.desired && tasks.len() == service.desired as usize;
         ensure!(
             whole && revisions == BTreeSet::from([revision]),
@@ -399,7 +399,7 @@ impl Web {
             service.ready(),
             service.desired,
         );
-        ensure!(service.stable_revision == revision, "stable is {}", service.stable_revision);
+        ensure!(service.stable_version == revision, "stable is {}", service.stable_version);
         Ok(())
     }
 }

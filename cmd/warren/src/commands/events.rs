@@ -16,8 +16,8 @@ pub struct Events {
     /// Keep showing new events
     #[arg(long, short)]
     follow: bool,
-    /// Show only events after this revision, as printed by `--output json`
-    #[arg(long, value_name = "REVISION")]
+    /// Show only events after this index, as printed by `--output json`
+    #[arg(long, value_name = "INDEX")]
     after: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,
@@ -27,7 +27,7 @@ impl Run for Events {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let request = v1::WatchEventsRequest {
-            after_revision: self.after,
+            after_index: self.after,
             follow: self.follow,
             service_id: self.service.unwrap_or_default(),
         };
@@ -52,7 +52,7 @@ async fn follow(client: &Client, request: v1::WatchEventsRequest, format: Format
     loop {
         match output::while_read(Box::pin(watch.next())).await?? {
             Update::Seen(batch) => {
-                watch.request.after_revision = Some(batch.revision);
+                watch.request.after_index = Some(batch.index);
                 print(&batch, format)?;
             }
             Update::Lost(why) => output::say(why),

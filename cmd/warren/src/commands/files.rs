@@ -189,7 +189,7 @@ pub fn page(kind: FileKind, file: &v1::FileInfo) -> String {
 }
 
 fn used(usage: &v1::FileUse) -> String {
-    match (usage.revision, usage.current) {
+    match (usage.service_version, usage.current) {
         (0, _) => format!("{} (queued)", usage.service),
         (service_version, true) => format!("{} v{service_version}", usage.service),
         (service_version, false) => format!("{} v{service_version} (kept)", usage.service),

@@ -125,7 +125,7 @@ fn run_row(run: v1::Run) -> Vec<String> {
 
     vec![
         run.number.to_string(),
-        format!("v{}", run.revision),
+        format!("v{}", run.version),
         run.cause,
         output::moment(run.created_unix_ms),
         output::duration(Duration::from_millis(duration_ms)),

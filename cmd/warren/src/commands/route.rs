@@ -138,9 +138,9 @@ impl Run for Test {
 }
 
 fn page(response: &v1::ExplainRouteResponse, address: &WebAddress) -> String {
-    let versions = response.revisions.iter().map(|weight| match weight.per_mille {
-        1000 => format!("v{}", weight.revision),
-        per_mille => format!("v{} ({})", weight.revision, share(per_mille)),
+    let versions = response.versions.iter().map(|weight| match weight.per_mille {
+        1000 => format!("v{}", weight.version),
+        per_mille => format!("v{} ({})", weight.version, share(per_mille)),
     });
     output::pairs(&[
         ("service", response.service.clone()),
@@ -185,11 +185,11 @@ shop.example  /cart  shop     8080  auto  1/2
 
     #[test]
     fn explanation_names_the_version_and_reason() {
-        let weight = |version, per_mille| v1::RevisionWeight { revision: version, per_mille };
+        let weight = |version, per_mille| v1::VersionWeight { version, per_mille };
         let response = v1::ExplainRouteResponse {
             service: "shop".into(),
             route: "shop.example/cart".into(),
-            revisions: vec![weight(1, 900), weight(2, 100)],
+            versions: vec![weight(1, 900), weight(2, 100)],
             reason: "by traffic weight".into(),
             tls: "off".into(),
         };
@@ -202,7 +202,7 @@ version: v1 (90%) or v2 (10%)
 why:     by traffic weight
 "
         );
-        let one = v1::ExplainRouteResponse { revisions: vec![weight(2, 1000)], ..response };
+        let one = v1::ExplainRouteResponse { versions: vec![weight(2, 1000)], ..response };
         let text = page(&one, &"https://shop.example/cart".parse().unwrap());
         assert!(text.contains("version: v2\n") && text.contains("add tls=auto"), "{text}");
     }

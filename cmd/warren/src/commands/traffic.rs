@@ -59,7 +59,7 @@ impl Run for Set {
 }
 
 /// Validates the weights.
-fn weights(shares: &[(u32, Weight)]) -> Result<Vec<v1::RevisionWeight>> {
+fn weights(shares: &[(u32, Weight)]) -> Result<Vec<v1::VersionWeight>> {
     for (i, (version, _)) in shares.iter().enumerate() {
         if shares[..i].iter().any(|(other, _)| other == version) {
             return Err(Error::usage(format!("v{version} is named twice: keep one")));
@@ -73,8 +73,8 @@ fn weights(shares: &[(u32, Weight)]) -> Result<Vec<v1::RevisionWeight>> {
         return Err(Error::usage(why).hint(hint));
     }
 
-    let weight = |(version, weight): &(u32, Weight)| v1::RevisionWeight {
-        revision: *version,
+    let weight = |(version, weight): &(u32, Weight)| v1::VersionWeight {
+        version: *version,
         per_mille: weight.per_mille().into(),
     };
     Ok(shares.iter().map(weight).collect())
@@ -102,7 +102,7 @@ impl Run for Clear {
 async fn change(
     client: &ClientArgs,
     service: &ServiceName,
-    weights: Vec<v1::RevisionWeight>,
+    weights: Vec<v1::VersionWeight>,
 ) -> Result {
     let change = internal::TrafficChange { service: service.to_string(), weights, user: user() };
     Ok(warren_node::set_traffic(&client.data_dir(), change).await?)
@@ -123,7 +123,7 @@ mod tests {
         let of = |texts: &[&str]| -> Result<Vec<(u32, u32)>, String> {
             let shares: Vec<_> = texts.iter().map(|text| share(text).unwrap()).collect();
             let weights = weights(&shares).map_err(|failure| failure.to_string())?;
-            Ok(weights.iter().map(|one| (one.revision, one.per_mille)).collect())
+            Ok(weights.iter().map(|one| (one.version, one.per_mille)).collect())
         };
         assert_eq!(of(&["v1=100"]), Ok(vec![(1, 1000)]));
         assert_eq!(of(&["1=97.5%", "v2=2.5"]), Ok(vec![(1, 975), (2, 25)]));

@@ -82,7 +82,7 @@ impl ChangeFlags {
             ..Default::default()
         };
 
-        let is_accepted = service.stable_revision == service.revision && !rolls_out;
+        let is_accepted = service.stable_version == service.version && !rolls_out;
         let limits_advance = spec.advance != old_spec.advance && spec.advance != Advance::Finished;
         let note = if is_accepted && limits_advance {
             Some(format!("note: {}", super::ACCEPTED))

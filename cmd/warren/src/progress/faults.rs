@@ -51,9 +51,8 @@ async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening
     if service.status() == ServiceStatus::Failed
         && let Ok(details) = client.service(name).await
     {
-        let is_cause = |task: &&v1::Task| {
-            task.phase() == TaskPhase::Failed && task.revision == service.revision
-        };
+        let is_cause =
+            |task: &&v1::Task| task.phase() == TaskPhase::Failed && task.version == service.version;
         if let Some(task) = details.tasks.iter().find(is_cause) {
             message += &format!(": {}", task.detail);
         }
@@ -145,7 +144,7 @@ pub fn all_faults(checks: Vec<Result>) -> Result {
 /// Whether a new service has failed in its `pre_start` steps.
 pub fn is_unprepared(service: &v1::Service) -> bool {
     let has_steps = service.spec.as_ref().is_some_and(|spec| !spec.pre_start.is_empty());
-    has_steps && service.status() == ServiceStatus::Failed && service.stable_revision == 0
+    has_steps && service.status() == ServiceStatus::Failed && service.stable_version == 0
 }
 
 /// The hint for a failed `pre_start` step.

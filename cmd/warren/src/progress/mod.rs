@@ -42,7 +42,7 @@ impl Goal {
     pub fn of(service: &v1::Service) -> Self {
         let generation = service.generation;
         match service.active_rollout() {
-            Some(rollout) if rollout.from_revision != 0 => Self::Serving { generation },
+            Some(rollout) if rollout.from_version != 0 => Self::Serving { generation },
             Some(_) | None => Self::Settled { generation },
         }
     }
@@ -142,7 +142,7 @@ async fn until_reached(
                 if let Some(service) = &snapshot.service
                     && !is_one_off(service)
                     && let Some(output) =
-                        last_output(client, name, service.revision, since_unix_ms).await
+                        last_output(client, name, service.version, since_unix_ms).await
                 {
                     message += &format!("\n{output}");
                 }
@@ -248,7 +248,7 @@ fn has_converged(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> bool 
     match goal {
         // The tasks must have been ready for `min_ready`, so that a later rollback returns to this version.
         Goal::Settled { .. } => {
-            let is_proven = service.stable_revision == service.revision;
+            let is_proven = service.stable_version == service.version;
             let is_alone =
                 tasks.iter().all(|task| task.has_ended() || fills_slot(service, task, goal));
             service.status() == ServiceStatus::Running && is_proven && is_alone
@@ -274,7 +274,7 @@ fn fills_slot(service: &v1::Service, task: &v1::Task, goal: Goal) -> bool {
     let serves = task.ready() && task.desired() == DesiredState::Run;
     let accepts_any_version = matches!(goal, Goal::Serving { .. });
     (serves || task.phase() == TaskPhase::Completed)
-        && (accepts_any_version || task.revision == service.revision)
+        && (accepts_any_version || task.version == service.version)
 }
 
 /// The newest reason why a task failed.
@@ -313,7 +313,7 @@ fn summary(snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
             }
 
             let image = service.spec.as_ref().map(|spec| format!(" ({})", image(&spec.image)));
-            format!("{ready} on v{}{}", service.revision, image.unwrap_or_default())
+            format!("{ready} on v{}{}", service.version, image.unwrap_or_default())
         }
     }
 }
@@ -347,7 +347,7 @@ fn lines(
         let is_about = |task: &v1::Task| wait.reason.starts_with(&format!("{} ", task.id));
         task_lines.iter().any(|line| line.starts_with(&subject))
             || snapshot.tasks.iter().any(|task| is_about(task) && is_hidden(task))
-            || (service.stable_revision == 0 && wait.reason.ends_with("been ready long enough"))
+            || (service.stable_version == 0 && wait.reason.ends_with("been ready long enough"))
     };
     let waits = snapshot.waits.iter().filter(|wait| !is_redundant(wait));
     let mut lines: Vec<_> =
@@ -396,7 +396,7 @@ mod tests {
         v1::Task {
             service: "web".into(),
             slot,
-            revision: version,
+            version,
             phase: phase.into(),
             desired: DesiredState::Run.into(),
             ready: Some(ready),
@@ -408,8 +408,8 @@ mod tests {
     fn seen(status: ServiceStatus, tasks: Vec<v1::Task>) -> v1::WatchServiceResponse {
         let service = v1::Service {
             generation: 2,
-            revision: 2,
-            stable_revision: 2,
+            version: 2,
+            stable_version: 2,
             desired: 2,
             status: status.into(),
             ..v1::Service::default()
@@ -451,7 +451,7 @@ mod tests {
         // The update to v2 waits for the end of a freeze.
         let waits = |tasks| {
             let mut seen = seen(ServiceStatus::Updating, tasks);
-            seen.service.as_mut().unwrap().stable_revision = 1;
+            seen.service.as_mut().unwrap().stable_version = 1;
             seen
         };
         let one = waits(vec![task(1, 1, Running, true), task(2, 1, Starting, false)]);
@@ -497,7 +497,7 @@ mod tests {
     fn ready_tasks_have_to_stay_ready_until_their_version_is_accepted() {
         let both = vec![task(1, 2, Running, true), task(2, 2, Running, true)];
         let mut young = seen(ServiceStatus::Running, both);
-        young.service.as_mut().unwrap().stable_revision = 0;
+        young.service.as_mut().unwrap().stable_version = 0;
         assert_eq!(goal_status(&young, GOAL), GoalStatus::InProgress);
         let health = Some(v1::HealthCheck::default());
         let spec = v1::ServiceSpec { health, ..v1::ServiceSpec::default() };
@@ -507,7 +507,7 @@ mod tests {
             GoalStatus::InProgress,
             "a check alone proves nothing"
         );
-        young.service.as_mut().unwrap().stable_revision = 2;
+        young.service.as_mut().unwrap().stable_version = 2;
         assert_eq!(goal_status(&young, GOAL), GoalStatus::Reached);
     }
 
@@ -574,7 +574,7 @@ mod tests {
         assert_eq!(lines("web", &seen, GOAL, false).len(), 2, "starting is routine");
         assert_eq!(lines("web", &seen, Goal::Gone, true)[0], "web: 2 tasks to stop");
         // A reason that a task already shows isn't repeated from the plan.
-        seen.service.as_mut().unwrap().stable_revision = 0;
+        seen.service.as_mut().unwrap().stable_version = 0;
         seen.tasks[1].detail = "pulling 40 %".into();
         let wait = |subject: &str, reason: &str| v1::Wait {
             subject: subject.into(),

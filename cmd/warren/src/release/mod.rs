@@ -443,8 +443,8 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
     };
     let Ok(response) = client.tasks().list_tasks(request(message)).await else { return };
     let mut tasks = response.into_inner().tasks;
-    if step.revision != 0 {
-        tasks.retain(|task| task.revision == step.revision);
+    if step.version != 0 {
+        tasks.retain(|task| task.version == step.version);
     }
 
     // Prefer a task that has failed, then one that has restarted, then one that isn't a run.

@@ -99,7 +99,7 @@ fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
     // An update has to keep listening on a published port even without its analysis.
     let problem = rollout.reason.split_once(smoke::PREFIX).map(|(_, problem)| problem);
     let is_waivable =
-        problem.is_some_and(|problem| rollout.from_revision == 0 || !problem.contains("on port"));
+        problem.is_some_and(|problem| rollout.from_version == 0 || !problem.contains("on port"));
 
     let is_judged = matches!(
         rollout.trigger(),
@@ -132,8 +132,8 @@ pub fn figures(rollout: &v1::Rollout) -> Option<String> {
         status => *new_rejected += &format!(" ({status})"),
     }
 
-    let from = format!("v{}", rollout.from_revision);
-    let to = format!("v{}", rollout.to_revision);
+    let from = format!("v{}", rollout.from_version);
+    let to = format!("v{}", rollout.to_version);
     let subject = if analysis.endpoint.is_empty() {
         format!("All {}s", analysis.unit())
     } else {
@@ -165,7 +165,7 @@ pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<Str
     ) {
         return None;
     }
-    last_output(client, &rollout.service, rollout.to_revision, rollout.started_unix_ms).await
+    last_output(client, &rollout.service, rollout.to_version, rollout.started_unix_ms).await
 }
 
 /// The last lines of the version's task that last wrote to standard error, or else to standard output. `None` if the
@@ -178,7 +178,7 @@ pub async fn last_output(
 ) -> Option<String> {
     let request = v1::LogsRequest {
         service_id: service.to_owned(),
-        revision: version,
+        version,
         tail: Some(LINES),
         since_unix_ms,
         node_timeout_ms: 8_000,
@@ -198,7 +198,7 @@ pub async fn last_output(
     logs.retain(|log| log.problem.is_empty());
 
     let last_line = logs.iter().max_by_key(|log| (log.stderr, log.at_unix_ns))?;
-    let mut text = format!("  Last output of {} (v{}):", last_line.task, last_line.revision);
+    let mut text = format!("  Last output of {} (v{}):", last_line.task, last_line.version);
     for log in logs.iter().filter(|log| log.task_id == last_line.task_id) {
         let line: String = String::from_utf8_lossy(&log.line).chars().take(LINE_MAX).collect();
         text += &format!("\n    {}", safe_text::line(&line));

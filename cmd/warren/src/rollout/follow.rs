@@ -29,8 +29,7 @@ pub struct AwaitedRollout {
 impl AwaitedRollout {
     /// Waits until the service reaches the rollout's current target version.
     pub fn of(rollout: &v1::Rollout) -> Self {
-        let version =
-            if rollout.is_aborted() { rollout.from_revision } else { rollout.to_revision };
+        let version = if rollout.is_aborted() { rollout.from_version } else { rollout.to_version };
         Self { id: rollout.id.clone(), version, step: None }
     }
 }
@@ -199,7 +198,7 @@ async fn until_end(
             }
             AwaitedStatus::Ended(end) => {
                 // A rollout that was dropped or deleted has nothing to show.
-                if end.to_revision != 0 {
+                if end.to_version != 0 {
                     screen.show(&end)?;
                 }
                 return Ok(*end);
@@ -332,11 +331,11 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
     }
 
     let final_version = match end.outcome() {
-        RolloutOutcome::Completed => end.to_revision,
-        RolloutOutcome::RolledBack | RolloutOutcome::Cancelled => end.from_revision,
+        RolloutOutcome::Completed => end.to_version,
+        RolloutOutcome::RolledBack | RolloutOutcome::Cancelled => end.from_version,
         _ => 0,
     };
-    let wanted_version = if awaited.version == 0 { end.to_revision } else { awaited.version };
+    let wanted_version = if awaited.version == 0 { end.to_version } else { awaited.version };
     if final_version != 0 && final_version == wanted_version {
         Ok(success_message(end, final_version))
     } else {
@@ -352,7 +351,7 @@ fn success_message(end: &v1::Rollout, final_version: u32) -> String {
     }
 
     let image =
-        image(if final_version == end.to_revision { &end.to_image } else { &end.from_image });
+        image(if final_version == end.to_version { &end.to_image } else { &end.from_image });
     let after = span(end.duration_ms);
     let acceptance = explain::acceptance(end);
     let kept = kept_tasks_note(end, final_version);
@@ -364,7 +363,7 @@ fn success_message(end: &v1::Rollout, final_version: u32) -> String {
 fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
     let name = &end.service;
     let duration = span(end.duration_ms);
-    let rollout = match end.to_revision {
+    let rollout = match end.to_version {
         0 => format!("rollout {}", end.id),
         _ => format!("the rollout {}", versions(end)),
     };
@@ -374,7 +373,7 @@ fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
             (Exit::RolledBack, format!("{rollout} was rolled back after {duration}"))
         }
         // A queued update that was dropped has no version.
-        RolloutOutcome::Superseded if end.to_revision == 0 => {
+        RolloutOutcome::Superseded if end.to_version == 0 => {
             (Exit::Superseded, format!("the queued update {} never started", end.id))
         }
         RolloutOutcome::Superseded | RolloutOutcome::Cancelled => {
@@ -401,9 +400,9 @@ fn kept_tasks_note(end: &v1::Rollout, final_version: u32) -> String {
     if end.expected_outcome() == RolloutOutcome::Unspecified {
         return String::new();
     }
-    let others = end.tasks.iter().filter(|tasks| tasks.revision != final_version && tasks.live > 0);
+    let others = end.tasks.iter().filter(|tasks| tasks.version != final_version && tasks.live > 0);
     let others: Vec<_> = others
-        .map(|tasks| format!("{} of v{}", counted(tasks.live, "task"), tasks.revision))
+        .map(|tasks| format!("{} of v{}", counted(tasks.live, "task"), tasks.version))
         .collect();
     if others.is_empty() {
         return String::new();

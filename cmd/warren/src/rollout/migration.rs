@@ -54,11 +54,7 @@ pub async fn data_hold_error(client: &Client, rollout: &v1::Rollout) -> Option<E
 }
 
 async fn last_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
-    let output = explain::last_output(
-        client,
-        &rollout.service,
-        rollout.to_revision,
-        rollout.started_unix_ms,
-    );
+    let output =
+        explain::last_output(client, &rollout.service, rollout.to_version, rollout.started_unix_ms);
     Box::pin(output).await
 }

@@ -80,8 +80,8 @@ pub mod tests {
             ..Default::default()
         };
         let rule = v1::ApprovalRule { roles: vec!["approver".into()], min: Some(1) };
-        let tasks = |version, live, ready, per_mille| v1::RevisionTasks {
-            revision: version,
+        let tasks = |version, live, ready, per_mille| v1::VersionTasks {
+            version,
             live,
             ready: Some(ready),
             per_mille: Some(per_mille),
@@ -97,8 +97,8 @@ pub mod tests {
             id: "r7".into(),
             service_id: "s1".into(),
             service: "web".into(),
-            from_revision: 1,
-            to_revision: 2,
+            from_version: 1,
+            to_version: 2,
             strategy: DeploymentStrategy::Canary.into(),
             phase: RolloutPhase::Holding.into(),
             attempt: 1,
@@ -141,7 +141,7 @@ pub mod tests {
         let first = v1::Rollout {
             strategy: DeploymentStrategy::Rolling.into(),
             phase: RolloutPhase::Updating.into(),
-            to_revision: 1,
+            to_version: 1,
             pauses: vec!["by ann: lunch".into()],
             weight_per_mille: Some(333),
             ..Default::default()

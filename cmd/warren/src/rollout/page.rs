@@ -12,7 +12,7 @@ const MOMENTS_SHOWN: usize = 8;
 /// Formats the page.
 pub fn page(rollout: &v1::Rollout) -> String {
     let tasks =
-        rollout.tasks.iter().map(|tasks| format!("v{} {}", tasks.revision, view::ready(tasks)));
+        rollout.tasks.iter().map(|tasks| format!("v{} {}", tasks.version, view::ready(tasks)));
     let mut text = output::pairs(&[
         ("rollout", format!("{} of {}, {}", rollout.id, rollout.service, rollout.kind())),
         ("versions", format!("{}, {}", versions(rollout), strategy_label(rollout))),

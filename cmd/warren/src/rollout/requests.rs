@@ -26,8 +26,8 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     }
 
     // The new version of a rollback is an old one.
-    let to = format!("v{}", rollout.to_revision);
-    let from = format!("v{}", rollout.from_revision);
+    let to = format!("v{}", rollout.to_version);
+    let from = format!("v{}", rollout.from_version);
     let name_versions =
         |line: &String| line.replace("the new version", &to).replace("the old one", &from);
     lines.iter().map(name_versions).collect()
@@ -110,7 +110,7 @@ pub mod tests {
         let outlier = with(|seen| seen.outlier_tasks = vec!["t7 failed more requests".into()]);
         assert_eq!(outlier[2], "t7 failed more requests");
         let kind = RolloutKind::Rollback.into();
-        let back = v1::Rollout { kind, from_revision: 3, to_revision: 1, ..failing(3.4) };
+        let back = v1::Rollout { kind, from_version: 3, to_version: 1, ..failing(3.4) };
         assert_eq!(requests(&back)[0], "25 of 52 to v1 failed, 1 of 981 to v3");
     }
 

@@ -26,7 +26,7 @@ pub fn live(rollout: &v1::Rollout) -> Vec<String> {
 
 /// The images, the new version's ready tasks, the stage, and how long that will last.
 pub fn status(rollout: &v1::Rollout) -> String {
-    let tasks = rollout.tasks.iter().find(|tasks| tasks.revision == rollout.to_revision);
+    let tasks = rollout.tasks.iter().find(|tasks| tasks.version == rollout.to_version);
     let ready = tasks.and_then(|tasks| Some(format!("{}/{}  ", tasks.ready?, tasks.live)));
 
     let stage = stage(rollout).unwrap_or_else(|| match rollout.phase() {
@@ -55,9 +55,8 @@ pub fn stage(rollout: &v1::Rollout) -> Option<String> {
         return None;
     }
 
-    let new = rollout.to_revision;
-    let is_starting =
-        |tasks: &v1::RevisionTasks| tasks.revision == new && tasks.ready() < tasks.live;
+    let new = rollout.to_version;
+    let is_starting = |tasks: &v1::VersionTasks| tasks.version == new && tasks.ready() < tasks.live;
     Some(match rollout.phase() {
         RolloutPhase::Queued => "queued".to_owned(),
         RolloutPhase::Scaling | RolloutPhase::Promoting
@@ -65,7 +64,7 @@ pub fn stage(rollout: &v1::Rollout) -> Option<String> {
         {
             format!("starting tasks of v{new}")
         }
-        RolloutPhase::Updating if rollout.from_revision == 0 => {
+        RolloutPhase::Updating if rollout.from_version == 0 => {
             "waiting for stable tasks".to_owned()
         }
         RolloutPhase::Updating => "replacing tasks".to_owned(),
@@ -176,7 +175,7 @@ impl Log {
 pub fn bar(rollout: &v1::Rollout) -> String {
     let new = rollout.weight_per_mille().min(1000);
     let filled = (new * BAR).div_ceil(1000);
-    let old = match rollout.from_revision {
+    let old = match rollout.from_version {
         0 => String::new(),
         from => format!("v{from} "),
     };
@@ -185,13 +184,13 @@ pub fn bar(rollout: &v1::Rollout) -> String {
         "{old}{}{} v{} {}",
         part("-", BAR - filled),
         part("#", filled),
-        rollout.to_revision,
+        rollout.to_version,
         share(new)
     )
 }
 
 /// How many tasks of a version are ready, as far as this is known, and its traffic weight.
-pub fn ready(tasks: &v1::RevisionTasks) -> String {
+pub fn ready(tasks: &v1::VersionTasks) -> String {
     let mut text = match tasks.ready {
         Some(ready) => format!("{ready} of {} ready", tasks.live),
         None => counted(tasks.live, "task"),
@@ -259,8 +258,7 @@ mod tests {
     /// The messages about a slow rolling update of this many tasks.
     fn rolling_update(replicas: u32) -> Vec<v1::Rollout> {
         let at = |phase: RolloutPhase, step, per_mille, hold_ms, (ready, live)| {
-            let tasks =
-                v1::RevisionTasks { revision: 2, live, ready: Some(ready), per_mille: None };
+            let tasks = v1::VersionTasks { version: 2, live, ready: Some(ready), per_mille: None };
             v1::Rollout {
                 strategy: DeploymentStrategy::Rolling.into(),
                 phase: phase.into(),
@@ -334,7 +332,7 @@ mod tests {
         assert_eq!(of(0), "v1 -------------------- v2 0%");
         assert_eq!(of(5), "v1 -------------------# v2 0.5%");
         assert_eq!(of(1000), "v1 #################### v2 100%");
-        let first = v1::Rollout { from_revision: 0, to_revision: 1, ..canary() };
+        let first = v1::Rollout { from_version: 0, to_version: 1, ..canary() };
         assert_eq!(bar(&first), "---------------##### v1 25%");
     }
 }

@@ -119,10 +119,10 @@ fn slots(sheet: &mut Sheet, rollout: &v1::Rollout, tasks: &[v1::Task]) {
     let (shown, hidden) = slots.split_at(slots.len().min(SLOTS_SHOWN));
     let entries = shown.iter().map(|slot| {
         let (old, new) = slot.pair(rollout);
-        let old = states(&old, rollout.from_revision);
-        let new = states(&new, rollout.to_revision);
+        let old = states(&old, rollout.from_version);
+        let new = states(&new, rollout.to_version);
         let faulty = slot.tasks.iter().filter(|task| is_faulty(task) && !task.detail.is_empty());
-        let notes = faulty.map(|task| format!("v{}: {}", task.revision, task.detail));
+        let notes = faulty.map(|task| format!("v{}: {}", task.version, task.detail));
         let note = notes.collect::<Vec<_>>().join("; ");
         let cells = columns(rollout, slot.number.to_string(), old, new);
         Entry { cells, note, ..Entry::default() }
@@ -138,8 +138,8 @@ fn slots(sheet: &mut Sheet, rollout: &v1::Rollout, tasks: &[v1::Task]) {
 /// The states and nodes of tasks that belong to one column. `version` is the one in the header of the column.
 fn states(tasks: &[&v1::Task], version: u32) -> String {
     let states = tasks.iter().map(|task| {
-        let is_other = task.revision != version;
-        let prefix = if is_other { format!("v{} ", task.revision) } else { String::new() };
+        let is_other = task.version != version;
+        let prefix = if is_other { format!("v{} ", task.version) } else { String::new() };
         let node = if task.node.is_empty() { String::new() } else { format!(" on {}", task.node) };
         format!("{prefix}{}{node}", task_state(task))
     });
@@ -175,14 +175,14 @@ fn compare(sheet: &mut Sheet, rollout: &v1::Rollout, samples: &[v1::TrafficSampl
 
 /// The header of a table with a column for each version.
 fn header(rollout: &v1::Rollout, first: &str) -> Vec<String> {
-    let old = format!("v{}", rollout.from_revision);
-    let new = format!("v{} (new)", rollout.to_revision);
+    let old = format!("v{}", rollout.from_version);
+    let new = format!("v{} (new)", rollout.to_version);
     columns(rollout, first.to_owned(), old, new)
 }
 
 /// A row of such a table. A first deployment has no old version.
 fn columns(rollout: &v1::Rollout, first: String, old: String, new: String) -> Vec<String> {
-    if rollout.from_revision == 0 { vec![first, new] } else { vec![first, old, new] }
+    if rollout.from_version == 0 { vec![first, new] } else { vec![first, old, new] }
 }
 
 fn table(sheet: &mut Sheet, header: &[String], entries: Vec<Entry>) {

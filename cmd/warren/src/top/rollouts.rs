@@ -27,7 +27,7 @@ pub fn write(sheet: &mut Sheet, services: &[v1::Service]) {
 pub fn in_progress(sheet: &mut Sheet, rollouts: &[&v1::Rollout]) {
     let entries = rollouts.iter().map(|rollout| {
         let summary = Summary::of(rollout);
-        let traffic = format!("v{} {}", rollout.to_revision, share(rollout.weight_per_mille()));
+        let traffic = format!("v{} {}", rollout.to_version, share(rollout.weight_per_mille()));
         let state = summary.state.label().to_owned();
         Entry {
             cells: vec![rollout.service.clone(), version_change(rollout), traffic, state],
@@ -42,7 +42,7 @@ pub fn in_progress(sheet: &mut Sheet, rollouts: &[&v1::Rollout]) {
 /// The row of a service without a rollout.
 fn idle(service: &v1::Service) -> Option<Entry> {
     let name = service.spec.as_ref()?.name.clone();
-    let version = format!("v{}", service.revision);
+    let version = format!("v{}", service.version);
     let tasks = format!("{} of {} ready", service.ready().min(service.desired), service.desired);
     Some(Entry {
         cells: vec![name.clone(), version, tasks, service.status().to_string()],

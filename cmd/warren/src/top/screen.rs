@@ -136,7 +136,7 @@ mod tests {
         v1::Service {
             spec,
             rollout,
-            revision: 3,
+            version: 3,
             status: ServiceStatus::Running.into(),
             ..Default::default()
         }
@@ -224,7 +224,7 @@ mod tests {
     fn old_and_new_tasks_of_a_slot_are_side_by_side() {
         let task = |slot, version, phase: TaskPhase, detail: &str| v1::Task {
             slot,
-            revision: version,
+            version,
             phase: phase.into(),
             desired: DesiredState::Run.into(),
             ready: Some(phase == TaskPhase::Running),

@@ -205,7 +205,7 @@ pub enum TriggerAction {
     Gradual,
 }
 
-/// A condition that rolls back from the first request to the new revision until its monitoring ends, also in steps that
+/// A condition that rolls back from the first request to the new version until its monitoring ends, also in steps that
 /// do not wait for metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

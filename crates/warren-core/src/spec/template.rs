@@ -107,11 +107,11 @@ impl Default for Stop {
 pub struct Template {
     /// The image reference, such as `nginx:1.27`. With the process runtime, the path of an executable.
     pub image: Image,
-    /// The digest that the image resolved to when the revision was created. Warren sets it, and ignores it in a
+    /// The digest that the image resolved to when the version was created. Warren sets it, and ignores it in a
     /// manifest.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub pinned: Option<PinnedImage>,
-    /// When to pull the image: if it's `missing` on the node, `always` for a new revision, or `never`.
+    /// When to pull the image: if it's `missing` on the node, `always` for a new version, or `never`.
     #[serde(default)]
     pub pull: PullPolicy,
     /// Replaces the image's entrypoint; `[""]` clears it. At most 128 KiB, together with `args`.

@@ -65,22 +65,22 @@ impl Api {
         };
 
         let compacted = state.events_compacted();
-        let cursor = request.after_revision.map_or(compacted, LogIndex);
+        let cursor = request.after_index.map_or(compacted, LogIndex);
         if cursor < compacted {
             let message = format!(
-                "events up to revision {compacted} are no longer kept, and {cursor} was requested"
+                "events up to index {compacted} are no longer kept, and {cursor} was requested"
             );
             let error = ApiError::new(Code::OutOfRange, message);
-            return Err(error.hint("list again, then watch without a revision"));
+            return Err(error.hint("list again, then watch without an index"));
         }
 
         // Accept Raft's index too, because the caller may have seen that of a log entry that didn't change the state.
         let newest = state.applied().max(self.manager.raft.status().applied);
         if cursor > newest {
-            let message = format!("revision {cursor} does not exist yet: the newest is {newest}");
+            let message = format!("index {cursor} does not exist yet: the newest is {newest}");
             let error = ApiError::new(Code::OutOfRange, message);
             return Err(
-                error.hint("is it a revision of another cluster? Omit it to see all stored events")
+                error.hint("is it an index of another cluster? Omit it to see all stored events")
             );
         }
 
@@ -130,7 +130,7 @@ impl Watch {
         let state = scope::restrict(self.scope.as_deref(), state);
         if self.cursor < state.events_compacted() {
             let message = format!(
-                "lagged: some events were deleted before they were sent; watch again from revision {}",
+                "lagged: some events were deleted before they were sent; watch again from index {}",
                 self.cursor
             );
             return Err(ApiError::new(Code::Aborted, message));

@@ -207,7 +207,7 @@ impl Snapshot {
         v1::Run {
             service: service.spec.name.to_string(),
             number: run.number,
-            revision: run.revision.0,
+            version: run.revision.0,
             cause: match run.retry {
                 0 => run.cause.to_string(),
                 retry => format!("{}, retry {retry}", run.cause),

@@ -142,7 +142,7 @@ impl Lines {
 
     /// Whether the request asks for the output of this task.
     fn wants(&self, task: &Task) -> bool {
-        let revision = self.request.revision;
+        let revision = self.request.version;
         (revision == 0 || revision == task.revision.0) && self.node.is_none_or(|id| id == task.node)
     }
 
@@ -158,7 +158,7 @@ impl Lines {
             let writer = LogsResponse {
                 task_id: task.id.to_string(),
                 task: task.slot.task_name(name),
-                revision: task.revision.0,
+                version: task.revision.0,
                 node: hostname.unwrap_or_default(),
                 ..LogsResponse::default()
             };
@@ -359,9 +359,9 @@ impl Source {
     fn with_metadata(&self, line: LogsResponse) -> Option<LogsResponse> {
         let writer = self.writers.get(&line.task_id.parse().ok()?)?;
         let task = writer.task.clone();
-        let revision = writer.revision;
+        let revision = writer.version;
         let node = writer.node.clone();
-        Some(LogsResponse { task, revision, node, ..line })
+        Some(LogsResponse { task, version: revision, node, ..line })
     }
 
     fn failed(&self, problem: &str) -> Stage {

@@ -121,8 +121,8 @@ pub(super) fn render(preview: &Preview) -> v1::PlanUpdateResponse {
         triggers: preview.triggers.clone(),
         notes: preview.notes.clone(),
         strategy: DeploymentStrategy::from(preview.strategy).into(),
-        from_revision: preview.from.map_or(0, |number| number.0),
-        to_revision: preview.to.map_or(0, |number| number.0),
+        from_version: preview.from.map_or(0, |number| number.0),
+        to_version: preview.to.map_or(0, |number| number.0),
         ..Default::default()
     }
 }

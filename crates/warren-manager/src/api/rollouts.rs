@@ -45,7 +45,7 @@ impl Rollouts for Api {
 
             Ok(self.stream_changes(may_deploy, move |sources| {
                 let rollout = sources.followed(sources.state.service(id)?, rollout);
-                Some(v1::WatchRolloutResponse { revision: sources.state.applied().0, rollout })
+                Some(v1::WatchRolloutResponse { index: sources.state.applied().0, rollout })
             }))
         });
         self.call("WatchRollout", CALL_TIMEOUT, work).await
@@ -222,7 +222,7 @@ impl Api {
             lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
         let command = Command::RollbackService {
             service,
-            to: (request.to_revision != 0).then_some(RevisionNumber(request.to_revision)),
+            to: (request.to_version != 0).then_some(RevisionNumber(request.to_version)),
             careful: request.careful,
             back: if request.gradual { Back::Gradual } else { Back::Immediate },
             by: author.by.clone(),

@@ -57,7 +57,7 @@ pub(super) fn explain(
     let reason = reason(service, &route, route.bound(&caller).map(|(_, why)| why), shares.len());
     let revisions = shares
         .into_iter()
-        .map(|(revision, per_mille)| v1::RevisionWeight { revision: revision.0, per_mille });
+        .map(|(revision, per_mille)| v1::VersionWeight { version: revision.0, per_mille });
 
     let (place, tls) = match &route.ingress {
         Some(ingress) => {
@@ -69,7 +69,7 @@ pub(super) fn explain(
     Ok(v1::ExplainRouteResponse {
         service: route.service.to_string(),
         route: place,
-        revisions: revisions.collect(),
+        versions: revisions.collect(),
         reason,
         tls,
     })

@@ -141,7 +141,7 @@ impl Services for Api {
             Ok(self.stream_changes(may_deploy, move |sources| {
                 let service = sources.state.service(id)?;
                 Some(v1::WatchServiceResponse {
-                    revision: sources.state.applied().0,
+                    index: sources.state.applied().0,
                     service: Some(sources.service(service)),
                     tasks: sources.tasks_of(service),
                     waits: sources.waits(service),
@@ -484,7 +484,7 @@ fn update_response(
     match &written.applied {
         Applied::Service { changed, revision, rollout, .. } => {
             response.changed = *changed;
-            response.revision = revision.0;
+            response.version = revision.0;
             response.rollout_id = rollout.map(|id| id.to_string()).unwrap_or_default();
         }
         Applied::Queued { rollout, .. } => {

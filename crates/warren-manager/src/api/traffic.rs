@@ -14,7 +14,7 @@ use warren_core::analysis::live_traffic::{Rate, Rates};
 use warren_core::id::{RevisionNumber, ServiceId};
 use warren_core::objects::service::Service;
 use warren_wire::status::{ApiError, Code};
-use warren_wire::v1::{GetTrafficHistoryResponse, RevisionTraffic, WatchTrafficResponse};
+use warren_wire::v1::{GetTrafficHistoryResponse, VersionTraffic, WatchTrafficResponse};
 
 /// The time between two messages. Nodes report as often.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -97,11 +97,11 @@ fn render(state: &State, service: &Service, rates: Rates) -> WatchTrafficRespons
     let revisions =
         revisions.iter().map(|(revision, rate)| render_revision(service, *revision, rate));
     let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    WatchTrafficResponse { revisions: revisions.collect(), nodes }
+    WatchTrafficResponse { versions: revisions.collect(), nodes }
 }
 
-fn render_revision(service: &Service, revision: RevisionNumber, rate: &Rate) -> RevisionTraffic {
+fn render_revision(service: &Service, revision: RevisionNumber, rate: &Rate) -> VersionTraffic {
     let share = service.split.weight_of(revision);
     let per_mille = share.map(|weight| weight.per_mille().into());
-    RevisionTraffic { per_mille, ..revision_traffic(revision, rate) }
+    VersionTraffic { per_mille, ..revision_traffic(revision, rate) }
 }

@@ -23,7 +23,7 @@ pub(super) fn one(
         ApiError::new(Code::NotFound, message).hint(hint)
     })?;
     let revision = snapshot.sources().revision(&service, revision);
-    Ok(v1::GetServiceVersionResponse { revision: Some(revision) })
+    Ok(v1::GetServiceVersionResponse { version: Some(revision) })
 }
 
 /// Returns all revisions, newest first.
@@ -35,5 +35,5 @@ pub(super) fn all(
     let sources = snapshot.sources();
     let newest_first = service.revisions.values().rev();
     let revisions = newest_first.map(|revision| sources.revision(&service, revision)).collect();
-    Ok(v1::ListVersionsResponse { revisions })
+    Ok(v1::ListVersionsResponse { versions: revisions })
 }

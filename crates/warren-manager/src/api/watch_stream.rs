@@ -130,7 +130,7 @@ impl WatchMessage for WatchServiceResponse {
             rollout: service.rollout.map(rollout_without_ages),
             ..service
         });
-        Self { revision: 0, service, tasks: tasks.collect(), waits: waits.collect() }
+        Self { index: 0, service, tasks: tasks.collect(), waits: waits.collect() }
     }
 }
 
@@ -138,7 +138,7 @@ impl WatchMessage for WatchRolloutResponse {
     const METHOD: &'static str = "WatchRollout";
 
     fn without_ages(&self) -> Self {
-        Self { revision: 0, rollout: self.rollout.clone().map(rollout_without_ages) }
+        Self { index: 0, rollout: self.rollout.clone().map(rollout_without_ages) }
     }
 }
 

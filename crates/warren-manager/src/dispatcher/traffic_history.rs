@@ -7,7 +7,7 @@ use warren_core::analysis::request_counts::ServiceCounts;
 use warren_core::id::RevisionNumber;
 use warren_core::spec::ServiceName;
 use warren_core::time::{ClusterTime, millis};
-use warren_wire::v1::{RevisionTraffic, TrafficSample};
+use warren_wire::v1::{TrafficSample, VersionTraffic};
 
 /// The time between two samples. A chart of half an hour then has 180 points.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ struct ServiceHistory {
     sampled: ClusterTime,
     /// When the next report is due. If nodes stop counting, the open sample ends there.
     due: ClusterTime,
-    samples: VecDeque<(ClusterTime, Vec<RevisionTraffic>)>,
+    samples: VecDeque<(ClusterTime, Vec<VersionTraffic>)>,
 }
 
 impl TrafficHistory {
@@ -63,7 +63,7 @@ impl TrafficHistory {
         let recent = samples.filter(|(at, _)| now.since(*at) < RETENTION);
         let shown = recent.map(|(at, revisions)| TrafficSample {
             ago_ms: millis(now.since(*at)),
-            revisions: revisions.clone(),
+            versions: revisions.clone(),
         });
         shown.collect()
     }
@@ -90,10 +90,10 @@ impl ServiceHistory {
 }
 
 /// One revision's traffic as a message, without its weight.
-pub(crate) fn revision_traffic(revision: RevisionNumber, rate: &Rate) -> RevisionTraffic {
+pub(crate) fn revision_traffic(revision: RevisionNumber, rate: &Rate) -> VersionTraffic {
     let quantile = |share| rate.latency.quantile(share).map(|time| time.as_secs_f64() * 1e3);
-    RevisionTraffic {
-        revision: revision.0,
+    VersionTraffic {
+        version: revision.0,
         per_mille: None,
         requests_per_second: rate.requests,
         errors_per_second: rate.errors,
@@ -145,7 +145,7 @@ mod tests {
         assert!(ago.windows(2).all(|pair| pair[0] == pair[1] + 10), "{ago:?}");
         let last = samples.last().unwrap();
         // Its five reports had 7,180 to 7,188 requests in 2s each.
-        assert_eq!((last.ago_ms, last.revisions[0].requests_per_second), (10_000, 3_592.0));
+        assert_eq!((last.ago_ms, last.versions[0].requests_per_second), (10_000, 3_592.0));
     }
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
             let samples = history.of(&ServiceName::parse("web").unwrap(), at(600));
             let ago: Vec<u64> = samples.iter().map(|sample| sample.ago_ms / 1_000).collect();
             assert_eq!(ago, [590, 580, 576]);
-            let rates = || samples.iter().map(|sample| &sample.revisions[0]);
+            let rates = || samples.iter().map(|sample| &sample.versions[0]);
             assert_eq!(rates().filter(|it| it.error_share > 0.0).count(), 1, "at {failing}s");
             assert!(rates().all(|it| (10.0..10.3).contains(&it.requests_per_second)));
         }

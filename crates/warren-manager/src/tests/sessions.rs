@@ -140,7 +140,7 @@ async fn the_newer_session_of_a_node_wins() {
 #[tokio::test(start_paused = true)]
 async fn a_change_of_traffic_without_a_leader_is_audited_once() {
     let (_home, site, mut node) = with_node("a").await;
-    let weights = vec![v1::RevisionWeight { revision: 2, per_mille: 1_000 }];
+    let weights = vec![v1::VersionWeight { version: 2, per_mille: 1_000 }];
     let change = internal::TrafficChange { service: "web".into(), weights, user: "ann".into() };
     let report = internal::ReportTrafficChangeRequest {
         id: "0123456789abcdef0123456789abcdef".to_owned(),
@@ -152,7 +152,7 @@ async fn a_change_of_traffic_without_a_leader_is_audited_once() {
         node.leader.report_traffic_change(report.clone()).await.unwrap();
     }
     let mut long = internal::ReportTrafficChangeRequest { id: "f".repeat(32), ..report };
-    let weights = vec![v1::RevisionWeight::default(); 10_000];
+    let weights = vec![v1::VersionWeight::default(); 10_000];
     long.change.get_or_insert_default().weights = weights;
     let refused = node.leader.report_traffic_change(long).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "a node cannot fill the log: {refused}");

@@ -30,8 +30,8 @@ struct Payload<'a> {
     service: &'a str,
     service_id: String,
     /// Absent in a first deployment.
-    from_revision: Option<String>,
-    to_revision: String,
+    from_version: Option<String>,
+    to_version: String,
     image: String,
     /// The digest of the image. Absent if it is unknown.
     digest: Option<String>,
@@ -103,8 +103,8 @@ impl<'a> Payload<'a> {
             attempt: call.attempt,
             service: call.name.as_str(),
             service_id: call.service.to_string(),
-            from_revision: call.from.map(|from| from.to_string()),
-            to_revision: call.to.to_string(),
+            from_version: call.from.map(|from| from.to_string()),
+            to_version: call.to.to_string(),
             image: call.image.to_string(),
             digest: call.pinned.as_ref().map(ToString::to_string),
             strategy: call.strategy.to_string(),

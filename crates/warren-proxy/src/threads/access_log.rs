@@ -69,7 +69,7 @@ impl Entry<'_> {
             status = self.status,
             reason = self.reason.map(Reason::code),
             service = service.map(ServiceName::as_str),
-            revision = self.backend.map(|backend| tracing::field::display(backend.revision)),
+            version = self.backend.map(|backend| tracing::field::display(backend.revision)),
             task = self.backend.map(|backend| tracing::field::display(backend.task)),
             attempt = self.attempts,
             ms = u64::try_from(self.time.as_millis()).unwrap_or(u64::MAX),

@@ -11,8 +11,8 @@ pub(crate) fn canary() -> v1::Rollout {
         hold_ms,
         ..Default::default()
     };
-    let tasks = |version, live, ready, per_mille| v1::RevisionTasks {
-        revision: version,
+    let tasks = |version, live, ready, per_mille| v1::VersionTasks {
+        version,
         live,
         ready: Some(ready),
         per_mille: Some(per_mille),
@@ -30,8 +30,8 @@ pub(crate) fn canary() -> v1::Rollout {
     v1::Rollout {
         id: "r7".into(),
         service: "web".into(),
-        from_revision: 1,
-        to_revision: 2,
+        from_version: 1,
+        to_version: 2,
         strategy: DeploymentStrategy::Canary.into(),
         phase: RolloutPhase::Holding.into(),
         attempt: 1,
@@ -65,8 +65,8 @@ pub(crate) fn node(hostname: &str, status: NodeStatus) -> v1::Node {
 
 /// Two samples: in the first one, only v1 has requests.
 pub(crate) fn samples() -> Vec<v1::TrafficSample> {
-    let traffic = |version, requests_per_second, error_share, p95_ms| v1::RevisionTraffic {
-        revision: version,
+    let traffic = |version, requests_per_second, error_share, p95_ms| v1::VersionTraffic {
+        version,
         requests_per_second,
         error_share,
         p95_ms,
@@ -74,7 +74,7 @@ pub(crate) fn samples() -> Vec<v1::TrafficSample> {
     };
     let old = traffic(1, 75.2, 0.0004, Some(45.2));
     let new = traffic(2, 24.8, 0.125, None);
-    let sample = |ago_ms, versions| v1::TrafficSample { ago_ms, revisions: versions };
+    let sample = |ago_ms, versions| v1::TrafficSample { ago_ms, versions };
     vec![sample(14_000, vec![old]), sample(4_000, vec![old, new])]
 }
 

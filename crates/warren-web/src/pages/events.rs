@@ -74,10 +74,10 @@ async fn fetch_new(
 async fn add(api: &Api, service: &str, newest: &mut Newest<v1::Event>) -> Result<(), Status> {
     let service_id = service.to_owned();
     let request =
-        v1::WatchEventsRequest { after_revision: newest.position, follow: false, service_id };
+        v1::WatchEventsRequest { after_index: newest.position, follow: false, service_id };
     let mut messages = api.events().watch_events(request).await?.into_inner();
     while let Some(message) = messages.message().await? {
-        newest.position = Some(message.revision);
+        newest.position = Some(message.index);
         for event in message.events {
             newest.add(event);
         }
@@ -142,11 +142,11 @@ mod tests {
         if !["", "web"].contains(&asked.service_id.as_str()) {
             return Err(Status::not_found("there is no service wbe; did you mean web?"));
         }
-        if asked.after_revision.is_some_and(|after| after < 4) {
-            return Err(Status::out_of_range("events up to revision 4 are no longer kept"));
+        if asked.after_index.is_some_and(|after| after < 4) {
+            return Err(Status::out_of_range("events up to index 4 are no longer kept"));
         }
         let event = |index, text: &str| v1::WatchEventsResponse {
-            revision: index,
+            index,
             events: vec![v1::Event {
                 service: "web".into(),
                 text: text.into(),
@@ -154,7 +154,7 @@ mod tests {
             }],
         };
         let all = [event(5, "started <b>"), event(7, "stopped")].into_iter();
-        let new = all.filter(|message| asked.after_revision.is_none_or(|at| message.revision > at));
+        let new = all.filter(|message| asked.after_index.is_none_or(|at| message.index > at));
         Ok(new.map(|message| message.encode_to_vec()).collect())
     }
 

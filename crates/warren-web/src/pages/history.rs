@@ -42,7 +42,7 @@ impl Page for History {
 
         let parts = vec![
             Part::new("rollouts", table(service, &rollouts.into_inner().rollouts)),
-            Part::new("versions", versions_of(visit, service, &versions.into_inner().revisions)),
+            Part::new("versions", versions_of(visit, service, &versions.into_inner().versions)),
         ];
         Ok(View { title: format!("History of {service}"), parts, ..View::default() })
     }
@@ -93,7 +93,7 @@ fn rollout_row(service: &str, rollout: &v1::Rollout) -> Markup {
 }
 
 /// The retained versions, newest first. Those once accepted as stable get a rollback button.
-fn versions_of(visit: &Visit, service: &str, versions: &[v1::Revision]) -> Markup {
+fn versions_of(visit: &Visit, service: &str, versions: &[v1::Version]) -> Markup {
     html! {
         h2 { "Versions" }
         table {
@@ -112,7 +112,7 @@ fn versions_of(visit: &Visit, service: &str, versions: &[v1::Revision]) -> Marku
 fn version_row(
     visit: &Visit,
     service: &str,
-    version: &v1::Revision,
+    version: &v1::Version,
     previous: Option<u32>,
 ) -> Markup {
     let image = version.template.as_ref().map(|template| template.image.as_str());
@@ -143,7 +143,7 @@ fn version_row(
 }
 
 /// A version's role in its service.
-fn role(version: &v1::Revision) -> String {
+fn role(version: &v1::Version) -> String {
     match (version.current, version.stable) {
         (true, true) => "current and stable".to_owned(),
         (true, false) => "current".to_owned(),
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn every_previously_stable_version_offers_rollback() {
-        let version = |number, last_good_ago_ms| v1::Revision {
+        let version = |number, last_good_ago_ms| v1::Version {
             number,
             current: number == 4,
             last_good_ago_ms,

@@ -141,7 +141,7 @@ fn running(tasks: &[v1::Task]) -> Markup {
                                     (task.service) "." (task.slot)
                                 }
                             }
-                            td { "v" (task.revision) }
+                            td { "v" (task.version) }
                             td { (task_state(task)) small { (task.detail) } }
                             (usage_cells(task.usage))
                         }
@@ -238,7 +238,7 @@ mod tests {
         let task = v1::Task {
             service: "web".into(),
             slot: 2,
-            revision: 3,
+            version: 3,
             phase: TaskPhase::Running.into(),
             desired: DesiredState::Run.into(),
             ready: Some(true),

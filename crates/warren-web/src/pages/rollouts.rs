@@ -82,7 +82,7 @@ fn others(services: &[v1::Service]) -> Markup {
                         @let ServiceState { label, class, tasks } = state(service);
                         tr {
                             td { a href={ "rollouts/" (name) } data-row { (name) } }
-                            td { "v" (service.revision) }
+                            td { "v" (service.version) }
                             td { (badge(&label, class)) small { (tasks) } }
                         }
                     }
@@ -104,7 +104,7 @@ mod tests {
         assert!(text.contains("v1 → v2") && text.contains("2 of 2 tasks ready"), "{text}");
         assert!(text.contains("<small>Next: v2 gets 50% of the traffic</small>"), "{text}");
         let spec = Some(v1::ServiceSpec { name: "<b>".into(), ..Default::default() });
-        let idle = v1::Service { spec, revision: 3, ..Default::default() };
+        let idle = v1::Service { spec, version: 3, ..Default::default() };
         let text = others(&[idle]).into_string();
         assert!(text.contains("&lt;b&gt;") && text.contains("v3"), "{text}");
     }

@@ -113,9 +113,9 @@ async fn explain(api: &Api, fields: &Fields) -> Result<Markup, Failure> {
 }
 
 fn explained(address: &WebAddress, response: &v1::ExplainRouteResponse) -> Markup {
-    let versions = response.revisions.iter().map(|weight| match weight.per_mille {
-        1_000 => format!("v{}", weight.revision),
-        per_mille => format!("v{} ({})", weight.revision, share(per_mille)),
+    let versions = response.versions.iter().map(|weight| match weight.per_mille {
+        1_000 => format!("v{}", weight.version),
+        per_mille => format!("v{} ({})", weight.version, share(per_mille)),
     });
     let versions = versions.collect::<Vec<_>>().join(" or ");
 
@@ -258,10 +258,10 @@ mod tests {
             }
             assert_eq!(asked.path, "/cart");
             assert_eq!(asked.headers["x-canary"], "true");
-            let share = |version, per_mille| v1::RevisionWeight { revision: version, per_mille };
+            let share = |version, per_mille| v1::VersionWeight { version, per_mille };
             let response = v1::ExplainRouteResponse {
                 service: "shop".into(),
-                revisions: vec![share(1, 900), share(2, 100)],
+                versions: vec![share(1, 900), share(2, 100)],
                 reason: "by traffic weight".into(),
                 tls: "off".into(),
                 ..Default::default()

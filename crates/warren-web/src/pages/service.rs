@@ -51,8 +51,7 @@ impl Page for ServicePage {
         let service = service.unwrap_or_default();
 
         // The chart takes its versions from a rollout. Without one, make one up that leads to the stable version.
-        let placeholder =
-            v1::Rollout { to_revision: service.stable_revision, ..Default::default() };
+        let placeholder = v1::Rollout { to_version: service.stable_version, ..Default::default() };
         let rollout = service.rollout.as_ref().unwrap_or(&placeholder);
 
         let parts = vec![
@@ -80,7 +79,7 @@ fn headline(visit: &Visit, service: &v1::Service) -> Markup {
         dl.facts {
             div {
                 dt { "Version" }
-                dd { "v" (service.revision) ", changed by " (service.changed_by) }
+                dd { "v" (service.version) ", changed by " (service.changed_by) }
             }
             @if let Some(spec) = spec {
                 div { dt { "Image" } dd { code { (image_of(spec)) } } }
@@ -157,7 +156,7 @@ fn table(all_tasks: &[v1::Task]) -> Markup {
                                     (task.service) "." (task.slot)
                                 }
                             }
-                            td { "v" (task.revision) }
+                            td { "v" (task.version) }
                             td { a href={ "nodes/" (task.node_id) } { (task.node) } }
                             td { (task_state(task)) small { (task.detail) } }
                             (usage_cells(task.usage))

@@ -58,7 +58,7 @@ impl Action {
         let tasks = counted(service.desired as usize, "task");
         match self {
             Self::Restart => vec![
-                format!("Warren replaces {tasks} with new ones of v{}.", service.revision),
+                format!("Warren replaces {tasks} with new ones of v{}.", service.version),
                 "It replaces a few at a time, as in an update.".to_owned(),
             ],
             Self::Scale => vec![
@@ -209,7 +209,7 @@ mod tests {
     fn web() -> v1::Service {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
         let status = ServiceStatus::Running.into();
-        v1::Service { spec, revision: 3, desired: 4, status, ..Default::default() }
+        v1::Service { spec, version: 3, desired: 4, status, ..Default::default() }
     }
 
     #[test]

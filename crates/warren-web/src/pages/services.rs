@@ -112,7 +112,7 @@ fn service_row(service: &v1::Service) -> Markup {
         (Some(rollout), _) => {
             (version_change(rollout), images(&rollout.from_image, &rollout.to_image))
         }
-        (None, Some(spec)) => (format!("v{}", service.revision), images("", &image_of(spec))),
+        (None, Some(spec)) => (format!("v{}", service.version), images("", &image_of(spec))),
         (None, None) => Default::default(),
     };
 
@@ -144,7 +144,7 @@ mod tests {
         });
         let service = v1::Service {
             spec,
-            revision: 3,
+            version: 3,
             desired: 4,
             ready: Some(1),
             status: ServiceStatus::CrashLooping.into(),

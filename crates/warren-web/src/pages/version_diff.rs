@@ -47,10 +47,10 @@ async fn content(visit: &Visit, service: &str) -> Result<Markup, Failure> {
     Ok(html! { (version_picker(visit, &versions)) (page(from, to, &lines)) })
 }
 
-async fn versions(visit: &Visit, service: &str) -> Result<Vec<v1::Revision>, Failure> {
+async fn versions(visit: &Visit, service: &str) -> Result<Vec<v1::Version>, Failure> {
     visit.hide_from_guests("the settings of versions")?;
     let request = read(v1::ListVersionsRequest { service_id: service.to_owned() });
-    Ok(visit.api().services().list_versions(request).await?.into_inner().revisions)
+    Ok(visit.api().services().list_versions(request).await?.into_inner().versions)
 }
 
 /// The settings that a rollout changes. `None` for guests, and if either version can't be read.
@@ -58,13 +58,13 @@ pub(super) async fn of_rollout(visit: &Visit, rollout: &v1::Rollout) -> Option<V
     let versions = versions(visit, &rollout.service).await.ok()?;
     let settings_of =
         |number| versions.iter().find(|version| version.number == number).map(settings);
-    let old = settings_of(rollout.from_revision)?;
-    let new = settings_of(rollout.to_revision)?;
+    let old = settings_of(rollout.from_version)?;
+    let new = settings_of(rollout.to_version)?;
     Some(changed(&compare(&old, &new)))
 }
 
 /// The form that chooses the versions.
-fn version_picker(visit: &Visit, versions: &[v1::Revision]) -> Markup {
+fn version_picker(visit: &Visit, versions: &[v1::Version]) -> Markup {
     html! {
         form.search action=(visit.here) {
             @for (field, label) in FIELDS {
@@ -83,7 +83,7 @@ fn version_picker(visit: &Visit, versions: &[v1::Revision]) -> Markup {
     }
 }
 
-fn page(from: &v1::Revision, to: &v1::Revision, lines: &[DiffLine]) -> Markup {
+fn page(from: &v1::Version, to: &v1::Version, lines: &[DiffLine]) -> Markup {
     html! {
         @if lines.is_empty() {
             p { "v" (from.number) " and v" (to.number) " run the same." }
@@ -111,7 +111,7 @@ pub(super) fn diff(lines: &[DiffLine]) -> Markup {
 }
 
 /// A version's task template as YAML-like lines. Secrets appear only by name and version.
-fn settings(version: &v1::Revision) -> Vec<String> {
+fn settings(version: &v1::Version) -> Vec<String> {
     let mut lines = Vec::new();
     if let Ok(Value::Object(fields)) = serde_json::to_value(&version.template) {
         for (name, value) in &fields {
@@ -163,12 +163,12 @@ mod tests {
     use std::time::Duration;
     use warren_wire::request::Message;
 
-    fn version(number: u32, change: impl FnOnce(&mut v1::ServiceSpec)) -> v1::Revision {
+    fn version(number: u32, change: impl FnOnce(&mut v1::ServiceSpec)) -> v1::Version {
         let mut template = v1::ServiceSpec { image: "web:v1".into(), ..Default::default() };
         template.env.insert("MODE".into(), "<b>fast</b>".into());
         template.args = vec!["--port=80".into()];
         change(&mut template);
-        v1::Revision { number, template: Some(template), ..Default::default() }
+        v1::Version { number, template: Some(template), ..Default::default() }
     }
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
     async fn the_page_compares_two_kept_versions_and_asks_for_others() {
         let newest = version(3, |template| template.image = "web:v3".into());
         let versions = vec![newest, version(1, |_| {})];
-        let response = v1::ListVersionsResponse { revisions: versions }.encode_to_vec();
+        let response = v1::ListVersionsResponse { versions }.encode_to_vec();
         let api = fake_cluster::api(move |_, _| Ok(vec![response.clone()]));
         let visitor = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
         let visit = visit_of(visitor, "history/web/diff");

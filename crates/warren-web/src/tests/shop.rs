@@ -59,7 +59,7 @@ impl Shop {
             "GetService" => self.service().encode_to_vec(),
             "ExplainService" => v1::ExplainServiceResponse { waits: self.waits() }.encode_to_vec(),
             "ListVersions" => {
-                v1::ListVersionsResponse { revisions: self.versions() }.encode_to_vec()
+                v1::ListVersionsResponse { versions: self.versions() }.encode_to_vec()
             }
             "GetTrafficHistory" => {
                 v1::GetTrafficHistoryResponse { samples: self.traffic() }.encode_to_vec()
@@ -146,8 +146,8 @@ impl Shop {
             id: id.to_owned(),
             spec: Some(self.spec(name)),
             generation: 4,
-            revision: 2,
-            stable_revision: 1,
+            version: 2,
+            stable_version: 1,
             desired: 4,
             running: 4,
             ready: Some(ready),
@@ -178,8 +178,8 @@ impl Shop {
         vec![v1::Wait { subject, reason, waited_ms: 72_000, due_ms: Some(228_000) }]
     }
 
-    fn versions(&self) -> Vec<v1::Revision> {
-        let version = |number: u32, tag: &str, cart_size: &str| v1::Revision {
+    fn versions(&self) -> Vec<v1::Version> {
+        let version = |number: u32, tag: &str, cart_size: &str| v1::Version {
             number,
             template: Some(self.template(tag, cart_size)),
             created_unix_ms: NOON_MS + u64::from(number) * MINUTE_MS,
@@ -192,15 +192,15 @@ impl Shop {
             ..Default::default()
         };
         vec![
-            v1::Revision { phase: RolloutPhase::Holding.into(), ..version(2, "v2", "2") },
-            v1::Revision { outcome: RolloutOutcome::Completed.into(), ..version(1, "v1", "1") },
+            v1::Version { phase: RolloutPhase::Holding.into(), ..version(2, "v2", "2") },
+            v1::Version { outcome: RolloutOutcome::Completed.into(), ..version(1, "v1", "1") },
         ]
     }
 
     /// One sample for every ten seconds. The new version is a little slower.
     fn traffic(&self) -> Vec<v1::TrafficSample> {
-        let of = |version: u32, share: f64, at: u64| v1::RevisionTraffic {
-            revision: version,
+        let of = |version: u32, share: f64, at: u64| v1::VersionTraffic {
+            version,
             requests_per_second: 100.0 * share + f64::from(u32::try_from(at % 7).unwrap()),
             error_share: f64::from(version) * 0.001,
             p50_ms: Some(12.0),
@@ -210,7 +210,7 @@ impl Shop {
         };
         let sample = |at| v1::TrafficSample {
             ago_ms: at * 10_000 + 4_000,
-            revisions: vec![of(1, 0.75, at), of(2, 0.25, at)],
+            versions: vec![of(1, 0.75, at), of(2, 0.25, at)],
         };
         (0..self.samples).rev().map(sample).collect()
     }
@@ -219,7 +219,7 @@ impl Shop {
         v1::ExplainRouteResponse {
             service: self.text("web"),
             route: self.text("shop.example/"),
-            revisions: vec![v1::RevisionWeight { revision: 2, per_mille: 1_000 }],
+            versions: vec![v1::VersionWeight { version: 2, per_mille: 1_000 }],
             reason: self.text("the header x-canary matches"),
             tls: "auto".to_owned(),
         }
@@ -231,7 +231,7 @@ impl Shop {
             service_id: "s1".to_owned(),
             service: self.text("web"),
             slot,
-            revision: version,
+            version,
             node_id: "n1".to_owned(),
             node: self.text("berlin-1"),
             address: format!("10.210.0.{slot}"),
@@ -260,7 +260,7 @@ impl Shop {
             task: self.text("web.2"),
             at_unix_ns: (NOON_MS + index as u64) * 1_000_000,
             line: self.text(line).into_bytes(),
-            revision: 2 - u32::try_from(index).unwrap(),
+            version: 2 - u32::try_from(index).unwrap(),
             node: self.text("berlin-1"),
             ..Default::default()
         };
@@ -447,13 +447,13 @@ impl Shop {
             service: if subject == "node" { String::new() } else { self.text("web") },
         };
         let events = vec![event(0, "service", "ann created web"), event(1, "node", "n3 is down")];
-        vec![v1::WatchEventsResponse { revision: 7, events }.encode_to_vec()]
+        vec![v1::WatchEventsResponse { index: 7, events }.encode_to_vec()]
     }
 
     fn audit(&self) -> v1::ListAuditResponse {
         let entry = |number: u64, by: &str, refused: &str| v1::AuditEntry {
             number,
-            revision: number,
+            index: number,
             at_unix_ms: NOON_MS + number * MINUTE_MS,
             by: self.text(by),
             from: "10.0.0.9".to_owned(),

@@ -20,7 +20,7 @@ pub fn page(log: &AuditLog, number: u64, limit: usize) -> v1::ListAuditResponse 
 fn render(entry: &AuditEntry) -> v1::AuditEntry {
     v1::AuditEntry {
         number: entry.number,
-        revision: entry.index.0,
+        index: entry.index.0,
         at_unix_ms: entry.wall.0,
         by: entry.by.name.clone(),
         from: entry.by.from.clone(),
@@ -40,7 +40,7 @@ fn render(entry: &AuditEntry) -> v1::AuditEntry {
 pub fn parse(entry: v1::AuditEntry) -> Result<AuditEntry, FieldError> {
     Ok(AuditEntry {
         number: entry.number,
-        index: LogIndex(entry.revision),
+        index: LogIndex(entry.index),
         wall: WallTime(entry.at_unix_ms),
         by: Actor { name: entry.by, from: entry.from },
         action: entry.action,

@@ -42,7 +42,7 @@ fn render_version(version: FileVersion, content: &StoredVersion) -> v1::FileVers
 fn render_use(file_use: &FileUse) -> v1::FileUse {
     v1::FileUse {
         service: file_use.service.to_string(),
-        revision: file_use.revision.map_or(0, |revision| revision.0),
+        service_version: file_use.revision.map_or(0, |revision| revision.0),
         version: file_use.version.0,
         current: file_use.current,
     }

@@ -131,7 +131,7 @@ impl Sources<'_> {
             detail: detail.clone(),
             old_image,
             image: image_name(&spec.template.image, spec.template.pinned.as_ref()),
-            revision: step.revision.map_or(0, |number| number.0),
+            version: step.revision.map_or(0, |number| number.0),
             rollout_id: step.rollout.map(|id| id.to_string()).unwrap_or_default(),
             run: step.run.unwrap_or_default(),
             after: required_dependencies

@@ -70,8 +70,8 @@ impl Sources<'_> {
             app: service.app.as_ref().map(ToString::to_string).unwrap_or_default(),
             spec: Some(spec::redacted(&service.spec, self.may_deploy)),
             generation: service.generation.0,
-            revision: service.current.0,
-            stable_revision: service.stable.map_or(0, |number| number.0),
+            version: service.current.0,
+            stable_version: service.stable.map_or(0, |number| number.0),
             desired: report.desired,
             running: report.running,
             ready: self.is_leader.then_some(report.ready),
@@ -170,7 +170,7 @@ impl Sources<'_> {
             service_id: task.service.to_string(),
             service: service.map(|service| service.spec.name.to_string()).unwrap_or_default(),
             slot: task.slot.0,
-            revision: task.revision.0,
+            version: task.revision.0,
             node_id: task.node.to_string(),
             node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
             address: task.address.to_string(),
@@ -321,7 +321,7 @@ impl Sources<'_> {
 
     /// Renders a revision of a service.
     #[must_use]
-    pub fn revision(&self, service: &Service, revision: &Revision) -> v1::Revision {
+    pub fn revision(&self, service: &Service, revision: &Revision) -> v1::Version {
         let tasks = self.state.tasks_of(service.id);
         let running = tasks
             .filter(|task| task.revision == revision.number && task.phase == TaskPhase::Running)
@@ -337,7 +337,7 @@ impl Sources<'_> {
             }
         }
 
-        v1::Revision {
+        v1::Version {
             number: revision.number.0,
             template: Some(spec::render(&revision.template)),
             created_unix_ms: revision.created_wall.0,
@@ -400,7 +400,7 @@ fn is_normal_stop(code: i32, stop_signal: Option<Signal>) -> bool {
 #[must_use]
 pub fn events(state: &State, revision: u64, events: &[&Event]) -> v1::WatchEventsResponse {
     let events = events.iter().map(|event| event::render(event, |id| state.host(id))).collect();
-    v1::WatchEventsResponse { revision, events }
+    v1::WatchEventsResponse { index: revision, events }
 }
 
 const fn desired_state(task: &Task) -> DesiredState {

@@ -102,8 +102,8 @@ impl Sources<'_> {
             id: rollout.id.to_string(),
             service_id: service.id.to_string(),
             service: service.spec.name.to_string(),
-            from_revision: rollout.from.map_or(0, |from| from.0),
-            to_revision: rollout.to.0,
+            from_version: rollout.from.map_or(0, |from| from.0),
+            to_version: rollout.to.0,
             strategy: DeploymentStrategy::from(rollout.strategy).into(),
             phase: RolloutPhase::from(rollout.phase).into(),
             attempt: rollout.attempt,
@@ -297,7 +297,7 @@ impl Sources<'_> {
         u32::try_from(ready).unwrap_or(u32::MAX)
     }
 
-    fn tasks_per_revision(&self, service: &Service, rollout: &Rollout) -> Vec<v1::RevisionTasks> {
+    fn tasks_per_revision(&self, service: &Service, rollout: &Rollout) -> Vec<v1::VersionTasks> {
         let live: Vec<_> = self.state.tasks_of(service.id).filter(|task| task.is_live()).collect();
         let mut revisions: Vec<_> = live.iter().map(|task| task.revision).collect();
         revisions.extend(rollout.from);
@@ -306,8 +306,8 @@ impl Sources<'_> {
         revisions.dedup();
 
         let count = |revision| live.iter().filter(|task| task.revision == revision).count();
-        let render = |revision: RevisionNumber| v1::RevisionTasks {
-            revision: revision.0,
+        let render = |revision: RevisionNumber| v1::VersionTasks {
+            version: revision.0,
             live: u32::try_from(count(revision)).unwrap_or(u32::MAX),
             ready: self.is_leader.then(|| self.ready(service, |other| other == revision)),
             per_mille: service.split.weight_of(revision).map(|share| share.per_mille().into()),

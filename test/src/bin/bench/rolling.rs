@@ -116,8 +116,8 @@ async fn warren(
     web.update(&Change { version, image, config, ..Change::default() }).await?;
     let limit = std::time::Duration::from_secs(180);
     let ready = wait::until("every new task is ready", limit, async || {
-        let (revision, tasks) = (web.service().await?.revision, web.tasks().await?);
-        let new = tasks.values().filter(|task| task.revision == revision && task.ready()).count();
+        let (revision, tasks) = (web.service().await?.version, web.tasks().await?);
+        let new = tasks.values().filter(|task| task.version == revision && task.ready()).count();
         ensure!(new == REPLICAS as usize, "{new} of {REPLICAS}");
         Ok(start.elapsed().as_secs_f64())
     })

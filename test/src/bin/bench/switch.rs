@@ -75,7 +75,7 @@ pub(crate) async fn everywhere() -> anyhow::Result<()> {
         try_join_all(webs.iter().map(|web| web.update(&change))).await?;
         for web in &webs {
             web.asked(0).await?;
-            let old = web.service().await?.stable_revision;
+            let old = web.service().await?.stable_version;
             let watches = managers.nodes.iter().map(|node| web.watch(node, old));
             let watches = try_join_all(watches).await?;
             web.approve().await?;
@@ -120,7 +120,7 @@ async fn switch_over(node: &Node, web: &Web) -> anyhow::Result<Duration> {
 
 /// Measures the time from the rollback call to the last DNS answer that names the version being replaced.
 async fn switch_back(node: &Node, web: &Web) -> anyhow::Result<Duration> {
-    let watch = web.watch(node, web.service().await?.revision).await?;
+    let watch = web.watch(node, web.service().await?.version).await?;
     let asked = Instant::now();
     web.roll_back().await?;
     let last = watch.over().await?.last_old.context("an answer before")?;

@@ -43,7 +43,7 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     say(&format!("   Clients meanwhile: {}.", load.begin_anew("web")?));
 
     step(10, "Blue-green: v5 comes up beside v2 without traffic, then all of it moves at once.");
-    let stable = web.service().await?.stable_revision;
+    let stable = web.service().await?.stable_version;
     let watch = web.watch(node, stable).await?;
     let well = ["--env", "FAULT_CRASH_AFTER_S=off", "--strategy", "blue-green"];
     let watched = ["--monitor", "2m", "--detach"];
@@ -56,7 +56,7 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     count(&load)?;
 
     step(11, "Second thoughts: back at once. Every task of v2 is still there.");
-    let watch = web.watch(node, web.service().await?.revision).await?;
+    let watch = web.watch(node, web.service().await?.version).await?;
     let asked = Instant::now();
     type_in(node, &["service", "rollback", "web", "--detach"], 0).await?;
     let last = watch.over().await?.last_old.context("v5")?;

@@ -119,7 +119,7 @@ async fn signed_images() -> anyhow::Result<()> {
         .says(REFUSED, &format!("warren service create other --image {unsigned}"), "image policy")
         .await?;
     ensure!(
-        project.json("warren service inspect web").await?["service"]["revision"] == 1,
+        project.json("warren service inspect web").await?["service"]["version"] == 1,
         "a refusal changed it"
     );
 

@@ -168,7 +168,7 @@ impl Shop {
             if status != 200 {
                 // The old files go with the last old task, which may have been between the page and its script.
                 let tasks = tasks(self.node(), "web").await?;
-                let serves = |task: &Value| task["revision"] == 1 && task["desired"] == "run";
+                let serves = |task: &Value| task["version"] == 1 && task["desired"] == "run";
                 let is_gone = page["version"] == "v1" && !tasks.iter().any(serves);
                 ensure!(is_gone, "{status} for the script of {page}: {tasks:#?}");
             }
@@ -215,7 +215,7 @@ impl Shop {
     async fn runs_only(&self, revision: u32) -> anyhow::Result<()> {
         wait::until(&format!("only v{revision} runs"), SOON, async || {
             let tasks = tasks(self.node(), "web").await?;
-            let revisions: Vec<_> = tasks.iter().map(|task| task["revision"].clone()).collect();
+            let revisions: Vec<_> = tasks.iter().map(|task| task["version"].clone()).collect();
             ensure!(revisions == [revision; 3], "{tasks:#?}");
             Ok(())
         })

@@ -106,14 +106,14 @@ async fn follow() -> anyhow::Result<()> {
     let regretted = shop.commit("env: {COLOUR: red}\n")?;
     shop.reaches("synced", &regretted).await?;
     shop.project.expect(0, "warren service rollback web").await?;
-    let revision = shop.service().await?["revision"].clone();
+    let revision = shop.service().await?["version"].clone();
     let leader = shop.fleet.leader(0).await?;
     shop.fleet.node_mut(leader).crash()?;
     let scaled = shop.commit("env: {COLOUR: red}\nreplicas: 2\n")?;
     shop.fleet.resume(&[leader]).await?;
     shop.reaches("held", &scaled).await?;
     shop.project.says(ROLLED_BACK, SYNC, "warren source retry shop").await?;
-    ensure!(shop.service().await?["revision"] == revision);
+    ensure!(shop.service().await?["version"] == revision);
     shop.project.expect(0, "warren source retry shop").await?;
     shop.reaches("synced", &scaled).await?;
     ensure!(shop.service().await?["spec"]["env"]["COLOUR"] == "red");
@@ -194,7 +194,7 @@ async fn hostile() -> anyhow::Result<()> {
     shop.project.says(1, &shop.add, "the host's SSH key has changed").await?;
     shop.repository.stop();
     shop.project.says(1, SYNC, "Connection refused").await?;
-    ensure!(shop.service().await?["revision"] == 1);
+    ensure!(shop.service().await?["version"] == 1);
     shop.project.expect(0, "warren service restart web").await.map(drop)
 }
 

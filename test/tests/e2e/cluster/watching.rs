@@ -121,7 +121,7 @@ async fn each_killed(managers: &mut [Node], image: &str) -> anyhow::Result<()> {
 async fn reach(web: &Web, revision: u32, phase: RolloutPhase) -> anyhow::Result<()> {
     wait::until(&format!("v{revision} is {phase}"), SOON, async || {
         let seen = web.rollout().await?;
-        ensure!(seen.to_revision == revision && seen.phase() == phase, "{seen:?}");
+        ensure!(seen.to_version == revision && seen.phase() == phase, "{seen:?}");
         Ok(())
     })
     .await

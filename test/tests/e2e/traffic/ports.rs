@@ -58,7 +58,7 @@ async fn publish() -> anyhow::Result<()> {
     let (status, text) = http::get(node.published(18_083), "/cart?token=7b1c42").await?;
     ensure!(status == 502, "{status}: {text}");
     let log = node.log_end();
-    ensure!(log.contains(" path=/cart ") && log.contains(" revision=v1 "), "{log}");
+    ensure!(log.contains(" path=/cart ") && log.contains(" version=v1 "), "{log}");
     ensure!(!log.contains("7b1c42"), "queries can have secrets: {log}");
 
     responds((other, 18_085).into()).await?;

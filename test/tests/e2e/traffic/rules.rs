@@ -77,9 +77,9 @@ async fn match_rules() -> anyhow::Result<()> {
     let of_employees = [&of_others[..], &["-H", "X-Employee: true"]].concat();
     for (asked, revision, why) in [(of_others, 1, "all traffic"), (of_employees, 2, "x-employee")] {
         let found = node.json(&asked).await?;
-        let expected = json!([{ "revision": revision, "per_mille": 1000 }]);
+        let expected = json!([{ "version": revision, "per_mille": 1000 }]);
         let reason = found["reason"].as_str().unwrap_or_default();
-        ensure!(found["revisions"] == expected && reason.contains(why), "{found}");
+        ensure!(found["versions"] == expected && reason.contains(why), "{found}");
     }
     Ok(())
 }

@@ -112,7 +112,7 @@ fn of_canary((status, text): &(u16, String)) -> anyhow::Result<u32> {
 
 /// Makes the new version fail, and checks what operators see.
 async fn errors_of_each_version(node: &Node) -> anyhow::Result<()> {
-    for task in tasks(node, "web").await?.iter().filter(|task| task["revision"] == 2) {
+    for task in tasks(node, "web").await?.iter().filter(|task| task["version"] == 2) {
         let address: IpAddr = task["address"].as_str().context("an address")?.parse()?;
         http::post((address, 9090).into(), "/admin/faults", "error_rate=1").await?;
     }
@@ -120,8 +120,8 @@ async fn errors_of_each_version(node: &Node) -> anyhow::Result<()> {
     wait::until("the live traffic shows the errors of v2", SOON, async || {
         let seen = node.json(&["service", "traffic", "web", "--once"]).await?;
         let of = |revision: u32| {
-            let mut all = seen["revisions"].as_array().into_iter().flatten();
-            let found = all.find(|one| one["revision"] == revision);
+            let mut all = seen["versions"].as_array().into_iter().flatten();
+            let found = all.find(|one| one["version"] == revision);
             let figure = |key: &str| found.and_then(|one| one[key].as_f64()).unwrap_or_default();
             (figure("requests_per_second"), figure("error_share"))
         };

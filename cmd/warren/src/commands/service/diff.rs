@@ -34,8 +34,8 @@ pub struct Diff {
 
 #[derive(Serialize)]
 struct Comparison {
-    from: v1::Revision,
-    to: v1::Revision,
+    from: v1::Version,
+    to: v1::Version,
     lines: Vec<DiffLine>,
 }
 
@@ -50,15 +50,15 @@ impl Run for Diff {
     }
 }
 
-async fn get_version(client: &Client, name: &str, version: u32) -> Result<v1::Revision> {
+async fn get_version(client: &Client, name: &str, version: u32) -> Result<v1::Version> {
     let message = v1::GetServiceVersionRequest { service_id: name.to_owned(), version };
     let response =
         client.services().get_service_version(request(message)).await.map_err(service_error)?;
-    Ok(response.into_inner().revision.unwrap_or_default())
+    Ok(response.into_inner().version.unwrap_or_default())
 }
 
 /// The manifest of a version as lines, with the digest of its image.
-fn lines(version: &v1::Revision) -> Result<Vec<String>> {
+fn lines(version: &v1::Version) -> Result<Vec<String>> {
     let template = version.template.clone().unwrap_or_default();
     let pinned = template.pinned.clone();
     let spec = read_spec(Some(v1::ServiceSpec { name: "version".to_owned(), ..template }))?;
@@ -114,7 +114,7 @@ fn page(comparison: &Comparison) -> String {
 mod tests {
     use super::*;
 
-    fn version_with(number: u32, change: impl FnOnce(&mut v1::ServiceSpec)) -> v1::Revision {
+    fn version_with(number: u32, change: impl FnOnce(&mut v1::ServiceSpec)) -> v1::Version {
         let mut template = v1::ServiceSpec {
             image: "web:v1".into(),
             pinned: "sha256:11".into(),
@@ -123,10 +123,10 @@ mod tests {
         };
         template.env.insert("A".into(), "1".into());
         change(&mut template);
-        v1::Revision { number, template: Some(template), ..Default::default() }
+        v1::Version { number, template: Some(template), ..Default::default() }
     }
 
-    fn of(from: v1::Revision, to: v1::Revision) -> String {
+    fn of(from: v1::Version, to: v1::Version) -> String {
         let lines = compare(&lines(&from).unwrap(), &lines(&to).unwrap());
         page(&Comparison { from, to, lines })
     }

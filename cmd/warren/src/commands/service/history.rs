@@ -31,7 +31,7 @@ impl Run for History {
         let message = v1::ListVersionsRequest { service_id: self.name.clone() };
         let list =
             client.services().list_versions(request(message)).await.map_err(service_error)?;
-        let versions = list.into_inner().revisions;
+        let versions = list.into_inner().versions;
 
         let message = v1::ListRolloutsRequest { service_id: self.name };
         let list =
@@ -47,11 +47,11 @@ impl Run for History {
 /// Both lists start with the newest.
 #[derive(Serialize)]
 struct ServiceHistory {
-    versions: Vec<v1::Revision>,
+    versions: Vec<v1::Version>,
     rollouts: Vec<v1::Rollout>,
 }
 
-fn version_table(versions: &[v1::Revision]) -> String {
+fn version_table(versions: &[v1::Version]) -> String {
     let mut rows = Vec::new();
     for version in versions {
         let image = version.template.as_ref().map(|template| template.image.clone());
@@ -86,7 +86,7 @@ fn rollout_table(rollouts: &[v1::Rollout]) -> String {
     let rows = rollouts.iter().map(|rollout| {
         let digest = rollout.to_digest.rsplit_once(':').map_or("", |(_, hex)| hex);
         vec![
-            format!("v{}", rollout.to_revision),
+            format!("v{}", rollout.to_version),
             rollout.kind().to_string(),
             rollout.to_image.clone(),
             digest.chars().take(DIGEST_SHOWN).collect(),

@@ -48,7 +48,7 @@ impl Run for Inspect {
                 v1::GetServiceVersionRequest { service_id: self.name.clone(), version: number };
             let response = client.services().get_service_version(request(message)).await;
             let response = response.map_err(service_error)?;
-            let version = response.into_inner().revision.unwrap_or_default();
+            let version = response.into_inner().version.unwrap_or_default();
             if self.output.output == Format::Json {
                 return output::line(output::json(&version)?);
             }
@@ -77,14 +77,14 @@ fn table(details: &v1::GetServiceResponse) -> Result<String> {
     let spec = read_spec(service.spec.clone())?;
 
     let status = service.status().to_string();
-    let stable = match service.stable_revision {
+    let stable = match service.stable_version {
         0 => "none yet".to_owned(),
         number => format!("v{number}"),
     };
     let split: Vec<String> = service
         .split
         .iter()
-        .map(|part| format!("v{} {}", part.revision, rollout::share(part.per_mille)))
+        .map(|part| format!("v{} {}", part.version, rollout::share(part.per_mille)))
         .collect();
     let queued = service.rollout.as_ref().and_then(|rollout| rollout.queued.as_ref());
     let tasks = format!("{} ready", super::ls::ready(&service));
@@ -99,7 +99,7 @@ fn table(details: &v1::GetServiceResponse) -> Result<String> {
         ("ports", ports),
         ("routes", routes.join(", ")),
         ("address", service.virtual_address),
-        ("version", format!("v{}, stable: {stable}", service.revision)),
+        ("version", format!("v{}, stable: {stable}", service.version)),
         ("traffic", split.join(", ")),
         ("rollout", service.rollout.as_ref().map(rollout::brief).unwrap_or_default()),
         ("queued", queued.map(rollout::queued).unwrap_or_default()),

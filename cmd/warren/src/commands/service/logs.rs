@@ -93,7 +93,7 @@ impl Logs {
             tail: self.tail,
             since_unix_ms: self.since.unwrap_or_default(),
             node_id: self.node.clone().unwrap_or_default(),
-            revision: self.version.unwrap_or_default(),
+            version: self.version.unwrap_or_default(),
             ..Default::default()
         }
     }
@@ -112,7 +112,7 @@ impl Logs {
 
 /// The task that wrote a line. Its version and its id tell the tasks of a slot apart.
 fn writer(log: &v1::LogsResponse) -> String {
-    format!("{} v{} {}", log.task, log.revision, log.task_id)
+    format!("{} v{} {}", log.task, log.version, log.task_id)
 }
 
 fn moment(unix_ns: u64) -> String {
@@ -132,7 +132,7 @@ mod tests {
         let matches = Logs::augment_args(Command::new("logs")).get_matches_from(words);
         let asked = Logs::from_arg_matches(&matches).unwrap().request();
         let (service_id, node_id) = ("web".to_owned(), "worker-2".to_owned());
-        let expected = v1::LogsRequest { service_id, node_id, revision: 3, ..Default::default() };
+        let expected = v1::LogsRequest { service_id, node_id, version: 3, ..Default::default() };
         assert_eq!(asked, expected);
     }
 
@@ -141,7 +141,7 @@ mod tests {
         let log = |id: &str, version| v1::LogsResponse {
             task: "web.1".to_owned(),
             task_id: id.to_owned(),
-            revision: version,
+            version,
             ..Default::default()
         };
         assert_eq!(writer(&log("t7", 2)), "web.1 v2 t7");

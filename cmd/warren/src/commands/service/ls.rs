@@ -48,7 +48,7 @@ pub fn table(services: &[v1::Service]) -> String {
             spec.name,
             spec.mode,
             ready(service),
-            format!("v{}", service.revision),
+            format!("v{}", service.version),
             image,
             state(service),
             cpu,

@@ -44,8 +44,8 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
             + &notes(plan);
     }
 
-    let from = format!("v{}", plan.from_revision);
-    let to = match plan.to_revision {
+    let from = format!("v{}", plan.from_version);
+    let to = match plan.to_version {
         0 => "a new version".to_owned(),
         number => format!("v{number}"),
     };
@@ -57,7 +57,7 @@ fn page(plan: &v1::PlanUpdateResponse, image: &str) -> String {
                 .is_ok_and(|spec| spec.is_analysed() && spec.update.monitor.is_none());
     let caveat = if may_skip { ", unless it gets few requests" } else { "" };
     let mut text = output::pairs(&[
-        ("versions", if plan.from_revision == 0 { to } else { format!("{from} → {to}") }),
+        ("versions", if plan.from_version == 0 { to } else { format!("{from} → {to}") }),
         ("image", images(image, plan.spec.as_ref().map_or(image, |spec| &spec.image))),
         ("strategy", plan.strategy().to_string()),
         ("tasks", format!("{}, up to {} during the rollout", plan.replicas, plan.tasks_max)),
@@ -105,8 +105,8 @@ mod tests {
             triggers: vec!["a task of v2 fails".into()],
             notes: vec!["rollouts are frozen".into()],
             strategy: DeploymentStrategy::Canary.into(),
-            from_revision: 1,
-            to_revision: 2,
+            from_version: 1,
+            to_version: 2,
             spec: Some(v1::ServiceSpec { image: "web:42".into(), ..Default::default() }),
             ..Default::default()
         };

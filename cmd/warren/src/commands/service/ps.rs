@@ -60,7 +60,7 @@ pub fn table(tasks: &[v1::Task]) -> String {
         vec![
             task.id.clone(),
             warren_core::id::Slot(task.slot).task_name(&task.service),
-            format!("v{}", task.revision),
+            format!("v{}", task.version),
             image(&task.image),
             task.node.clone(),
             address(task),

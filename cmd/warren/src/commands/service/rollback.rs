@@ -56,7 +56,7 @@ impl Run for Rollback {
         confirm_interruption(&client, &self.name, self.yes).await?;
         let request = v1::RollbackServiceRequest {
             service_id: self.name,
-            to_revision: self.to.unwrap_or_default(),
+            to_version: self.to.unwrap_or_default(),
             careful: self.careful,
             now: self.now,
             reason: self.reason.unwrap_or_default(),

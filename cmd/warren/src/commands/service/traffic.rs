@@ -116,9 +116,9 @@ fn table(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
         return no_requests_message(name);
     }
 
-    let rows = traffic.revisions.iter().map(|stats| {
+    let rows = traffic.versions.iter().map(|stats| {
         vec![
-            format!("v{}", stats.revision),
+            format!("v{}", stats.version),
             stats.per_mille.map_or_else(|| "per task".to_owned(), share),
             rate(stats.requests_per_second),
             rate(stats.errors_per_second),
@@ -144,12 +144,12 @@ fn line(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
         return no_requests_message(name);
     }
     let unit = if are_connections(traffic) { "conn" } else { "req" };
-    let versions = traffic.revisions.iter().map(|stats| {
+    let versions = traffic.versions.iter().map(|stats| {
         let requests = rate(stats.requests_per_second);
         let errors = percent(stats.error_share);
         format!(
             "v{} {requests} {unit}/s, {errors} errors, p95 {}",
-            stats.revision,
+            stats.version,
             time(stats.p95_ms)
         )
     });
@@ -158,8 +158,8 @@ fn line(name: &str, traffic: &v1::WatchTrafficResponse) -> String {
 
 /// Whether the protocol isn't HTTP. Only a connection succeeds without a response time.
 fn are_connections(traffic: &v1::WatchTrafficResponse) -> bool {
-    traffic.revisions.iter().all(|stats| stats.p50_ms.is_none())
-        && traffic.revisions.iter().any(|stats| stats.requests_per_second > stats.errors_per_second)
+    traffic.versions.iter().all(|stats| stats.p50_ms.is_none())
+        && traffic.versions.iter().any(|stats| stats.requests_per_second > stats.errors_per_second)
 }
 
 fn no_requests_message(name: &str) -> String {
@@ -175,8 +175,8 @@ mod tests {
     use super::*;
 
     fn canary() -> v1::WatchTrafficResponse {
-        let old = v1::RevisionTraffic {
-            revision: 1,
+        let old = v1::VersionTraffic {
+            version: 1,
             per_mille: Some(900),
             requests_per_second: 1_234.6,
             errors_per_second: 0.5,
@@ -186,20 +186,20 @@ mod tests {
             p99_ms: Some(1_260.0),
             in_flight: 12,
         };
-        let new = v1::RevisionTraffic { revision: 2, per_mille: Some(100), ..Default::default() };
-        v1::WatchTrafficResponse { revisions: vec![old, new], nodes: 3 }
+        let new = v1::VersionTraffic { version: 2, per_mille: Some(100), ..Default::default() };
+        v1::WatchTrafficResponse { versions: vec![old, new], nodes: 3 }
     }
 
     #[test]
     fn guide_sample_is_current() {
         let mut seen = canary();
-        seen.revisions[1] = v1::RevisionTraffic {
-            revision: 2,
+        seen.versions[1] = v1::VersionTraffic {
+            version: 2,
             per_mille: Some(100),
             requests_per_second: 137.0,
             errors_per_second: 0.1,
             in_flight: 1,
-            ..seen.revisions[0]
+            ..seen.versions[0]
         };
         crate::tests::sample("traffic.md", "# warren service traffic web", &table("web", &seen));
     }

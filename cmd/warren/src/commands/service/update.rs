@@ -98,7 +98,7 @@ pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     }
 
     let mut lines = Vec::new();
-    if plan.strategy() == DeploymentStrategy::Recreate && plan.from_revision != 0 {
+    if plan.strategy() == DeploymentStrategy::Recreate && plan.from_version != 0 {
         lines.push(format!(
             "warning: {name} will be down until new tasks are ready: recreate stops all old tasks first"
         ));
@@ -154,7 +154,7 @@ impl AcceptedUpdate<'_> {
     async fn await_outcome(self, client: &Client, wait: &WaitArgs) -> Result {
         let Self { name, response } = self;
         if is_already_stable(&response) {
-            output::say(format_args!("{name}: v{} stays the stable version", response.revision));
+            output::say(format_args!("{name}: v{} stays the stable version", response.version));
             return Ok(());
         }
         if response.rollout_id.is_empty() {
@@ -163,7 +163,7 @@ impl AcceptedUpdate<'_> {
         }
 
         let awaited =
-            AwaitedRollout { id: response.rollout_id, version: response.revision, step: None };
+            AwaitedRollout { id: response.rollout_id, version: response.version, step: None };
         if response.queued {
             output::say(format_args!(
                 "{name}: the update is queued as {} until the current rollout ends; see `warren rollout status {name}`",
@@ -199,7 +199,7 @@ mod tests {
         let plan = v1::PlanUpdateResponse {
             changes: true,
             strategy: DeploymentStrategy::Recreate.into(),
-            from_revision: 1,
+            from_version: 1,
             triggers: vec!["a new task fails".into(), "there is no progress for 10m".into()],
             notes: vec!["rollouts are frozen".into()],
             ..Default::default()

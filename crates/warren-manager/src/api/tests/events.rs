@@ -6,7 +6,7 @@ use warren_wire::channel::endpoint;
 
 fn after(after_revision: u64, follow: bool) -> v1::WatchEventsRequest {
     let service_id = String::new();
-    v1::WatchEventsRequest { after_revision: Some(after_revision), follow, service_id }
+    v1::WatchEventsRequest { after_index: Some(after_revision), follow, service_id }
 }
 
 /// Collects a finite stream.
@@ -28,7 +28,7 @@ async fn events_arrive_once_in_order_and_grouped_by_entry() {
     cluster.service("other").await;
 
     let kept = all(&cluster, v1::WatchEventsRequest::default()).await;
-    let revisions: Vec<_> = kept.iter().map(|entry| entry.revision).collect();
+    let revisions: Vec<_> = kept.iter().map(|entry| entry.index).collect();
     assert!(revisions.is_sorted_by(|one, other| one < other), "{revisions:?}");
     let actions: Vec<_> =
         kept.iter().flat_map(|entry| &entry.events).map(|event| event.action.as_str()).collect();
@@ -38,7 +38,7 @@ async fn events_arrive_once_in_order_and_grouped_by_entry() {
 
     // Resuming from any revision yields exactly the rest.
     for (i, entry) in kept.iter().enumerate() {
-        assert_eq!(all(&cluster, after(entry.revision, false)).await, kept[i + 1..]);
+        assert_eq!(all(&cluster, after(entry.index, false)).await, kept[i + 1..]);
     }
 
     let only = v1::WatchEventsRequest { service_id: "web".into(), ..Default::default() };

@@ -196,7 +196,7 @@ impl Cluster {
     /// Creates a running task of `service` in `slot` on `node`.
     async fn task(&self, service: &v1::Service, slot: u32, node: NodeId) -> TaskId {
         let placements =
-            vec![Placing { slot: Slot(slot), revision: RevisionNumber(service.revision), node }];
+            vec![Placing { slot: Slot(slot), revision: RevisionNumber(service.version), node }];
         let service: ServiceId = service.id.parse().unwrap();
         let expect = self.raft.state().borrow().service(service).unwrap().generation;
         let placed = self.propose(Command::PlaceTasks { service, expect, placements }).await;

@@ -60,7 +60,7 @@ async fn lines_are_ordered_by_time_and_tell_the_tasks_of_a_slot_apart() {
     let mut seen = Vec::new();
     while let Some(line) = next(&mut lines).await {
         let line = line.unwrap();
-        assert_eq!((line.task.as_str(), line.revision), ("web.1", 1));
+        assert_eq!((line.task.as_str(), line.version), ("web.1", 1));
         seen.push((line.at_unix_ns, line.task_id.parse().unwrap()));
     }
     assert_eq!(seen, [(1, old), (2, new), (3, new), (4, old), (5, new)]);
@@ -79,8 +79,11 @@ async fn logs_can_be_limited_to_a_node_and_a_revision() {
     let service = cluster.service("web").await;
     let task = cluster.task(&service, 1, first).await;
     cluster.task(&service, 2, second).await;
-    let asked =
-        |revision| v1::LogsRequest { node_id: name.to_owned(), revision, ..logs("web", false) };
+    let asked = |revision| v1::LogsRequest {
+        node_id: name.to_owned(),
+        version: revision,
+        ..logs("web", false)
+    };
     let mut lines = cluster.tasks().logs(asked(1)).await.unwrap().into_inner();
     cluster.nodes.log(first, task, 1, "hello").await;
     cluster.nodes.end_logs();

@@ -77,11 +77,11 @@ async fn a_rollout_is_shown_while_it_runs_and_afterwards() {
     let service = Box::pin(cluster.holding(v1::UpdateConfig::default())).await;
     let live = cluster.rollout("web").await;
     assert_eq!((live.strategy(), live.phase()), (Canary, RolloutPhase::Holding));
-    assert_eq!((live.from_revision, live.to_revision), (1, 2));
+    assert_eq!((live.from_version, live.to_version), (1, 2));
     assert_eq!((live.step, live.steps, live.weight_per_mille), (1, 4, Some(100)));
     assert_eq!((live.from_image.as_str(), live.to_image.as_str()), ("web:v1", "web:v2"));
     assert_eq!((live.hold_ms, live.progress_percent), (300_000, 10));
-    let shares: Vec<_> = live.tasks.iter().map(|of| (of.revision, of.per_mille)).collect();
+    let shares: Vec<_> = live.tasks.iter().map(|of| (of.version, of.per_mille)).collect();
     assert_eq!(shares, [(1, Some(900)), (2, Some(100))]);
     let actions: Vec<_> = live.timeline.iter().map(|moment| moment.action.as_str()).collect();
     assert_eq!(actions, ["started", "scaling", "shifted", "shifting", "holding"]);
@@ -109,7 +109,7 @@ async fn a_rollout_is_shown_while_it_runs_and_afterwards() {
             (RolloutKind::Deploy, RolloutOutcome::Completed)
         ]
     );
-    assert_eq!((list[0].reason.as_str(), list[0].to_revision), ("errors", 2));
+    assert_eq!((list[0].reason.as_str(), list[0].to_version), ("errors", 2));
     assert!(list[0].ended_unix_ms >= list[0].started_unix_ms && list[0].ended_unix_ms > 0);
     assert_eq!(cluster.rollout("web").await.id, list[0].id, "the last one");
     cluster.stop().await;
@@ -142,7 +142,7 @@ async fn invalid_rollout_actions_are_rejected_with_alternatives() {
     cluster.accepted(&service).await;
     let error = refusal(rollouts.rollback_service(back("web")).await);
     assert_eq!(error.message, "nothing to roll back to: v1 is the first version");
-    let gone = v1::RollbackServiceRequest { to_revision: 7, ..back("web") };
+    let gone = v1::RollbackServiceRequest { to_version: 7, ..back("web") };
     let error = refusal(rollouts.rollback_service(gone).await);
     let message =
         "nothing to roll back to: service web has no v7, or it was deleted: available are v1";
@@ -311,14 +311,14 @@ async fn an_update_during_a_rollout_replaces_waits_or_is_refused() {
     let queued = cluster.update(on("queue", "web:v3")).await;
     assert!(queued.queued && queued.service.unwrap().queued);
     let live = cluster.rollout("web").await;
-    assert_eq!(live.to_revision, 2);
+    assert_eq!(live.to_version, 2);
     let waits = live.queued.unwrap();
     assert_eq!((waits.id.as_str(), waits.image.as_str()), (queued.rollout_id.as_str(), "web:v3"));
     let replaced = cluster.update(on("replace", "web:v4")).await;
     assert!(!replaced.queued && !replaced.service.unwrap().queued);
-    assert_eq!(cluster.rollout("web").await.to_revision, 3);
+    assert_eq!(cluster.rollout("web").await.to_version, 3);
     let reverted = cluster.update(update("web", "web:v1")).await.service.unwrap();
-    assert_eq!(reverted.revision, 1);
+    assert_eq!(reverted.version, 1);
     let last = cluster.rollout("web").await;
     // The rollout doesn't end until v2's leftovers are gone.
     assert_eq!(
@@ -340,7 +340,7 @@ async fn a_repeated_update_names_its_rollout_which_can_be_followed_to_the_end() 
     Box::pin(cluster.holding(v1::UpdateConfig::default())).await;
     let first = cluster.rollout("web").await.id;
     let again = cluster.update(canary("web", "web:v2", v1::UpdateConfig::default())).await;
-    assert_eq!((again.changed, &again.rollout_id, again.revision), (false, &first, 2));
+    assert_eq!((again.changed, &again.rollout_id, again.version), (false, &first, 2));
 
     let spec = settings(v1::UpdateSettings { on_update: "queue".into(), ..Default::default() });
     let queue = v1::UpdateServiceRequest { spec, ..update("web", "web:v3") };
@@ -427,7 +427,7 @@ async fn plan_previews_an_update_without_side_effects() {
     };
     let seen = plan(canary("web", "web:v2", v1::UpdateConfig::default())).await.unwrap();
     assert!(seen.changes);
-    assert_eq!((seen.strategy(), seen.from_revision, seen.to_revision), (Canary, 1, 0));
+    assert_eq!((seen.strategy(), seen.from_version, seen.to_version), (Canary, 1, 0));
     assert_eq!((seen.tasks_max, seen.replicas), (2, 1));
     assert!(seen.steps[0].text.starts_with("step 1 of 4: 1 task of v2, 10% of the traffic"));
     assert_eq!(seen.at_least_ms, seen.steps.iter().map(|step| step.at_least_ms).sum::<u64>());

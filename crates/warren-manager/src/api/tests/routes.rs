@@ -67,7 +67,7 @@ async fn a_request_to_a_route_is_explained_without_sending_it() {
             (response.service.as_str(), response.route.as_str()),
             ("web", "shop.example/cart")
         );
-        let shares = response.revisions.iter().map(|one| (one.revision, one.per_mille));
+        let shares = response.versions.iter().map(|one| (one.version, one.per_mille));
         Ok::<_, ApiError>((shares.collect::<Vec<_>>(), response.reason))
     };
     let (nobody, why) = explained("/cart/7", "true").await.unwrap();

@@ -13,7 +13,7 @@ async fn service_is_created_read_updated_and_deleted() {
     let mut services = cluster.services();
     let made = services.create_service(create("web", "web:v1")).await.unwrap().into_inner();
     let made = made.service.unwrap();
-    assert_eq!((made.generation, made.revision, made.status()), (1, 1, v1::ServiceStatus::Pending));
+    assert_eq!((made.generation, made.version, made.status()), (1, 1, v1::ServiceStatus::Pending));
     assert_eq!(made.spec.as_ref().unwrap().pinned, "sha256:1");
     assert_eq!(made.changed_by, if is_root() { "root" } else { made.changed_by.as_str() });
     assert!(made.created_unix_ms > 0);
@@ -27,12 +27,12 @@ async fn service_is_created_read_updated_and_deleted() {
     };
     let updated = services.update_service(update.clone()).await.unwrap().into_inner();
     assert!(updated.changed);
-    assert_eq!(updated.service.unwrap().revision, 2);
+    assert_eq!(updated.service.unwrap().version, 2);
     let stale = refusal(services.update_service(update).await);
     assert_eq!(stale.code, Code::Aborted);
 
     let versions = v1::ListVersionsRequest { service_id: made.id.clone() };
-    let versions = services.list_versions(versions).await.unwrap().into_inner().revisions;
+    let versions = services.list_versions(versions).await.unwrap().into_inner().versions;
     let shown: Vec<_> = versions.iter().map(|v| (v.number, v.cause.as_str(), v.current)).collect();
     assert_eq!(shown, [(2, "faster", true), (1, "", false)]);
     let second = v1::GetServiceVersionRequest { service_id: "web".into(), version: 7 };
@@ -273,7 +273,7 @@ async fn image_is_resolved_only_when_it_may_have_changed() {
     assert_eq!(cluster.nodes.asked.lock().unwrap().len(), 2, "one lookup per update");
     assert!(response.plan.is_some_and(|plan| plan.changes), "the response includes the plan");
     let moved = response.service.unwrap();
-    assert_eq!(moved.revision, 2);
+    assert_eq!(moved.version, 2);
     assert_eq!(moved.spec.unwrap().pinned, "sha256:2");
     let same = services.update_service(request).await.unwrap().into_inner();
     assert!(!same.changed);

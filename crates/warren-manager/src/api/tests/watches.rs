@@ -152,8 +152,8 @@ async fn live_traffic_is_shown_by_revision_and_counted_only_while_somebody_watch
     };
     cluster.watched.add(NodeId(1), &counted, cluster.raft.now());
     let message = next(&mut messages).await.unwrap().unwrap();
-    let [shown] = &message.revisions[..] else { panic!("{message:?}") };
-    assert_eq!((message.nodes, shown.revision, shown.in_flight, shown.per_mille), (1, 1, 3, None));
+    let [shown] = &message.versions[..] else { panic!("{message:?}") };
+    assert_eq!((message.nodes, shown.version, shown.in_flight, shown.per_mille), (1, 1, 3, None));
     let rates = (shown.requests_per_second, shown.errors_per_second, shown.error_share);
     assert_eq!(rates, (1.0, 0.25, 0.25));
     assert!(shown.p99_ms() >= 100.0 && shown.p50_ms() < 110.0, "{shown:?}");

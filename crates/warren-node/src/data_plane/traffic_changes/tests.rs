@@ -21,8 +21,8 @@ fn view() -> TrafficView {
 }
 
 fn change(service: &str, shares: &[(u32, u32)]) -> internal::TrafficChange {
-    let weights = shares.iter().map(|(revision, per_mille)| warren_wire::v1::RevisionWeight {
-        revision: *revision,
+    let weights = shares.iter().map(|(revision, per_mille)| warren_wire::v1::VersionWeight {
+        version: *revision,
         per_mille: *per_mille,
     });
     let (service, user) = (service.to_owned(), "ann".to_owned());

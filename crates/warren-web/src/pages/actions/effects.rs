@@ -10,7 +10,7 @@ pub(super) fn splits_traffic(rollout: &v1::Rollout) -> bool {
 }
 
 pub(super) fn of_approval(rollout: &v1::Rollout) -> Vec<String> {
-    let new = rollout.to_revision;
+    let new = rollout.to_version;
     let image = &rollout.to_image;
     let then = match next(rollout) {
         _ if rollout.step == 0 => format!("the rollout to v{new} begins"),
@@ -25,7 +25,7 @@ pub(super) fn of_approval(rollout: &v1::Rollout) -> Vec<String> {
 }
 
 pub(super) fn of_resuming(rollout: &v1::Rollout) -> Vec<String> {
-    let new = rollout.to_revision;
+    let new = rollout.to_version;
     let mut effects = vec![format!("The rollout to v{new} continues where it was paused.")];
     if !rollout.failures.is_empty() {
         let failed = counted(rollout.failures.len(), "failed task");
@@ -37,13 +37,13 @@ pub(super) fn of_resuming(rollout: &v1::Rollout) -> Vec<String> {
 pub(super) fn of_pause(rollout: &v1::Rollout) -> Vec<String> {
     vec![
         "Tasks and traffic stay as they are until somebody resumes the rollout.".to_owned(),
-        format!("If v{} fails in the meantime, Warren still rolls back.", rollout.to_revision),
+        format!("If v{} fails in the meantime, Warren still rolls back.", rollout.to_version),
     ]
 }
 
 pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
-    let old = rollout.from_revision;
-    let new = rollout.to_revision;
+    let old = rollout.from_version;
+    let new = rollout.to_version;
     if rollout.phase() == RolloutPhase::Standby {
         let caveat = format!("A rollback to v{old} then has to start them again.");
         return vec![format!("The {} of v{old} stop now.", tasks(rollout, old)), caveat];
@@ -76,7 +76,7 @@ pub(super) fn of_promotion(rollout: &v1::Rollout) -> Vec<String> {
 }
 
 pub(super) fn of_retry(rollout: &v1::Rollout) -> Vec<String> {
-    let new = rollout.to_revision;
+    let new = rollout.to_version;
     if rollout.has_ended() {
         return vec![format!("Another rollout to v{new} begins with the first step.")];
     }
@@ -87,8 +87,8 @@ pub(super) fn of_retry(rollout: &v1::Rollout) -> Vec<String> {
 }
 
 pub(super) fn of_rollback(rollout: &v1::Rollout, to: u32) -> Vec<String> {
-    let old = rollout.from_revision;
-    let new = rollout.to_revision;
+    let old = rollout.from_version;
+    let new = rollout.to_version;
     let is_over = rollout.has_ended();
     let is_accepted = is_over
         || matches!(
@@ -134,7 +134,7 @@ fn next(rollout: &v1::Rollout) -> Option<String> {
 
 /// The running tasks of a version: `3 tasks`.
 fn tasks(rollout: &v1::Rollout, version: u32) -> String {
-    let found = rollout.tasks.iter().find(|tasks| tasks.revision == version);
+    let found = rollout.tasks.iter().find(|tasks| tasks.version == version);
     counted(found.map_or(0, |tasks| tasks.live as usize), "task")
 }
 

@@ -114,7 +114,7 @@ impl Action {
             Self::Retry if is_live => is_undecided && (is_paused || !rollout.failures.is_empty()),
             Self::Retry => rollout.outcome() != RolloutOutcome::Completed,
             // A service's first rollout has no version to return to.
-            Self::RollBack if rollout.from_revision == 0 => false,
+            Self::RollBack if rollout.from_version == 0 => false,
             // Some rollbacks shift traffic back gradually, and the user may want the rest at once.
             Self::RollBack if is_live && is_rolling_back => {
                 effects::splits_traffic(rollout) && rollout.weight_per_mille() > 0
@@ -161,7 +161,7 @@ impl Action {
             Self::RollBack => {
                 let request = v1::RollbackServiceRequest {
                     service_id,
-                    to_revision: fields.number(TO)?,
+                    to_version: fields.number(TO)?,
                     reason,
                     ..Default::default()
                 };
@@ -174,7 +174,7 @@ impl Action {
     fn confirmation(self, visit: &Visit, rollout: &v1::Rollout) -> Confirmation {
         let service = &rollout.service;
         let verb = self.verb();
-        let rollback_version = visit.fields.number(TO).unwrap_or(rollout.from_revision);
+        let rollback_version = visit.fields.number(TO).unwrap_or(rollout.from_version);
         let title = match self {
             Self::RollBack => format!("{verb} {service} to v{rollback_version}"),
             Self::Approve | Self::Resume | Self::Promote | Self::Pause | Self::Retry => {
@@ -304,7 +304,7 @@ fn check_same_rollout(visit: &Visit, rollout: &v1::Rollout) -> Result<(), Failur
     }
     let message = format!(
         "rollout {} to v{} has started since you opened this form, and nothing was changed",
-        rollout.id, rollout.to_revision
+        rollout.id, rollout.to_version
     );
     Err(Failure::new(StatusCode::CONFLICT, message).hint("look at it first"))
 }
@@ -371,7 +371,7 @@ mod tests {
         let wanted = "step 2 needs 1 approval by approver, and has 0";
         let waiting = v1::Rollout { approval_wanted: wanted.into(), ..of(RolloutPhase::Gating) };
         assert_eq!(offered(&waiting), ["approve", "pause", "rollback"]);
-        let first = v1::Rollout { from_revision: 0, ..canary() };
+        let first = v1::Rollout { from_version: 0, ..canary() };
         assert_eq!(offered(&first), ["promote", "pause"], "there is no version before it");
         let ended = |outcome: RolloutOutcome| v1::Rollout {
             outcome: outcome.into(),
@@ -418,7 +418,7 @@ mod tests {
         assert!(choices.contains(r#"name="rollout" value="r7""#), "{choices}");
         assert!(choices.contains(r#"name="step" value="2""#), "{choices}");
         assert!(check_same_rollout(&ann("rollout=r7"), &canary()).is_ok());
-        let newer = v1::Rollout { id: "r8".into(), to_revision: 3, ..canary() };
+        let newer = v1::Rollout { id: "r8".into(), to_version: 3, ..canary() };
         let refused = check_same_rollout(&ann("rollout=r7"), &newer).unwrap_err();
         assert!(refused.message.starts_with("rollout r8 to v3 has started"), "{refused:?}");
 
@@ -485,7 +485,7 @@ mod tests {
         assert_eq!(response.status(), StatusCode::SEE_OTHER);
         let expected = v1::RollbackServiceRequest {
             service_id: "web".into(),
-            to_revision: 5,
+            to_version: 5,
             reason: "slow".into(),
             ..Default::default()
         };

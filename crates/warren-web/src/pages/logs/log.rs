@@ -59,7 +59,7 @@ impl Log {
 
     /// Adds a line, or the reason why a task has none.
     pub(super) fn add(&mut self, response: v1::LogsResponse) {
-        let v1::LogsResponse { task_id, task, revision: version, node, at_unix_ns, .. } = response;
+        let v1::LogsResponse { task_id, task, version, node, at_unix_ns, .. } = response;
         if !response.problem.is_empty() {
             self.problems.entry((node, response.problem)).or_default().insert(task);
             return;
@@ -98,7 +98,7 @@ pub(crate) mod tests {
             task_id: id.to_owned(),
             task: "web.1".to_owned(),
             node: "worker-1".to_owned(),
-            revision: 2,
+            version: 2,
             at_unix_ns,
             line: text.as_bytes().to_vec(),
             ..Default::default()

@@ -52,7 +52,7 @@ impl Filter {
     }
 
     fn matches(&self, task: &v1::Task) -> bool {
-        (self.version == 0 || self.version == task.revision)
+        (self.version == 0 || self.version == task.version)
             && ["", &task.node, &task.node_id].contains(&self.node.as_str())
             && ["", &task.id, &name(task)].contains(&self.task.as_str())
     }
@@ -128,7 +128,7 @@ impl Logs {
             follow,
             tail: Some(lines_per_task(LINES_READ, tasks, LINES_SHOWN)),
             node_id: node,
-            revision: version,
+            version,
             node_timeout_ms: NODE_TIMEOUT_MS,
             ..Default::default()
         }
@@ -146,7 +146,7 @@ impl Logs {
     fn form(&self, visit: &Visit, tasks: &[v1::Task]) -> Markup {
         let Filter { search, version, node, task } = &self.filter;
         // Offer the selected version and node even if no task has them. 0 and "" stand for all.
-        let versions = tasks.iter().map(|task| task.revision).chain([*version]);
+        let versions = tasks.iter().map(|task| task.version).chain([*version]);
         let versions: BTreeSet<u32> = versions.filter(|version| *version != 0).collect();
         let nodes = tasks.iter().map(|task| task.node.as_str()).chain([node.as_str()]);
         let nodes: BTreeSet<&str> = nodes.filter(|node| !node.is_empty()).collect();
@@ -278,7 +278,7 @@ mod tests {
                     id: id.into(),
                     service: "web".into(),
                     slot,
-                    revision: slot,
+                    version: slot,
                     node: node.into(),
                     ..Default::default()
                 };
@@ -332,7 +332,7 @@ mod tests {
         let tail = |tasks| page("").request(tasks, true).tail();
         assert_eq!([1, 100, 1_000].map(tail), [300, 30, 5]);
         let one = page("task=t34&version=2").request(1, true);
-        assert_eq!((one.service_id.as_str(), one.task_id.as_str(), one.revision), ("", "t34", 2));
+        assert_eq!((one.service_id.as_str(), one.task_id.as_str(), one.version), ("", "t34", 2));
     }
 
     #[test]

@@ -6,8 +6,8 @@ use warren_view::comparison::{NOT_COUNTED, failed, has_requests, rows};
 
 /// The newest numbers of both versions side by side.
 pub(super) fn table(data: &Data) -> Markup {
-    let old = data.rollout.from_revision;
-    let new = data.rollout.to_revision;
+    let old = data.rollout.from_version;
+    let new = data.rollout.to_version;
     let rows = rows(&data.rollout, &data.samples);
     let has_old = old != 0;
     let has_limits = rows.iter().any(|row| !row.limit.is_empty());
@@ -61,7 +61,7 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("Limit"), "there is none: {text}");
-        let idle = v1::TrafficSample { ago_ms: 4_000, revisions: Vec::new() };
+        let idle = v1::TrafficSample { ago_ms: 4_000, versions: Vec::new() };
         let none = Data { samples: vec![idle.clone(), idle], ..data };
         let text = table(&none).into_string();
         assert!(text.contains("No requests have been counted"), "{text}");

@@ -17,7 +17,7 @@ pub(super) fn table(rollout: &v1::Rollout) -> Markup {
         @if !endpoints.is_empty() {
             h2 { "Endpoints" }
             table {
-                thead { tr { th { "Endpoint" } th { "To v" (rollout.to_revision) } th { "Errors" } th { "Median" } } }
+                thead { tr { th { "Endpoint" } th { "To v" (rollout.to_version) } th { "Errors" } th { "Median" } } }
                 tbody { @for row in endpoints { tr {
                     th scope="row" { code { (row.endpoint) } }
                     td { (row.new_figures.unwrap_or_default().requests) }

@@ -176,10 +176,10 @@ pub(super) fn bar(rollout: &v1::Rollout) -> Markup {
                 rect.old width=(width(old)) height="100%" {}
                 rect.new x=(width(old)) width=(width(new)) height="100%" {}
             }
-            @if rollout.from_revision != 0 {
-                span { "v" (rollout.from_revision) " " (share(old)) " " code title=(rollout.from_image) { (image(&rollout.from_image)) } }
+            @if rollout.from_version != 0 {
+                span { "v" (rollout.from_version) " " (share(old)) " " code title=(rollout.from_image) { (image(&rollout.from_image)) } }
             }
-            span { code title=(rollout.to_image) { (image(&rollout.to_image)) } " v" (rollout.to_revision) " " strong { (share(new)) } }
+            span { code title=(rollout.to_image) { (image(&rollout.to_image)) } " v" (rollout.to_version) " " strong { (share(new)) } }
         }
     }
 }

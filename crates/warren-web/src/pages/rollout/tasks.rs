@@ -18,7 +18,7 @@ pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a 
     let is_rollback = rollout.has_trigger();
     let was_rolled_back = |task: &v1::Task| {
         let has_run = task.phase() == TaskPhase::Stopped && task.exit_code.is_some();
-        is_rollback && has_run && task.revision == rollout.to_revision
+        is_rollback && has_run && task.version == rollout.to_version
     };
 
     let shown = Slot::all(tasks).into_iter().take(SLOTS_SHOWN).flat_map(|slot| slot.tasks);
@@ -30,8 +30,8 @@ pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a 
 
 /// All slots as a table. The last lines of a dead task are right below it.
 pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, lines: &LinesByTask) -> Markup {
-    let from = rollout.from_revision;
-    let to = rollout.to_revision;
+    let from = rollout.from_version;
+    let to = rollout.to_version;
     let service = &rollout.service;
     let slots = Slot::all(tasks);
     let has_old = from != 0;
@@ -66,8 +66,8 @@ pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, lines: &LinesByTa
 }
 
 fn row(slot: &Slot<'_>, rollout: &v1::Rollout) -> Markup {
-    let from = rollout.from_revision;
-    let to = rollout.to_revision;
+    let from = rollout.from_version;
+    let to = rollout.to_version;
     let (old, new) = slot.pair(rollout);
     html! {
         tr {
@@ -85,7 +85,7 @@ fn cell(tasks: &[&v1::Task], version: u32) -> Markup {
             @if tasks.is_empty() { "–" }
             @for task in tasks {
                 div {
-                    @if task.revision != version { "v" (task.revision) " " }
+                    @if task.version != version { "v" (task.version) " " }
                     @if is_faulty(task) { strong { (task_state(task)) } }
                     @else { (task_state(task)) }
                     @if !task.node.is_empty() {
@@ -106,7 +106,7 @@ fn last_lines(slot: &Slot<'_>, lines_by_task: &LinesByTask, columns: u8) -> Mark
         @for (task, output) in tasks_with_lines {
             tr {
                 td colspan=(columns) {
-                    "Last lines of " (task.service) "." (task.slot) " v" (task.revision) " · "
+                    "Last lines of " (task.service) "." (task.slot) " v" (task.version) " · "
                     a href={ "logs/" (task.service) "?task=" (task.id) } data-row {
                         "All its lines"
                     }
@@ -134,7 +134,7 @@ mod tests {
             id: id.into(),
             service: "web".into(),
             slot,
-            revision: version,
+            version,
             node: "worker-1".into(),
             node_id: "n1".into(),
             phase: phase.into(),
@@ -170,7 +170,7 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        let first = v1::Rollout { from_revision: 0, ..canary() };
+        let first = v1::Rollout { from_version: 0, ..canary() };
         let text = table(&tasks[..1], &first, &LinesByTask::new()).into_string();
         assert!(text.contains("<th>Slot</th><th>v2 (new)</th>"), "{text}");
         let none = table(&[], &canary(), &LinesByTask::new()).into_string();

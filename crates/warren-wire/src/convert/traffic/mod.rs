@@ -372,9 +372,9 @@ fn render_targets(targets: &[(RevisionNumber, u16)]) -> Vec<internal::RevisionPo
 
 /// Converts the traffic weights of revisions to messages.
 #[must_use]
-pub fn render_weights(weights: &[(RevisionNumber, Weight)]) -> Vec<v1::RevisionWeight> {
-    let share = |(revision, weight): &(RevisionNumber, Weight)| v1::RevisionWeight {
-        revision: revision.0,
+pub fn render_weights(weights: &[(RevisionNumber, Weight)]) -> Vec<v1::VersionWeight> {
+    let share = |(revision, weight): &(RevisionNumber, Weight)| v1::VersionWeight {
+        version: revision.0,
         per_mille: weight.per_mille().into(),
     };
     weights.iter().map(share).collect()
@@ -384,8 +384,8 @@ pub fn render_weights(weights: &[(RevisionNumber, Weight)]) -> Vec<v1::RevisionW
 ///
 /// # Errors
 /// It exceeds 100%.
-pub fn weight(share: v1::RevisionWeight) -> Result<(RevisionNumber, Weight), FieldError> {
+pub fn weight(share: v1::VersionWeight) -> Result<(RevisionNumber, Weight), FieldError> {
     let weight = u16::try_from(share.per_mille).ok().and_then(Weight::from_per_mille);
     let weight = weight.ok_or_else(|| FieldError::new("weights.per_mille", "write 0 to 1000"))?;
-    Ok((RevisionNumber(share.revision), weight))
+    Ok((RevisionNumber(share.version), weight))
 }

@@ -272,7 +272,7 @@ async fn hold_canary(web: &Web) -> anyhow::Result<Vec<(String, usize)>> {
     web.update(&Change { version: "canary", strategy, config, ..Change::default() }).await?;
     web.reach(RolloutPhase::Holding).await?;
     let tasks = web.tasks().await?;
-    let is_old = |task: &Task| task.revision == 1;
+    let is_old = |task: &Task| task.version == 1;
     let old = tasks.values().filter(|task| is_old(task)).count();
     let new = tasks.len() - old;
     // The tasks of a version share its weight.

@@ -162,7 +162,7 @@ async fn send_requests(api: &Api, fleet: &Fleet) -> anyhow::Result<()> {
     let listed = api.tasks.clone().list_tasks(ListTasksRequest::default()).await?.into_inner();
     let mut requests = Requests::new();
     for task in listed.tasks.into_iter().filter(|task| task.phase() == TaskPhase::Running) {
-        let count = if task.revision == 1 { TO_STABLE } else { TO_NEW };
+        let count = if task.version == 1 { TO_STABLE } else { TO_NEW };
         let mut counts = Counts::default();
         counts.add(RequestOutcome::Ok, count.into());
         (0..count).for_each(|number| counts.latency.add(FASTEST + usize::from(number), 1));
@@ -178,7 +178,7 @@ async fn send_requests(api: &Api, fleet: &Fleet) -> anyhow::Result<()> {
             })
         });
         let endpoints = endpoints.collect();
-        let (id, revision) = (task.id.parse()?, RevisionNumber(task.revision));
+        let (id, revision) = (task.id.parse()?, RevisionNumber(task.version));
         let counted = TaskCounts {
             task: id,
             revision,

@@ -195,7 +195,7 @@ async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Resu
             .tasks()
             .await?
             .values()
-            .filter(|task| task.revision == 1 && task.desired() == DesiredState::Run)
+            .filter(|task| task.version == 1 && task.desired() == DesiredState::Run)
             .count();
         ensure!(old > 0, "none has been placed");
         Ok(old)

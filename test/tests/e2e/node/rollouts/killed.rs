@@ -159,7 +159,7 @@ async fn kill(stage: &mut Stage, before: &[Rollout]) -> anyhow::Result<()> {
         );
         let now = web.tasks().await?;
         for (id, task) in tasks {
-            let is_new = task.revision == after.to_revision && web.name != "bad";
+            let is_new = task.version == after.to_version && web.name != "bad";
             let kept = now.get(&id);
             ensure!(!is_new || kept.is_some(), "{}: {id} is gone: {now:?}", web.name);
             let restarted =

@@ -35,7 +35,7 @@ async fn overtaken(stage: &Stage, web: &Web) -> anyhow::Result<()> {
     let rolling = Change { version: "v3", ..Change::default() };
     web.update(&rolling).await?;
     let ended = web.end().await?;
-    ensure!(ended.outcome() == RolloutOutcome::Completed && ended.from_revision == 1, "{ended:#?}");
+    ensure!(ended.outcome() == RolloutOutcome::Completed && ended.from_version == 1, "{ended:#?}");
     let rollouts = web.rollouts().await?;
     let outcome = rollouts.iter().find(|past| past.id == first.id).map(Rollout::outcome);
     ensure!(outcome == Some(RolloutOutcome::Superseded), "{rollouts:#?}");

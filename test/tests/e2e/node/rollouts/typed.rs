@@ -91,7 +91,7 @@ async fn heard(sink: &Sink) -> anyhow::Result<()> {
         let event = call.headers.get("x-warren-event").map(String::as_str);
         ensure!(call.path.strip_prefix('/') == event, "{call:?}");
         let body: serde_json::Value = serde_json::from_str(&call.body)?;
-        ensure!(body["service"] == "web" && body["to_revision"] == "v2", "{body}");
+        ensure!(body["service"] == "web" && body["to_version"] == "v2", "{body}");
         ensure!(ids.insert(call.headers.get("idempotency-key").cloned()), "twice: {call:?}");
     }
     let count = |path: &str| calls.iter().filter(|call| call.path == path).count();
@@ -124,7 +124,7 @@ async fn watch_a_step() -> anyhow::Result<()> {
 
     node.ok(&["rollout", "approve", "web"]).await?;
     let tasks = tasks(&node, "web").await?;
-    let new = tasks.iter().find(|task| task["revision"] == 2).context("a new task")?;
+    let new = tasks.iter().find(|task| task["version"] == 2).context("a new task")?;
     let address: IpAddr = text(new, "address").parse()?;
     // The task may crash before it has responded.
     let posted = http::post((address, PORT).into(), "/admin/faults", "crash_after_s=0").await;
@@ -145,7 +145,7 @@ async fn update_a_global_service() -> anyhow::Result<()> {
     let one = async |version: &str| {
         let tasks = tasks(&node, "agent").await?;
         let [task] = &tasks[..] else { anyhow::bail!("{} tasks", tasks.len()) };
-        let (is, state) = (format!("v{}", task["revision"]), text(task, "phase").to_owned());
+        let (is, state) = (format!("v{}", task["version"]), text(task, "phase").to_owned());
         ensure!(is == version && state == "running", "{task}");
         Ok(task["id"].clone())
     };

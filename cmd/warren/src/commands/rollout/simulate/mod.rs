@@ -169,7 +169,7 @@ impl Simulate {
         let message = v1::ListVersionsRequest { service_id: name };
         let response =
             client.services().list_versions(request(message)).await.map_err(service_error)?;
-        let versions = response.into_inner().revisions;
+        let versions = response.into_inner().versions;
         let last_version = versions.iter().map(|version| version.number).max().unwrap_or(1);
 
         let message = v1::ListNodesRequest {};
@@ -192,7 +192,7 @@ impl Simulate {
         Ok(Setup {
             running,
             templates,
-            stable_version: service.stable_revision,
+            stable_version: service.stable_version,
             last_version,
             nodes: node_count,
             notes,

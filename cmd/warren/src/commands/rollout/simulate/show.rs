@@ -11,8 +11,8 @@ use warren_sim::{Finish, Scene, Trace};
 pub struct SimulationReport {
     service: String,
     strategy: String,
-    from_revision: u32,
-    to_revision: u32,
+    from_version: u32,
+    to_version: u32,
     replicas: u32,
     nodes: u32,
     /// `completed`, `rolled-back`, `cancelled`, `superseded` or `failed`. If the rollout did not end: `waits`,
@@ -65,8 +65,8 @@ impl SimulationReport {
         Self {
             service: service.to_owned(),
             strategy: trace.strategy.to_string(),
-            from_revision: trace.from.0,
-            to_revision: trace.to.0,
+            from_version: trace.from.0,
+            to_version: trace.to.0,
             replicas: trace.replicas,
             nodes,
             outcome,
@@ -133,8 +133,8 @@ fn model(report: &SimulationReport) -> String {
 
 /// The result as human-readable text.
 pub fn page(report: &SimulationReport) -> String {
-    let from = report.from_revision;
-    let to = report.to_revision;
+    let from = report.from_version;
+    let to = report.to_version;
     let mut text = output::pairs(&[
         ("rollout", format!("{}, v{from} → v{to}, {}", report.service, report.strategy)),
         ("model", model(report)),
