@@ -26,7 +26,7 @@ const ACCESS: &str = "
 Clients connect with TLS to port 7400 of a manager. Its certificate is signed by the cluster's own CA and is valid for \
 the name `manager.warren.internal`, not for its address, so a client needs the CA certificate and that server name. \
 After `warren login`, `warren context export DIRECTORY` writes both, along with an address and your token. The \
-examples for [Python](../examples/list_services.py) and [grpcurl](../examples/list_services.sh) read that directory. \
+[guide](../guides/api.md) uses that directory with Python and grpcurl. \
 The server supports reflection.
 
 These metadata matter:

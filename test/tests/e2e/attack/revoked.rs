@@ -1,4 +1,4 @@
-//! Standard gRPC clients can log in, and no client keeps anything once its token is revoked.
+//! No client keeps anything once its token is revoked.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -7,8 +7,8 @@ use anyhow::{Context as _, ensure};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
+use warren_test::binary;
 use warren_test::cluster::{Node, Runtime};
-use warren_test::{binary, tree};
 
 use super::SOON;
 use crate::node::create_web;
@@ -81,44 +81,5 @@ async fn revoking_a_token_ends_its_open_calls() -> anyhow::Result<()> {
         let said = String::from_utf8_lossy(&ended.stderr);
         ensure!(!ended.status.success() && said.contains("token"), "{call:?}: {said}");
     }
-    Ok(())
-}
-
-#[tokio::test]
-async fn documented_python_client_connects_and_sees_why_it_is_refused() -> anyhow::Result<()> {
-    let home = tempfile::tempdir()?;
-    let (node, export) = (logged_in(home.path()).await?, home.path().join("export"));
-    succeed(warren(home.path(), &["context", "export"])?.arg(&export)).await?;
-    let generate =
-        format!("protoc -I proto --python_out={} proto/warren/v1/*.proto", home.path().display());
-    succeed(Command::new("sh").args(["-c", &generate]).current_dir(tree::root())).await?;
-    let mut python = Command::new("/usr/bin/python3");
-    python.arg(tree::root().join("docs/examples/list_services.py")).arg(&export);
-    python.env_clear().env("PYTHONPATH", home.path());
-    ensure!(succeed(&mut python).await? == "web running\n");
-
-    node.ok(&["token", "rm", "ann"]).await?;
-    // Whether the response overtakes the request is a race.
-    for _ in 0..5 {
-        let refused =
-            succeed(&mut python).await.err().context("a revoked token works")?.to_string();
-        ensure!(refused.contains("StatusCode.UNAUTHENTICATED"), "{refused}");
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn documented_grpcurl_command_connects() -> anyhow::Result<()> {
-    if Command::new("grpcurl").arg("-version").output().await.is_err() {
-        let test = concat!(module_path!(), "::documented_grpcurl_command_connects");
-        warren_test::skip(test, "`grpcurl` is not installed");
-        return Ok(());
-    }
-    let home = tempfile::tempdir()?;
-    let (_node, export) = (logged_in(home.path()).await?, home.path().join("export"));
-    succeed(warren(home.path(), &["context", "export"])?.arg(&export)).await?;
-    let script = tree::root().join("docs/examples/list_services.sh");
-    let listed = succeed(Command::new("sh").arg(script).arg(export).env("NO_PROXY", "*")).await?;
-    ensure!(listed.contains(r#""name": "web""#), "{listed}");
     Ok(())
 }
