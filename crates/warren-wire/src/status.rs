@@ -11,6 +11,9 @@ use warren_core::command::Rejection;
 use warren_core::id::InvalidId;
 use warren_core::spec::FieldError;
 
+/// The file descriptors of the details, so that reflection clients can decode them.
+pub const DETAILS_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
+
 /// The domain of every `ErrorInfo`.
 const DOMAIN: &str = "warren";
 /// The key in an `ErrorInfo`'s metadata for a hint about what to do next.
@@ -35,9 +38,8 @@ pub const APPLIED: &str = "warren-applied";
 /// missing. Absent if the manager hasn't heard from a leader since it started.
 pub const AGE: &str = "warren-age-ms";
 
-/// Maximum length of an error message. gRPC sends it twice in headers, percent-encoded and in base64. Our clients
-/// accept 16 KiB of those, and the ones built on gRPC's C core 8 KiB.
-pub const MESSAGE_BYTES_MAX: usize = 2048;
+/// How many bytes of the headers an error's message may take. Clients built on gRPC's C core accept 8 KiB in all.
+const MESSAGE_HEADER_BYTES_MAX: usize = 5000;
 /// Maximum length of a hint, which shares those headers.
 const HINT_BYTES_MAX: usize = 768;
 /// Maximum length of the other texts in an error's details.
@@ -68,8 +70,8 @@ pub struct ApiError {
 impl Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.field {
-            Some(field) => write!(f, "{field}: {}", self.message),
-            None => f.write_str(&self.message),
+            Some(field) if !field.is_empty() => write!(f, "{field}: {}", self.message),
+            _ => f.write_str(&self.message),
         }
     }
 }
@@ -119,8 +121,13 @@ impl From<InvalidId> for ApiError {
 
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
-        let reason = rejection.code().to_uppercase().replace('-', "_");
-        Self { reason, ..Self::new(code_of(&rejection), rejection.to_string()) }
+        let mut error = Self::new(code_of(&rejection), rejection.to_string());
+
+        // Many handlers look an object up themselves. Its absence has the same reason whoever notices it.
+        if error.code != Code::NotFound {
+            error.reason = rejection.code().to_uppercase().replace('-', "_");
+        }
+        error
     }
 }
 
@@ -182,7 +189,7 @@ impl From<ApiError> for Status {
 
         // The message names the field too, for clients that ignore the details.
         let message = error.to_string();
-        Self::with_error_details(error.code, truncate(&message, MESSAGE_BYTES_MAX), details)
+        Self::with_error_details(error.code, fit_into_headers(&message), details)
     }
 }
 
@@ -256,6 +263,18 @@ pub fn service_of(status: &Status) -> Option<String> {
     Some(status.get_details_resource_info()?.resource_name)
 }
 
+/// Truncates a message to [`MESSAGE_HEADER_BYTES_MAX`]. It travels twice: percent-encoded, and in base64.
+fn fit_into_headers(message: &str) -> &str {
+    let mut percent_encoded = 0;
+    for (length, byte) in message.bytes().enumerate() {
+        percent_encoded += if byte.is_ascii_alphanumeric() { 1 } else { 3 };
+        if percent_encoded + length * 4 / 3 > MESSAGE_HEADER_BYTES_MAX {
+            return truncate(message, length);
+        }
+    }
+    message
+}
+
 fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
@@ -327,14 +346,14 @@ mod tests {
 
     #[test]
     fn longest_error_fits_into_the_headers() {
-        for (word, limit) in [("some words ", 8 << 10), ("é", 16 << 10)] {
+        for word in ["some words ", "x", "日"] {
             let text = word.repeat(9000);
             let status = Status::from(ApiError::field("env.é", &text).hint(&text));
             assert_eq!(ApiError::from(status.clone()).field.as_deref(), Some("env.é"));
 
-            let response = status.into_http::<()>();
+            let response = with_service(&status, &text).into_http::<()>();
             let bytes: usize = response.headers().values().map(|value| value.len()).sum();
-            assert!(bytes < limit, "{word}: {bytes}");
+            assert!(bytes < 7_500, "{word}: {bytes}");
         }
     }
 

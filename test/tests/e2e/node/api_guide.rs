@@ -136,5 +136,7 @@ async fn grpcurl_rolls_a_canary_back() -> anyhow::Result<()> {
     reader.run(reader.block("RollbackService")?).await?;
     reader.sees_the_rollback().await?;
 
-    reader.fails_with(r#"call Apps/WatchRelease '{"app": "shop"}'"#, r#""reason": "NO_APP""#).await
+    reader
+        .fails_with(r#"call Apps/WatchRelease '{"app": "shop"}'"#, r#""reason": "NOT_FOUND""#)
+        .await
 }
