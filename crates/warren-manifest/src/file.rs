@@ -185,6 +185,7 @@ mod tests {
         assert_eq!(kind(ServiceSpec::EXAMPLE.text), Some(ManifestKind::Services));
         assert_eq!(kind(AnalysisTemplate::EXAMPLE.text), Some(ManifestKind::AnalysisTemplates));
         assert_eq!(kind(r#"{"default": "deny"}"#), Some(ManifestKind::ImagePolicy));
+        assert_eq!(kind("rules: ["), Some(ManifestKind::ImagePolicy));
         for mistake in ["", "name: web", "image: web\nrules: []", "a: ["] {
             assert_eq!(kind(mistake), Some(ManifestKind::Services), "{mistake}");
         }

@@ -86,8 +86,11 @@ fn type_hint(error: &Yaml, text: &str, example: &Example) -> Option<String> {
 pub fn image_policy(source: &str, bytes: &[u8]) -> Result<ImagePolicy, Error> {
     let text = text(source, bytes)?;
     let hint = "docs/guides/signed-images.md shows a whole policy";
-    let policy: ImagePolicy = serde_saphyr::from_str_with_options(text, options())
-        .map_err(|error| Error::new(source, error.render_with_formatter(&ErrorFormatter), hint))?;
+    let policy: ImagePolicy =
+        serde_saphyr::from_str_with_options(text, options()).map_err(|error| {
+            let message = error.render_with_formatter(&ErrorFormatter);
+            Error::new(source, message.strip_prefix("error: ").unwrap_or(&message), hint)
+        })?;
 
     policy.check().map_err(|error| {
         let line = line(text, 0, &error.field).map(|line| format!("line {line}: "));
@@ -117,10 +120,13 @@ pub(crate) fn line(text: &str, index: usize, field: &str) -> Option<u64> {
     found
 }
 
-/// The top-level keys of each document. Empty if the text isn't valid YAML.
+/// The top-level keys of each document.
 pub(crate) fn top_level_keys(text: &str) -> Vec<Vec<String>> {
-    let documents: Vec<Lines> =
-        serde_saphyr::from_multiple_with_options(text, options()).unwrap_or_default();
+    let Ok(documents) = serde_saphyr::from_multiple_with_options::<Lines>(text, options()) else {
+        // Guess them, so that the right parser gets to explain the mistake. A nested key keeps its indentation.
+        let keys = text.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
+        return vec![keys.collect()];
+    };
     let keys_of = |document: Lines| document.0.into_iter().map(|entry| entry.key).collect();
     documents.into_iter().map(keys_of).collect()
 }
