@@ -302,6 +302,13 @@ fn parse_args() -> Result<Cli> {
 /// Keeps only those of clap's suggestions that fix a typo or complete a word. It finds `--monitor` similar to
 /// `--network`.
 fn without_guesses(mut error: clap::Error) -> clap::Error {
+    // clap's tip to write `-- --flag` would replace the arguments of a service's containers.
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    if error.kind() == ErrorKind::UnknownArgument && usage.contains("[-- <ARGS>") {
+        let tip = "for a setting without a flag, use --set, as in --set update.profile=llm";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+
     for (typed_kind, suggested_kind) in [
         (ContextKind::InvalidArg, ContextKind::SuggestedArg),
         (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
@@ -332,9 +339,14 @@ fn without_guesses(mut error: clap::Error) -> clap::Error {
 /// The error for a misplaced subcommand, such as `logs` instead of `service logs`.
 fn misplaced(unknown_verb: &str, args: &[OsString]) -> Option<Error> {
     // People who know other tools look for these verbs.
+    let follows =
+        |noun: &str| args.windows(2).any(|pair| pair[0] == noun && pair[1] == unknown_verb);
     let synonym = match unknown_verb {
+        "promote" | "demote" | "rm" if follows("cluster") => Some("see `warren node --help`"),
+        "show" if follows("config") => Some("use `warren config inspect` or `warren node config`"),
+        "apply" => Some("use `warren apply`, which takes every kind of manifest"),
         "abort" | "undo" => Some("use `warren service rollback`"),
-        "versions" => Some("use `warren service history`"),
+        "versions" | "history" => Some("use `warren service history`"),
         "plan" => Some("to preview a change, add --dry-run to the command that makes it"),
         _ => None,
     };
@@ -538,6 +550,8 @@ mod tests {
         };
         assert!(message("--replcas").contains("exists: '--replicas'"));
         assert!(!message("--network").contains("--monitor"));
+        let unknown = message("--pids");
+        assert!(unknown.contains("use --set") && !unknown.contains("-- --pids"), "{unknown}");
     }
 
     #[test]
