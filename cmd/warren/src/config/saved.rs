@@ -72,6 +72,20 @@ pub(super) fn text(settings: &Settings) -> String {
     format!("{HEAD}{}", kept.collect::<toml::Table>())
 }
 
+/// Makes the first start in a restored data directory use the store that its log was written with.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn save_store(data_dir: &Path, store: &str) -> Result {
+    if KEYS.iter().any(|key| key.name == "store" && key.default == store) {
+        return Ok(());
+    }
+
+    let path = data_dir.join(SAVED);
+    let text = format!("{HEAD}store = {}\n", toml::Value::from(store));
+    std::fs::write(&path, text).map_err(|error| refused(&path, error))
+}
+
 /// Lines that tell the user what this start keeps from the last one, and what it changes.
 ///
 /// # Errors

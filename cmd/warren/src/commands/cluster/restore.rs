@@ -3,6 +3,7 @@
 use super::backup;
 use crate::client::{ClientArgs, data_dir_flag};
 use crate::commands::Run;
+use crate::config::save_store;
 use crate::error::Result;
 use crate::output;
 use crate::passphrase::PassphraseArgs;
@@ -48,9 +49,10 @@ impl Run for Restore {
             node: self.node,
             from: backup.header.node,
             epoch: self.epoch,
-            store: self.store,
+            store: self.store.clone(),
         };
         let restored = warren_node::restore(&dir, backup.state, options).await?;
+        save_store(&dir, &self.store)?;
 
         let flag = data_dir_flag(&dir);
         output::say(format_args!(
