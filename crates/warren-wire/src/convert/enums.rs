@@ -41,11 +41,11 @@ macro_rules! common {
 
 common! {
     v1::DeploymentStrategy = Strategy { Rolling, BlueGreen, Canary, Recreate }
-    v1::FileKind = FileKind { Secret, Config }
     internal::Want = Want { Run, Stop, Keep }
 }
 
 from_core! {
+    v1::FileKind = FileKind { Secret, Config }
     v1::RolloutPhase = Phase {
         Queued, Preparing, Updating, Scaling, Promoting, Shifting, Holding, Gating, Monitoring,
         Standby, Finalizing, Probation, RollingBack, RollbackStalled

@@ -13,7 +13,13 @@ use warren_core::spec::{FieldError, FileKind, FileVersion};
 /// # Errors
 /// A number that this version does not know.
 pub fn kind(field: &str, number: i32) -> Result<FileKind, FieldError> {
-    variant::<v1::FileKind>(field, number).map(FileKind::from)
+    match variant(field, number)? {
+        v1::FileKind::Secret => Ok(FileKind::Secret),
+        v1::FileKind::Config => Ok(FileKind::Config),
+        v1::FileKind::Unspecified => {
+            Err(FieldError::new(field, "must be FILE_KIND_SECRET or FILE_KIND_CONFIG"))
+        }
+    }
 }
 
 /// The information about a secret or a config that users can see. It does not include the content.

@@ -76,7 +76,11 @@ async fn only_its_own() -> anyhow::Result<()> {
     let got = fetch(&manager, &near, "near", 1).await;
     ensure!(got == denied, "a manager has a key of its own and asks for no other's: {got:?}");
 
-    let read = v1::GetFileRequest { name: "near".to_owned(), ..v1::GetFileRequest::default() };
+    let read = v1::GetFileRequest {
+        kind: v1::FileKind::Secret.into(),
+        name: "near".to_owned(),
+        ..v1::GetFileRequest::default()
+    };
     let mut files = v1::files_client::FilesClient::new(itself.clone());
     let got = files.get_file(read).await.map_err(|status| status.code());
     ensure!(got.is_err_and(|code| code == Code::PermissionDenied), "a node is no person");
