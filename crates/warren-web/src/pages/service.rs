@@ -50,7 +50,7 @@ impl Page for ServicePage {
         let v1::GetServiceResponse { service, tasks, .. } = response.into_inner();
         let service = service.unwrap_or_default();
 
-        // The chart takes its versions from a rollout. Without one, make one up that leads to the stable version.
+        // The chart takes its versions from a rollout. Without one, make one up whose target is the stable version.
         let placeholder = v1::Rollout { to_version: service.stable_version, ..Default::default() };
         let rollout = service.rollout.as_ref().unwrap_or(&placeholder);
 
