@@ -293,10 +293,20 @@ fn status(
     let is_failing =
         lacks_tasks && (tasks.iter().any(is_crashing) || service.failures.keys().any(is_down));
 
+    // A rollout that's about to end doesn't count failed slots, but a one-off task is never started again.
+    let has_failed = |task: &TaskView<'_>| {
+        task.phase == TaskPhase::Failed
+            && task.revision == service.current
+            && task.round == service.round
+    };
+    let is_final = service.spec.is_one_off() && tasks.iter().any(has_failed);
+
     if service.deleting {
         ServiceStatus::Deleting
     } else if service.stopped {
         ServiceStatus::Stopped
+    } else if is_failing && is_final {
+        ServiceStatus::Failed
     } else if is_failing || is_recovering {
         ServiceStatus::CrashLooping
     } else if is_updating || tasks.iter().any(is_outdated) {
@@ -337,6 +347,37 @@ mod tests {
         let by = Actor::warren();
         world.apply(Command::ScaleService { service: web, expect: None, replicas: 2, by });
         assert_eq!(status(&world), ServiceStatus::Pending);
+    }
+
+    #[test]
+    fn failed_one_off_service_is_never_a_crash_loop() {
+        let mut world = World::with_nodes(&["a"]);
+        let once = world.feed.create("once", 1);
+        world.settle();
+        world.change(once, |spec| {
+            spec.restart.condition = crate::spec::RestartCondition::Never;
+            spec.template.ports.clear();
+            spec.template.image = crate::spec::Image::parse("once:2").unwrap();
+        });
+
+        let task = loop {
+            world.round();
+            let current = world.feed.state.service(once).unwrap().current;
+            if let Some(task) =
+                world.feed.state.tasks_of(once).find(|task| task.revision == current)
+            {
+                break task.id;
+            }
+        };
+        let end = Some(TaskEnd { code: Some(4), ..TaskEnd::default() });
+        let edge = TaskEdge { task, phase: TaskPhase::Failed, end };
+        world.apply(Command::ReportTasks { node: world.nodes[0], edges: vec![edge] });
+
+        for _ in 0..100 {
+            let plan = crate::plan::plan(&world.feed.state, &world.observed, world.now);
+            assert_ne!(plan.report.services[&once].status, ServiceStatus::CrashLooping);
+            world.round();
+        }
     }
 
     #[test]
