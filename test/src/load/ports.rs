@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::{CLIENTS, NoReadyTask, PACE, RESPONSE_TIME_MAX, Tally, run_apart};
@@ -272,15 +272,21 @@ async fn upload(site: Site, seen: Arc<Mutex<Seen>>) {
     loop {
         sleep(PACE).await;
         let began = Instant::now();
-        let response = send_in_parts(&mut client).await;
+        let response = send_in_parts(&mut client).await.context("an upload");
         lock(&seen).requests.count(began, response);
     }
 }
 
 /// Uploads a body in chunks, which the task echoes. Returns the task's version.
 async fn send_in_parts(client: &mut Client) -> anyhow::Result<String> {
-    let parts = stream::iter(0..PARTS).then(|_| async {
-        sleep(PART_PACE).await;
+    // A fixed schedule lets a late client catch up. With a pause after each part, its delays would add up.
+    let mut due = tokio::time::Instant::now();
+    let schedule = stream::iter(0..PARTS).map(move |_| {
+        due += PART_PACE;
+        due
+    });
+    let parts = schedule.then(|due| async move {
+        sleep_until(due).await;
         Ok::<_, Infallible>(Frame::data(Bytes::from_static(PART)))
     });
     let length = PARTS * PART.len();
