@@ -462,3 +462,14 @@ fn swarm_constraints_on_the_platform_are_translated() {
     );
     assert_eq!(spec.placement.constraints, ["node.platform!=linux/amd64".parse().unwrap()]);
 }
+
+#[test]
+fn misplaced_extension_is_refused() {
+    for yaml in [
+        "services: {a: {image: a}}\nvolumes: {data: {x-warren: {backup: daily}}}",
+        "services: {a: {image: a}}\nnetworks: {back: {x-warren: {encrypted: true}}}",
+        "services: {a: {image: a, deploy: {x-warren: {routes: [a.example]}}}}",
+    ] {
+        assert!(plan(yaml, "").unwrap_err().contains("has no effect here"), "{yaml}");
+    }
+}

@@ -107,6 +107,7 @@ impl Reader<'_> {
     }
 
     fn read_record(&mut self, node: &mut Node, keys: &[Key], path: &str) -> Result<(), String> {
+        self.check_extension(node, keys, path);
         for (name, node) in node.map_mut().iter_mut().filter(|(name, _)| !name.starts_with("x-")) {
             let path = child(path, name);
             match keys.iter().find(|key| key.name == name) {
@@ -115,6 +116,19 @@ impl Reader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Refuses `x-warren` where nothing reads it. Its author may be counting on a backup or a route.
+    fn check_extension(&mut self, node: &Node, keys: &[Key], path: &str) {
+        let Some(extension) = node.get("x-warren") else { return };
+        let path = child(path, "x-warren");
+
+        // Only a project has `services`, and only a service `depends_on`. The converter checks a service's keys.
+        let has_key = |name| keys.iter().any(|key| key.name == name);
+        if !has_key("services") && !has_key("depends_on") {
+            let why = "has no effect here: remove it, or move it directly under a service";
+            self.problems.push(extension.at.problem(&path, why));
+        }
     }
 
     /// Resolves a path against the file's directory, or `~` against the home directory.
