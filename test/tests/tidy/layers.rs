@@ -13,6 +13,7 @@ use super::refuse;
 /// Our crates, and which of ours each may import outside its tests.
 const OURS: &[(&str, &[&str])] = &[
     ("warren-core", &[]),
+    ("warren-copier", &[]),
     ("warren-sim", &["warren-core"]),
     ("warren-manifest", &["warren-core"]),
     ("warren-compose", &["warren-core", "warren-manifest", "warren-wire"]),
@@ -22,7 +23,7 @@ const OURS: &[(&str, &[&str])] = &[
     ("warren-dns", &["warren-core"]),
     ("warren-proxy", &["warren-core", "warren-wire", "warren-dns"]),
     ("warren-raft", &["warren-core", "warren-wire"]),
-    ("warren-agent", &["warren-core", "warren-wire", "warren-drivers"]),
+    ("warren-agent", &["warren-core", "warren-copier", "warren-wire", "warren-drivers"]),
     (
         "warren-manager",
         &[
@@ -102,7 +103,7 @@ const QUARANTINED: &[(&str, &[&str])] = &[
     ("hickory-server", &["warren-dns"]),
     ("hickory-proto", &["warren-dns"]),
     ("hickory-resolver", &["warren-dns"]),
-    ("rmp-serde", &["warren-core"]),
+    ("rmp-serde", &["warren-core", "warren-copier"]),
     ("openraft", &["warren-raft"]),
     ("redb", &["warren-raft"]),
     ("sled", &["warren-raft"]),
