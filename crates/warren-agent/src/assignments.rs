@@ -157,6 +157,7 @@ pub(crate) mod tests {
             want,
             run: None,
             existing: Vec::new(),
+            copies: [].into(),
         }
     }
 

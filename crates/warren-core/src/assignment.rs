@@ -1,7 +1,7 @@
 //! Assignments: the tasks that a node must run.
 
 use crate::codec;
-use crate::id::{RevisionNumber, ServiceId, Slot, TaskId};
+use crate::id::{CopyId, RevisionNumber, ServiceId, Slot, TaskId};
 use crate::objects::node::Node;
 use crate::objects::run::Cause;
 use crate::objects::task::{Desired, Task};
@@ -57,6 +57,8 @@ pub struct Assignment {
     pub want: Want,
     /// Its volumes with data. If one is missing, the node must not create it, because it would be empty.
     pub existing: Vec<VolumeName>,
+    /// The copies to mount. Its other volumes are stored under their own names.
+    pub copies: BTreeMap<VolumeName, CopyId>,
     /// Whether its service has a [`Scope`](crate::traffic::Scope), which must be in effect before the task starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scoped: bool,
@@ -131,12 +133,13 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         address: task.address,
         want: want(task),
         existing: state.existing_volumes(task),
+        copies: state.mounted_copies(task),
         is_scoped: service.spec.network.is_scoped(),
         run: run.map(|run| RunTerms { timeout: run.timeout(), is_attached: run.attach.is_some() }),
     })
 }
 
-/// A digest of the task, revision, restart policy, checks, [`Want`] and existing volumes of all assignments. If the
+/// A digest of the task, revision, restart policy, checks, [`Want`] and volumes of all assignments. If the
 /// digests of manager and node differ, the two have diverged. The rest of an assignment never changes.
 ///
 /// It's the XOR of a SHA-256 per assignment, so that the leader can update it with [`toggle`]. That detects accidents,
@@ -161,6 +164,9 @@ pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
     hash_restart(&mut hash, &assignment.restart);
     hash.update(millis(assignment.healthy_deadline).to_le_bytes());
     hash.update(codec::encode(&assignment.smoke).unwrap_or_default());
+    for id in assignment.copies.values() {
+        hash.update(id.0.to_le_bytes());
+    }
     for name in &assignment.existing {
         hash.update(name.as_str());
         hash.update([0]);
@@ -237,6 +243,7 @@ mod tests {
             smoke: Default::default(),
             watches_mounts: false,
             existing: Vec::new(),
+            copies: [].into(),
         };
         (TaskId(id), assignment)
     }

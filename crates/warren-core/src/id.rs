@@ -1,4 +1,4 @@
-//! Typed IDs. [`crate::State::apply`] assigns all of them, except task-local names, from one counter. So two managers
+//! Typed IDs. [`crate::State::apply`] assigns all of them, except those of copies, from one counter. So two managers
 //! that apply the same entries agree on every ID, and no ID is ever used twice.
 
 use serde::{Deserialize, Serialize};
@@ -72,6 +72,32 @@ id!(
     /// The number of a revision within its service, from 1. Printed `v3`.
     RevisionNumber, u32, "v", "a version"
 );
+
+/// A copy of a volume, and the transfer that fills it. Printed as eight hex digits.
+///
+/// It's pseudorandom, because a cluster that was restored from a backup would count through the same numbers again, and
+/// find other data under them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct CopyId(pub u32);
+
+impl fmt::Display for CopyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}", self.0)
+    }
+}
+
+impl FromStr for CopyId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match u32::from_str_radix(text, 16).map(Self) {
+            Ok(id) if id.to_string() == text => Ok(id),
+            Ok(_) | Err(_) => Err(format!(
+                "{text:.20} is not the ID of a copy: `warren volume history` lists them"
+            )),
+        }
+    }
+}
 
 /// A place in a service that one task fills at a time, or two during a replacement. Slots are 1 to `replicas` for a
 /// replicated service, and the node's number for a global one.

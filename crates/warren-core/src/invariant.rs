@@ -24,6 +24,7 @@ pub fn check(state: &State) -> Result<(), Violation> {
     check_rollouts(state)?;
     check_tasks(state)?;
     check_files(state)?;
+    check_copies(state)?;
     check_nodes(state)
 }
 
@@ -129,6 +130,24 @@ fn check_files(state: &State) -> Result<(), Violation> {
         let mut files = kept.chain(queued).flat_map(|template| &template.files);
         let all_exist = files.all(|file| state.content(file).is_some());
         ensure(all_exist, "secrets and configs that a revision uses are kept", service.id)?;
+    }
+    Ok(())
+}
+
+/// Checks that no two records name the same data, since deleting one would destroy the other.
+fn check_copies(state: &State) -> Result<(), Violation> {
+    let mut locations = BTreeSet::new();
+    for copy in state.copies() {
+        let location = &copy.location;
+        let is_current = state.volume(&location.volume).is_some_and(|volume| {
+            volume.node == Some(copy.node) && volume.current.id() == location.storage.id()
+        });
+        ensure(!is_current, "a kept copy isn't the current one", location)?;
+        ensure(
+            locations.insert((copy.node, location.to_string())),
+            "a copy has one record",
+            location,
+        )?;
     }
     Ok(())
 }

@@ -4,7 +4,9 @@
 use crate::id::{Generation, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::service::Actor;
 use crate::objects::task::{StopReason, TaskPhase};
-use crate::objects::volume;
+use crate::objects::transfer::TransferKind;
+use crate::objects::volume::restore_advice;
+use crate::objects::volume_copy::EngineVolume;
 use crate::rollout::RolloutWait;
 use crate::scheduler::{Explain, Obstacle};
 use crate::spec::{Image, VolumeName};
@@ -119,10 +121,17 @@ pub enum WaitReason {
     },
     /// The node of the task's volume no longer has it, so its data has to be restored or given up.
     MissingVolume {
-        /// The volume.
-        name: VolumeName,
+        /// The volume's current copy.
+        location: EngineVolume,
         /// The name of the node that had its data.
         node: String,
+    },
+    /// The task's volume is about to switch to another copy.
+    Transfer {
+        /// The volume.
+        name: VolumeName,
+        /// Why it switches.
+        kind: TransferKind,
     },
     /// The slot's tasks have failed, and the next one starts later.
     BackOff {
@@ -241,7 +250,8 @@ impl fmt::Display for WaitReason {
             Self::Volume { name, node, obstacle } => {
                 write!(f, "volume {name} is on {node}{}", at_volume(name, node, obstacle))
             }
-            Self::MissingVolume { name, node } => f.write_str(&volume::restore_advice(name, node)),
+            Self::MissingVolume { location, node } => f.write_str(&restore_advice(location, node)),
+            Self::Transfer { name, kind } => write!(f, "waiting for the {kind} of volume {name}"),
             Self::BackOff { failures, last } => {
                 let times = counted(*failures, "time");
                 write!(f, "failed {times} in a row, last: {last}")
@@ -309,13 +319,18 @@ impl fmt::Display for WaitReason {
 fn at_volume(name: &VolumeName, node: &str, obstacle: &Obstacle) -> String {
     let empty = format!("`warren volume forget {name}` to start with an empty volume");
     if *obstacle == Obstacle::Down {
-        format!(", which is down. Wait for {node}, or run {empty}")
+        format!(
+            ", which is down. Wait for {node}, run `warren volume restore {name}` if another node has a snapshot, or \
+             run {empty}"
+        )
     } else if *obstacle == Obstacle::Draining {
-        format!(", which is draining. Run `warren node activate {node}`, or {empty}")
+        format!(
+            ", which is draining. Run `warren node activate {node}`, or `warren volume move {name} --to NODE`"
+        )
     } else if *obstacle == Obstacle::Removed {
         format!(
             ", which was removed from the cluster. If its machine has joined again, run `warren volume create {name} \
-             --node NODE`. If the data is lost, run {empty}"
+             --node NODE`. If the data is lost, run `warren volume restore {name}` for a snapshot, or {empty}"
         )
     } else {
         format!(

@@ -81,7 +81,8 @@ pub fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds since the Unix epoch on the leader's wall clock. Only calendars and certificates depend on it.
+/// Milliseconds since the Unix epoch on the leader's wall clock. Only calendars, certificates and copies of volumes
+/// depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 

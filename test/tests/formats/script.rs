@@ -14,6 +14,7 @@ use warren_core::feature_level::FeatureLevel;
 use warren_core::id::{
     Generation, HookCallId, LogIndex, NodeId, RevisionNumber, ServiceId, Slot, TaskId,
 };
+use warren_core::leader::transfers;
 use warren_core::objects::app::{self, AppChange, Condition, Member, Progress};
 use warren_core::objects::baseline::BaselineChange;
 use warren_core::objects::certificate::{AcmeAccount, CertificateChange};
@@ -30,7 +31,11 @@ use warren_core::objects::secret::{NewVersion, Resealed, StoredContent};
 use warren_core::objects::service::Actor;
 use warren_core::objects::source::{Declaration, SourceChange, SourceSettings};
 use warren_core::objects::task::{Incident, StopReason, TaskEnd, TaskPhase};
+use warren_core::objects::transfer::{
+    CopyReport, DataSource, TransferChange, TransferPhase, TransferRequest, TransferStep,
+};
 use warren_core::objects::volume::{VolumeChange, VolumeSize};
+use warren_core::objects::volume_copy::CopyChange;
 use warren_core::rollout::{Back, Phase, Transition};
 use warren_core::spec::{ClusterProxies, FileKind, FileVersion, Mode, ServiceSpec};
 use warren_core::time::{ClusterTime, WallTime};
@@ -48,6 +53,7 @@ pub(crate) fn run() -> (Vec<Entry>, State) {
     log.change_tokens();
     log.change_files();
     log.change_volumes(worker);
+    log.import_a_volume(worker);
     let (web, task) = log.deploy(worker, manager);
     log.run_a_job(worker);
     log.autoscale();
@@ -131,6 +137,22 @@ impl Log {
         for change in [VolumeChange::Created(Some(node)), VolumeChange::Measured { node, size }] {
             self.ok(ChangeVolume { name: parse("data"), change, by: ann() });
         }
+    }
+
+    fn import_a_volume(&mut self, from: NodeId) {
+        let source = DataSource::Directory("/srv/data".to_owned());
+        let request =
+            TransferRequest::Import { volume: parse("data"), from, source, accepts_loss: false };
+        let started = self.ok(ChangeTransfer { change: TransferChange::Start(request), by: ann() });
+        let Applied::Transfer(id) = started else { panic!("{started:?}") };
+
+        let report = CopyReport { sizes: vec![Bytes::from_mib(9)], pause: None };
+        self.ok(transfers::advance(id, TransferPhase::Queued, TransferStep::Begin));
+        self.ok(transfers::advance(id, TransferPhase::Copying, TransferStep::Copied(report)));
+        self.ok(transfers::advance(id, TransferPhase::Stopping, TransferStep::Stopped));
+
+        let id = self.state.copies().next().unwrap().id;
+        self.ok(ChangeCopy { volume: parse("data"), id, change: CopyChange::Remove, by: ann() });
     }
 
     fn deploy(&mut self, node: NodeId, other: NodeId) -> (ServiceId, TaskId) {

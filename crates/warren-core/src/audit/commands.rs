@@ -6,7 +6,7 @@
 
 use super::AuditAction;
 use crate::command::{Command, RolloutAction};
-use crate::id::ServiceId;
+use crate::id::{CopyId, ServiceId};
 use crate::objects::app::{self, AppChange};
 use crate::objects::certificate::CertificateChange;
 use crate::objects::node::Availability;
@@ -17,9 +17,11 @@ use crate::objects::scaling::ScaleChange;
 use crate::objects::secret::NewVersion;
 use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
+use crate::objects::transfer::{TransferChange, TransferRequest};
 use crate::objects::volume::VolumeChange;
+use crate::objects::volume_copy::CopyChange;
 use crate::rollout::{Back, Promotion, Rollout, Transition};
-use crate::spec::{Advance, AppName, FileVersion, ServiceName, ServiceSpec};
+use crate::spec::{Advance, AppName, FileVersion, ServiceName, ServiceSpec, VolumeName};
 use crate::state::State;
 use crate::units::Weight;
 
@@ -218,10 +220,9 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::CreateFile { file, .. } => of_file(file, "create"),
         Command::UpdateFile { file, version } => of_file_update(file, *version),
         Command::RemoveFile { kind, name, by } => AuditAction::new(by, format!("{kind} rm"), name),
-        Command::ChangeVolume { change: VolumeChange::Measured { .. }, .. } => return None,
-        Command::ChangeVolume { name, change, by } => {
-            AuditAction::new(by, format!("volume {}", change.verb()), name)
-        }
+        Command::ChangeVolume { name, change, by } => return of_volume(name, *change, by),
+        Command::ChangeCopy { volume, id, change, by } => return of_copy(volume, *id, *change, by),
+        Command::ChangeTransfer { change, by } => return of_transfer(change, by),
         Command::ChangeCertificate(CertificateChange::Requested { host, by }) => {
             AuditAction::new(by, "certificate renew", host)
         }
@@ -447,5 +448,43 @@ fn of_app(name: &AppName, change: &AppChange, by: &Actor) -> Option<AuditAction>
             AuditAction::new(by, action, name).with(format!("services={}", services.len()))
         }
         AppChange::Remove => AuditAction::new(by, "app rm", name),
+    })
+}
+
+fn of_volume(name: &VolumeName, change: VolumeChange, by: &Actor) -> Option<AuditAction> {
+    let is_report = matches!(change, VolumeChange::Measured { .. });
+    (!is_report).then(|| AuditAction::new(by, format!("volume {}", change.verb()), name))
+}
+
+fn of_copy(volume: &VolumeName, id: CopyId, change: CopyChange, by: &Actor) -> Option<AuditAction> {
+    (change != CopyChange::Deleted)
+        .then(|| AuditAction::new(by, "volume rm", format!("{volume}@{id}")))
+}
+
+fn of_transfer(change: &TransferChange, by: &Actor) -> Option<AuditAction> {
+    let request = match change {
+        TransferChange::Start(request) => request,
+        TransferChange::Cancel(volume) => {
+            return Some(AuditAction::new(by, "volume cancel", volume));
+        }
+        TransferChange::Advance { .. } => return None,
+    };
+
+    Some(match request {
+        TransferRequest::Snapshot { volumes, .. } => {
+            let names: Vec<_> = volumes.iter().map(VolumeName::as_str).collect();
+            AuditAction::new(by, "volume snapshot", names.join(", "))
+        }
+        TransferRequest::Restore { volume, copy, new_name, .. } => {
+            AuditAction::new(by, "volume restore", new_name.as_ref().unwrap_or(volume))
+                .with(format!("from={volume}@{copy}"))
+        }
+        TransferRequest::Import { volume, from, source, .. } => {
+            AuditAction::new(by, "volume import", volume)
+                .with(format!("node={from}{}", quoted("from", &source.to_string())))
+        }
+        TransferRequest::Move { volume, to, .. } => {
+            AuditAction::new(by, "volume move", volume).with(format!("to={to}"))
+        }
     })
 }

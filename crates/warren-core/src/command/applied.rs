@@ -1,6 +1,6 @@
 //! The results of commands that succeeded.
 
-use crate::id::{Generation, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId};
+use crate::id::{CopyId, Generation, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId};
 use crate::objects::node::Node;
 use crate::objects::secret::StoredFile;
 use crate::objects::service::{Actor, Freeze, Service};
@@ -59,6 +59,8 @@ pub enum Applied {
         /// The ID that its own rollout will have.
         rollout: RolloutId,
     },
+    /// A transfer was started or changed.
+    Transfer(CopyId),
     /// A run was created.
     Run {
         /// Its service.
@@ -99,6 +101,7 @@ impl Applied {
             | Self::File { .. }
             | Self::Freeze { .. }
             | Self::Revoked(_)
+            | Self::Transfer(_)
             | Self::Run { .. }
             | Self::Release { .. }
             | Self::Tasks(_) => None,

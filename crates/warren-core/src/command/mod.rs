@@ -17,7 +17,7 @@ pub use witnessed::Witnessed;
 
 use crate::feature_level::FeatureLevel;
 use crate::id::{
-    Generation, HookCallId, LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId,
+    CopyId, Generation, HookCallId, LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId,
 };
 use crate::objects::app::AppChange;
 use crate::objects::baseline::BaselineChange;
@@ -31,7 +31,9 @@ use crate::objects::scaling::ScaleChange;
 use crate::objects::secret::{NewVersion, Resealed};
 use crate::objects::service::{Actor, Freeze};
 use crate::objects::task::StopReason;
+use crate::objects::transfer::TransferChange;
 use crate::objects::volume::VolumeChange;
+use crate::objects::volume_copy::CopyChange;
 use crate::rollout::{Back, Transition};
 use crate::spec::{
     AnalysisTemplate, AppName, FileKind, FileName, FileVersion, Image, LabelKey, MetricName,
@@ -467,6 +469,24 @@ pub enum Command {
         name: VolumeName,
         /// The change.
         change: VolumeChange,
+        /// Who sent the command.
+        by: Actor,
+    },
+    /// Removes a copy of a volume.
+    ChangeCopy {
+        /// The volume.
+        volume: VolumeName,
+        /// The copy.
+        id: CopyId,
+        /// The change.
+        change: CopyChange,
+        /// Who sent the command.
+        by: Actor,
+    },
+    /// Starts or advances a snapshot, a restore, an import or a move.
+    ChangeTransfer {
+        /// The change.
+        change: TransferChange,
         /// Who sent the command.
         by: Actor,
     },

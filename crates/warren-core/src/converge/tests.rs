@@ -35,6 +35,7 @@ fn assignment(task: u64) -> Assignment {
         want: Want::Run,
         run: None,
         existing: Vec::new(),
+        copies: [].into(),
     }
 }
 

@@ -6,3 +6,4 @@ pub mod observer;
 mod past_requests;
 pub mod reconcile;
 pub mod schedules;
+pub mod transfers;

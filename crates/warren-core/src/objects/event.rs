@@ -7,6 +7,7 @@ use crate::objects::app::AppEvent;
 use crate::objects::node::{Availability, Role};
 use crate::objects::run::{Cause, RunEnd};
 use crate::objects::task::{Incident, StopReason, TaskPhase};
+use crate::objects::transfer::TransferKind;
 use crate::objects::volume::VolumeChange;
 use crate::rollout::RolloutEvent;
 use crate::spec::{
@@ -140,6 +141,17 @@ pub enum EventKind {
         by: Actor,
         /// What changed.
         change: VolumeChange,
+    },
+    /// A snapshot, a restore, an import or a move has ended.
+    Transfer {
+        /// The volume.
+        name: VolumeName,
+        /// Which of those it was.
+        kind: TransferKind,
+        /// The node for the new copy.
+        node: NodeId,
+        /// Why it has failed, if it has.
+        failure: Option<String>,
     },
     /// Something happened to the certificate of a hostname.
     Certificate {
@@ -490,6 +502,10 @@ impl EventKind {
                 write!(f, "volume {name} {}", change.text(host))?;
                 if by.is_person() { write!(f, " by {by}") } else { Ok(()) }
             }
+            Self::Transfer { name, kind, node, failure } => match failure {
+                Some(why) => write!(f, "{kind} of volume {name} failed: {why}"),
+                None => write!(f, "{kind} of volume {name} succeeded on {}", host(*node)),
+            },
             Self::Node { id, hostname, change } => write!(f, "node {hostname} ({id}) {change}"),
             Self::Certificate { host, change } => write!(f, "certificate for {host} {change}"),
             Self::AnalysisTemplate { name, by, change } => {

@@ -17,4 +17,6 @@ pub mod secret;
 pub mod service;
 pub mod source;
 pub mod task;
+pub mod transfer;
 pub mod volume;
+pub mod volume_copy;

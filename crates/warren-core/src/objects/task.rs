@@ -67,6 +67,9 @@ pub enum StopReason {
     /// Its node is being drained, and no other node has its volume.
     #[strum(serialize = "its volume stays on the draining node")]
     VolumeStays,
+    /// Its volume is about to switch to another copy.
+    #[strum(serialize = "its volume is being moved or replaced")]
+    VolumeSwitch,
     /// Somebody stopped its run.
     #[strum(serialize = "stopped on request")]
     Requested,

@@ -1,6 +1,7 @@
 //! Volumes: data that outlives tasks. A volume exists on one node only, so every task that mounts it runs there.
 
 use crate::id::NodeId;
+use crate::objects::volume_copy::{EngineVolume, Storage};
 use crate::spec::{AppName, ServiceName, VolumeName};
 use crate::time::WallTime;
 use crate::units::Bytes;
@@ -14,8 +15,10 @@ pub const VOLUMES_MAX: usize = 100_000;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Volume {
-    /// Its name, which is also its name in the node's runtime.
+    /// Its name.
     pub name: VolumeName,
+    /// The copy that tasks mount.
+    pub current: Storage,
     /// The node that has the data. Absent if every node can mount it, as with NFS.
     pub node: Option<NodeId>,
     /// The service whose task created it. Absent if a user did.
@@ -31,6 +34,14 @@ pub struct Volume {
     pub used: Option<WallTime>,
     /// How much data it has, as its node last reported. Absent if the node never did.
     pub size: Option<RecordedSize>,
+}
+
+impl Volume {
+    /// Where its current copy is on its node.
+    #[must_use]
+    pub fn location(&self) -> EngineVolume {
+        EngineVolume { volume: self.name.clone(), storage: self.current }
+    }
 }
 
 /// How much data a volume has, as its node has measured it.
@@ -72,11 +83,13 @@ pub fn missing_message(name: &VolumeName) -> String {
 
 /// Says that `node` no longer has a volume with data, and what to do.
 #[must_use]
-pub fn restore_advice(name: &VolumeName, node: &str) -> String {
+pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
+    let name = &location.volume;
     format!(
-        "volume {name} is missing on {node}. To restore its data, run `docker volume create --label warren.volume {name}` \
-         there, copy the data into the volume, and run `warren volume create {name} --node {node}`. To start \
-         with an empty volume, run `warren volume forget {name}`"
+        "volume {name} is missing on {node}. Run `warren volume restore {name}` if it has a snapshot, or `warren \
+         volume import {name} --node {node} --from DIRECTORY` with your own backup. If Docker has {location} again, \
+         run `warren volume create {name} --node {node}`. To start with an empty volume, run `warren volume forget \
+         {name}`"
     )
 }
 
@@ -88,7 +101,7 @@ pub enum VolumeChange {
     Created(Option<NodeId>),
     /// It exists on this node with data, although Warren didn't create it.
     Adopted(NodeId),
-    /// The cluster no longer knows where it is. The next task that mounts it creates a new one.
+    /// Its data is only kept as a copy. The next task that mounts it creates a new one.
     Forgotten,
     /// It was deleted from its node.
     Deleted,

@@ -19,6 +19,7 @@ mod slots;
 mod smoke;
 mod start;
 mod task_view;
+mod transfers;
 mod verify;
 mod wanted_slots;
 
@@ -77,6 +78,7 @@ pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
     for app in state.apps() {
         release::plan(&mut planner, app);
     }
+    transfers::plan(&mut planner);
     planner.plan
 }
 

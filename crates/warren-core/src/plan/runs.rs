@@ -79,6 +79,10 @@ fn choose_node<'a>(
     let revision = run.revision;
     let template = &run.template(&service.revisions.get(&revision)?.template);
 
+    if let Some(reason) = super::transfers::awaited_data(state, template, Slot::RUN) {
+        return Some(Err(reason));
+    }
+
     // A run works beside the service's tasks, so their limit per node doesn't apply.
     let constraints = service.spec.placement.constraints.clone();
     let placement = &Placement { constraints, ..Placement::default() };
@@ -95,10 +99,6 @@ fn choose_node<'a>(
     };
 
     let hostname = state.host(home);
-    if let Some((missing, _)) = volumes.iter().find(|(volume, _)| state.is_missing(volume)) {
-        return Some(Err(WaitReason::MissingVolume { name: missing.name.clone(), node: hostname }));
-    }
-
     let fits = match (volumes.iter().find(|(_, node)| *node != home), planner.node(home)) {
         (Some((away, _)), _) => Err(Obstacle::Volume(away.name.clone())),
         (None, None) => Err(Obstacle::Removed),

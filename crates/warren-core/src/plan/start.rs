@@ -173,15 +173,12 @@ impl<'a> SlotPlanner<'_, 'a> {
         others.map(|task| task.node).chain(placed).collect()
     }
 
-    /// The slots that need a new task and have all their volumes. The others wait for an operator.
+    /// The slots that need a new task and have all their volumes. The others wait for a transfer or an operator.
     fn without_missing_volumes(&mut self, template: &Template) -> Vec<Slot> {
         let state = self.planner.state;
         let mut slots = Vec::new();
         for slot in std::mem::take(&mut self.place) {
-            let mut volumes = template.volumes(slot).filter_map(|name| state.volume(&name));
-            if let Some(volume) = volumes.find(|volume| state.is_missing(volume)) {
-                let node = volume.node.map(|node| state.host(node)).unwrap_or_default();
-                let reason = WaitReason::MissingVolume { name: volume.name.clone(), node };
+            if let Some(reason) = super::transfers::awaited_data(state, template, slot) {
                 self.wait(Some(slot), reason, None, None);
             } else {
                 slots.push(slot);

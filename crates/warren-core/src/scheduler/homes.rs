@@ -3,9 +3,10 @@
 //! An app whose data is on two nodes is down when either is, so its volumes stay together. Peers are the exception:
 //! they replicate their data in order to survive the loss of a node.
 
-use super::{Group, ImageFit, NodeSet, Presence, filter};
+use super::{Group, ImageFit, NodeSet, Obstacle, Presence, filter};
 use crate::id::{NodeId, RevisionNumber, ServiceId, Slot};
 use crate::objects::app::Member;
+use crate::objects::service::Service;
 use crate::observed::Observed;
 use crate::spec::{Mode, MountKind, VolumeName};
 use crate::state::State;
@@ -46,6 +47,72 @@ pub fn choose_homes(state: &State, observed: &Observed, members: &mut [Member]) 
             }
         }
     }
+}
+
+/// The nodes that a volume could move to, best first. Its tasks may not fit on all of them.
+#[must_use]
+pub fn rank_new_homes(state: &State, name: &VolumeName) -> Vec<NodeId> {
+    let Some(volume) = state.volume(name) else { return Vec::new() };
+
+    // Replicas and peers have the same image as the volume's own tasks.
+    let users: Vec<_> =
+        state.services().filter(|service| service.spec.template.may_mount(name)).collect();
+    let is_peer = |service: &Arc<Service>| {
+        let template = &service.spec.template;
+        template.writes_data()
+            && users
+                .iter()
+                .any(|user| user.app == service.app && user.spec.template.image == template.image)
+    };
+    let app_volumes =
+        state.volumes().filter(|other| other.app.is_some() && other.app == volume.app);
+    let app_homes: BTreeSet<_> = app_volumes.filter_map(|other| other.node).collect();
+
+    let others = state.nodes().filter(|node| node.is_open() && Some(node.id) != volume.node);
+    let mut nodes: Vec<_> = others.map(|node| node.id).collect();
+    nodes.sort_by_cached_key(|node| {
+        let tasks = || state.tasks_on(*node).filter(|task| task.is_live());
+
+        // In order of priority. The lowest wins.
+        let peers = tasks().filter(|task| state.service(task.service).is_some_and(is_peer)).count();
+        let lacks_data = !app_homes.contains(node);
+        (peers, lacks_data, tasks().count())
+    });
+    nodes
+}
+
+/// The first of some new tasks, given by their services, that doesn't fit on `node` after those before it.
+pub(crate) fn first_misfit<'s>(
+    state: &State,
+    node: NodeId,
+    tasks: &[&'s Service],
+) -> Option<(&'s Service, Obstacle)> {
+    let mut nodes = without_members(state, &[]);
+    let index = nodes.index_of(node)?;
+
+    for (position, service) in tasks.iter().enumerate() {
+        let spec = &service.spec;
+        let group = Group {
+            service: service.id,
+            revision: service.current,
+            template: &spec.template,
+            placement: &spec.placement,
+            image: ImageFit::new(state, &spec.template, &spec.placement),
+            near: BTreeSet::new(),
+        };
+
+        let existing =
+            state.tasks_of(service.id).filter(|task| task.is_wanted()).map(|task| task.node);
+        let arrived_count = tasks[..position].iter().filter(|other| other.id == service.id).count();
+        let occupied: Vec<_> = existing.chain(std::iter::repeat_n(node, arrived_count)).collect();
+        let presence = Presence::default().beside(occupied);
+
+        if let Some(obstacle) = filter::obstacle(&group, nodes.at(index), &presence) {
+            return Some((service, obstacle));
+        }
+        nodes.reserve(index, &spec.template);
+    }
+    None
 }
 
 /// The connected components of members and their volumes.

@@ -150,8 +150,8 @@ name!(
     /// The name of a volume of the runtime.
     VolumeName,
     "a volume name",
-    "1 to 63 of a-z, A-Z, 0-9, '_', '.' and '-', starting with a letter or digit",
-    is_file_name
+    "1 to 63 of a-z, A-Z, 0-9, '_', '.' and '-', starting with a letter or digit, and without '.copy_'",
+    is_volume_name
 );
 name!(
     /// The name of a secret or a config.
@@ -231,6 +231,9 @@ impl ServiceName {
 }
 
 impl VolumeName {
+    /// What the names of copies have in the container engine. No volume's name has it, so no task can mount a snapshot.
+    pub const COPY_INFIX: &str = ".copy_";
+
     /// The name of the per-task volume for `slot`, as in `data-2`.
     #[must_use]
     pub fn of_slot(&self, slot: Slot) -> Self {
@@ -312,6 +315,10 @@ fn is_digest(text: &str) -> bool {
             digits.len() == length && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
         })
     })
+}
+
+fn is_volume_name(text: &str) -> bool {
+    is_file_name(text) && !text.contains(VolumeName::COPY_INFIX)
 }
 
 fn is_file_name(text: &str) -> bool {

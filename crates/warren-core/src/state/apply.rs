@@ -87,6 +87,8 @@ impl State {
             UpdateFile { file, version } => self.update_file(now, file, version),
             RemoveFile { kind, name, by } => self.remove_file(now, kind, name, by),
             ChangeVolume { name, change, by } => self.change_volume(now, name, change, by),
+            ChangeCopy { volume, id, change, by: _ } => self.change_copy(now, &volume, id, change),
+            ChangeTransfer { change, by } => self.change_transfer(now, change, by),
             ChangeRuns { service, change } => self.change_runs(now, service, change),
             ChangeApp { name, change, by } => self.change_app(now, &name, change, by),
             Autoscale { service, change } => self.autoscale(now, service, change),
@@ -123,8 +125,8 @@ impl State {
             | CreateFile { .. } | UpdateFile { .. } | RemoveFile { .. } | ChangeVolume { .. }
             | ChangeLogin { .. } | ChangePolicy(_) | PushImage(_) | RemoveImage { .. }
             | ChangeRuns { .. } | ChangeApp { .. } | ChangeSource { .. } | ChangeCertificate(_)
-            | ChangeAnalysisTemplate { .. } | Autoscale { .. }
-            | ChangeBaseline { .. } => Ok(Applied::Done),
+            | ChangeAnalysisTemplate { .. } | Autoscale { .. } | ChangeCopy { .. }
+            | ChangeTransfer { .. } | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
             UpdateService { service, expect, spec, by, cause, freeze_override } => {
                 self.update_service(now, service, expect, *spec, by, cause, freeze_override)

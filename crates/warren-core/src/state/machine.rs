@@ -128,6 +128,12 @@ impl State {
         self.stored.nodes.get(&id)
     }
 
+    /// Whether a node belongs to the cluster, and isn't down.
+    #[must_use]
+    pub fn is_up(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.up)
+    }
+
     /// The hostname of a node, or its ID if the node was removed.
     #[must_use]
     pub fn host(&self, id: NodeId) -> String {

@@ -48,6 +48,7 @@ mod sources;
 mod stored;
 mod stranded;
 mod tasks;
+mod transfers;
 mod virtual_addresses;
 mod volumes;
 

@@ -167,6 +167,14 @@ impl State {
     /// Ends the probations in an app, because `cause` begins.
     pub(super) fn end_probations(&mut self, now: Now, app: &AppName, cause: &str) {
         for id in self.probations_in(app) {
+            self.end_probation(now, id, cause);
+        }
+    }
+
+    /// The same for one service, if it's on probation.
+    pub(super) fn end_probation(&mut self, now: Now, id: ServiceId, cause: &str) {
+        let rollout = self.service(id).and_then(|service| service.rollout.as_ref());
+        if rollout.is_some_and(|rollout| rollout.phase == Phase::Probation) {
             let reason = format!("{PROBATION_CUT_SHORT} by {cause}");
             self.end_rollout(now, id, Outcome::Completed, reason, &Actor::warren());
         }

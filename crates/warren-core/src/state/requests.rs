@@ -57,6 +57,7 @@ impl State {
             | Applied::Service { .. }
             | Applied::Freeze { .. }
             | Applied::Revoked(_)
+            | Applied::Transfer(_)
             | Applied::Run { .. }
             | Applied::Release { .. }
             | Applied::Tasks(_)

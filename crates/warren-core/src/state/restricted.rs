@@ -24,6 +24,14 @@ impl State {
                 || event.kind.service().is_some_and(|id| services.contains_key(&id))
         };
 
+        let mut copies: OrdMap<_, Vec<_>> = OrdMap::new();
+        for copy in self.copies().filter(|copy| is_in_scope(copy.owner.app.as_ref())) {
+            copies.entry(copy.location.volume.clone()).or_default().push(copy.clone());
+        }
+        let transfers = filtered(&all.transfers, |_, transfer| {
+            transfer.items.iter().all(|item| is_in_scope(item.owner.app.as_ref()))
+        });
+
         Self::from(Stored {
             applied: all.applied,
             time: all.time,
@@ -42,6 +50,8 @@ impl State {
             events: self.events().filter(is_visible).cloned().collect(),
             tasks: tasks.map(|task| (task.id, Arc::clone(task))).collect(),
             services,
+            copies,
+            transfers,
             ..Stored::default()
         })
     }

@@ -4,7 +4,7 @@ use super::address_allocator::Allocator;
 use super::cluster::Cluster;
 use super::request_results::RequestResults;
 use crate::audit::AuditLog;
-use crate::id::{HookCallId, LogIndex, NodeId, ServiceId, TaskId};
+use crate::id::{CopyId, HookCallId, LogIndex, NodeId, ServiceId, TaskId};
 use crate::objects::app::App;
 use crate::objects::certificate::{AcmeAccount, HostCertificate};
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
@@ -18,7 +18,9 @@ use crate::objects::secret::StoredFile;
 use crate::objects::service::{Freeze, Service};
 use crate::objects::source::Source;
 use crate::objects::task::Task;
+use crate::objects::transfer::Transfer;
 use crate::objects::volume::Volume;
+use crate::objects::volume_copy::VolumeCopy;
 use crate::spec::{
     AnalysisTemplate, AppName, ClusterName, ClusterProxies, FileKind, FileName, MetricName,
     PinnedImage, RoleName, RouteHost, VolumeName,
@@ -59,6 +61,10 @@ pub(super) struct Stored {
     pub(super) outcomes: RequestResults,
     /// The volumes.
     pub(super) volumes: OrdMap<VolumeName, Arc<Volume>>,
+    /// The copies that tasks don't mount, oldest first. No list is empty.
+    pub(super) copies: OrdMap<VolumeName, Vec<VolumeCopy>>,
+    /// The active transfers, and the last that have ended.
+    pub(super) transfers: OrdMap<CopyId, Arc<Transfer>>,
     /// The certificates of hostnames, and the account at their ACME server.
     pub(super) certificates: Certificates,
     /// The allocator for virtual addresses.

@@ -73,12 +73,14 @@ impl Api {
     }
 }
 
-/// The volumes that `members` mount but the cluster doesn't have yet, sorted by name.
+/// The volumes that `members` mount but the cluster doesn't have yet, sorted by name. Data that a user has given
+/// up is known as a copy, and doesn't count.
 fn new_volumes(state: &State, members: &[Member]) -> Vec<String> {
     let mut names = BTreeSet::new();
     for mount in members.iter().flat_map(|member| &member.spec.template.mounts) {
         if let MountKind::Volume(name) = &mount.kind
             && state.volume(name).is_none()
+            && state.named_copies(name).next().is_none()
         {
             names.insert(name.to_string());
         }

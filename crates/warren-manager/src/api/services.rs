@@ -496,6 +496,7 @@ fn update_response(
         | Applied::File { .. }
         | Applied::Freeze { .. }
         | Applied::Revoked(_)
+        | Applied::Transfer(_)
         | Applied::Run { .. }
         | Applied::Release { .. }
         | Applied::Tasks(_)

@@ -386,6 +386,7 @@ fn is_printed(event: &Event) -> bool {
         | EventKind::Freeze { .. }
         | EventKind::File { .. }
         | EventKind::Volume { .. }
+        | EventKind::Transfer { .. }
         | EventKind::Certificate { .. }
         | EventKind::App { .. }
         | EventKind::AnalysisTemplate { .. } => true,
@@ -404,6 +405,7 @@ fn describe_result(applied: &Applied) -> String {
         | Applied::File { .. }
         | Applied::Freeze { .. }
         | Applied::Revoked(_)
+        | Applied::Transfer(_)
         | Applied::Tasks(_)
         | Applied::Run { .. }
         | Applied::Release { .. }

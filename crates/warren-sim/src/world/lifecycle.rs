@@ -107,7 +107,8 @@ impl World {
         let checked = self.check_entry(&before, &command, result.as_ref().err());
         self.expect(checked);
         if result.is_ok() {
-            self.forget_data(&command);
+            let checked = self.track_data(&command);
+            self.expect(checked);
             self.conversions.note(&command);
         }
         result

@@ -1,9 +1,15 @@
 //! Random histories of services with volumes: nodes are lost and return, and operators abandon data.
 
 use crate::history::{self, Op, by, one_of, perform, secs};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_core::command::Command;
+use warren_core::leader::transfers;
+use warren_core::objects::transfer::{
+    CopyReport, TransferChange, TransferKind, TransferPhase, TransferRequest, TransferStep,
+};
 use warren_core::objects::volume::VolumeChange;
+use warren_core::objects::volume_copy::CopyChange;
 use warren_core::report::WaitReason;
 use warren_core::spec::{Mount, MountKind, Quantity, UpdateSettings, VolumeName};
 use warren_core::split_mix::SplitMix;
@@ -111,4 +117,109 @@ fn no_task_starts_without_its_data_unless_it_was_forgotten() {
         assert_eq!(history::settle(&mut cluster), Ok(()), "in the history of {seed}");
     }
     assert!(waited > 0, "no history lost the node of a volume");
+}
+
+/// A user starts or cancels a transfer, or removes a copy. Many of these are refused.
+fn use_copies(cluster: &mut Cluster, rng: &mut SplitMix) {
+    let state = cluster.state();
+    let nodes: Vec<_> = state.nodes().map(|node| node.id).collect();
+    let copies: Vec<_> = state.copies().cloned().collect();
+    let names = names(cluster);
+    if names.is_empty() {
+        return;
+    }
+
+    let volume = one_of(rng, &names);
+    let to = one_of(rng, &nodes);
+    let copy = (!copies.is_empty()).then(|| one_of(rng, &copies));
+    let change = match (rng.between(0, 7), copy) {
+        (0, Some(copy)) => {
+            let volume = copy.location.volume;
+            return cluster.submit(Command::ChangeCopy {
+                volume,
+                id: copy.id,
+                change: CopyChange::Remove,
+                by: by(),
+            });
+        }
+        (1 | 2, Some(copy)) => TransferChange::Start(TransferRequest::Restore {
+            volume: copy.location.volume,
+            copy: copy.id,
+            new_name: None,
+            to: None,
+            accepts_loss: rng.one_in(2),
+        }),
+        (3, _) => TransferChange::Cancel(volume),
+        (4 | 5, _) => {
+            TransferChange::Start(TransferRequest::Move { volume, to, max_downtime: secs(20) })
+        }
+        _ => TransferChange::Start(TransferRequest::Snapshot {
+            volumes: [volume].into(),
+            to: Some(to),
+            max_pause: secs(30),
+        }),
+    };
+    cluster.submit(Command::ChangeTransfer { change, by: by() });
+}
+
+/// Reports the next step of each transfer, as the leader would for its nodes.
+fn report_copying(cluster: &mut Cluster, rng: &mut SplitMix) {
+    let active: Vec<_> = cluster.state().active_transfers().cloned().collect();
+    for transfer in active {
+        let step = match transfer.phase {
+            _ if rng.one_in(10) => TransferStep::Fail("the disk is full".to_owned()),
+            TransferPhase::Queued => TransferStep::Begin,
+            TransferPhase::Stopping => continue,
+            TransferPhase::Copying if transfer.kind == TransferKind::Move => TransferStep::CaughtUp,
+            _ => TransferStep::Copied(CopyReport::default()),
+        };
+        cluster.submit(transfers::advance(transfer.id, transfer.phase, step));
+    }
+}
+
+#[test]
+fn transfers_keep_the_current_data_whatever_fails() {
+    let mut outcomes = BTreeSet::new();
+    for seed in 1..=HISTORIES {
+        let mut rng = SplitMix::new(seed ^ 0xc0b1);
+        let mut cluster = Cluster::with_managers(one_of(&mut rng, &[1, 3]), 3, seed);
+        cluster.submit(create(&mut rng));
+        cluster.advance(secs(20));
+
+        let mut ids = BTreeSet::new();
+        for _ in 0..40 {
+            match rng.between(0, 7) {
+                0 => happen(&mut cluster, &mut rng),
+                1..4 => use_copies(&mut cluster, &mut rng),
+                _ => report_copying(&mut cluster, &mut rng),
+            }
+            cluster.advance(rng.span(10, 4_000));
+            ids.extend(cluster.state().active_transfers().map(|transfer| transfer.id));
+        }
+
+        // Nobody is copying any longer, so what's left ends as it would under a new leader.
+        cluster.heal();
+        cluster.advance(secs(30));
+        report_copying(&mut cluster, &mut rng);
+        cluster.advance(secs(5));
+        for command in transfers::fail_orphans(cluster.state(), &BTreeSet::new()) {
+            cluster.submit(command);
+        }
+
+        // A failed restore of a forgotten volume leaves it missing, until the user gives up again. Such a record
+        // has no service. Forgetting the others too would hide a loss of their data.
+        cluster.advance(secs(60));
+        for name in names(&cluster) {
+            if cluster.state().volume(&name).is_some_and(|volume| volume.service.is_none()) {
+                forget(&mut cluster, name);
+            }
+        }
+        assert_eq!(history::settle(&mut cluster), Ok(()), "in the history of {seed}");
+        assert_eq!(cluster.state().active_transfers().count(), 0, "in the history of {seed}");
+
+        for transfer in ids.into_iter().filter_map(|id| cluster.state().transfer(id)) {
+            outcomes.insert(format!("{} {:?}", transfer.kind, transfer.phase));
+        }
+    }
+    assert_eq!(outcomes.len(), 6, "each kind has succeeded and failed: {outcomes:?}");
 }

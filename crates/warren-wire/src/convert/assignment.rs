@@ -2,9 +2,10 @@
 
 use super::{decode, each, encode, text, variant};
 use crate::internal;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_core::assignment::{Assignment, Assignments};
-use warren_core::id::{RevisionNumber, Slot};
+use warren_core::id::{CopyId, RevisionNumber, Slot};
 use warren_core::spec::FieldError;
 use warren_core::time::millis;
 
@@ -14,6 +15,11 @@ use warren_core::time::millis;
 /// The first invalid field.
 pub fn parse(assignment: internal::TaskAssignment) -> Result<Assignment, FieldError> {
     let existing = assignment.existing_volumes.iter().map(|name| text("existing_volumes", name));
+    let mut copies = BTreeMap::new();
+    for (name, id) in &assignment.copies {
+        copies.insert(text("copies", name)?, CopyId(*id));
+    }
+
     Ok(Assignment {
         task: text("task_id", &assignment.task_id)?,
         service: text("service_id", &assignment.service_id)?,
@@ -29,6 +35,7 @@ pub fn parse(assignment: internal::TaskAssignment) -> Result<Assignment, FieldEr
         is_scoped: assignment.is_scoped,
         watches_mounts: assignment.watches_mounts,
         existing: existing.collect::<Result<_, _>>()?,
+        copies,
         run: assignment.run.map(|run| decode("run", &run)).transpose()?,
     })
 }
@@ -59,6 +66,7 @@ pub fn render(assignment: &Assignment) -> internal::TaskAssignment {
         run: assignment.run.as_ref().map(encode),
         is_scoped: assignment.is_scoped,
         watches_mounts: assignment.watches_mounts,
+        copies: assignment.copies.iter().map(|(name, id)| (name.to_string(), id.0)).collect(),
         existing_volumes: assignment.existing.iter().map(ToString::to_string).collect(),
     }
 }

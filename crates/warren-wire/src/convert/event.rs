@@ -39,6 +39,10 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
         EventKind::Volume { name, change, .. } => {
             ("volume", name.to_string(), volume_action(*change).to_owned())
         }
+        EventKind::Transfer { name, kind, failure, .. } => {
+            let outcome = if failure.is_some() { "failed" } else { "succeeded" };
+            ("volume", name.to_string(), format!("{kind}-{outcome}"))
+        }
         EventKind::Certificate { host, change, .. } => {
             ("certificate", host.to_string(), certificate_action(change).to_owned())
         }
@@ -73,6 +77,7 @@ fn service_name(kind: &EventKind) -> String {
         | EventKind::Node { .. }
         | EventKind::File { .. }
         | EventKind::Volume { .. }
+        | EventKind::Transfer { .. }
         | EventKind::Certificate { .. }
         | EventKind::App { .. }
         | EventKind::AnalysisTemplate { .. } => String::new(),

@@ -309,7 +309,7 @@ impl Sources<'_> {
             used_unix_ms: volume.used.map_or(0, |at| at.0),
             problem: match node {
                 Some(node) if self.state.is_missing(volume) => {
-                    volume::restore_advice(&volume.name, node.facts.hostname.as_str())
+                    volume::restore_advice(&volume.location(), node.facts.hostname.as_str())
                 }
                 Some(_) | None => String::new(),
             },

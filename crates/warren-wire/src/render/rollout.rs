@@ -339,6 +339,7 @@ fn rollout_wait(reason: &WaitReason) -> Option<&RolloutWait> {
         | WaitReason::NoNode { .. }
         | WaitReason::Volume { .. }
         | WaitReason::MissingVolume { .. }
+        | WaitReason::Transfer { .. }
         | WaitReason::BackOff { .. }
         | WaitReason::Starting { .. }
         | WaitReason::CutOff { .. }

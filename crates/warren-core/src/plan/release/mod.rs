@@ -123,11 +123,17 @@ impl<'a> ReleasePlanner<'_, 'a> {
         None
     }
 
-    /// Why the release must not begin anything new: a freeze, or a failure that somebody has to decide about. Neither
-    /// stops a rollback.
+    /// Why the release must not begin anything new: a transfer, a freeze, or a failure that somebody has to decide
+    /// about. None of them stops a rollback.
     fn reason_to_hold(&self) -> Option<String> {
         if self.release.restores.is_some() {
             return None;
+        }
+
+        if let Some(transfer) =
+            super::transfers::awaited_by_release(self.planner.state, &self.app.name)
+        {
+            return Some(transfer.to_string());
         }
 
         let changing =

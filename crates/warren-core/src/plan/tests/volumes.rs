@@ -108,20 +108,27 @@ fn a_task_waits_for_the_node_of_its_volume_and_says_what_to_do() {
     let (mut world, db, home) = database(1);
     let node = world.feed.state.host(world.nodes[home]);
     for (leave, back, why) in [
-        (Op::Down(home), Op::Up(home), format!("down. Wait for {node}, or run")),
+        (
+            Op::Down(home),
+            Op::Up(home),
+            format!(
+                "down. Wait for {node}, run `warren volume restore data` if another node has a snapshot, or run \
+                 `warren volume forget data` to start with an empty volume"
+            ),
+        ),
         (
             Op::Drain(home, None),
             Op::Activate(home),
-            format!("draining. Run `warren node activate {node}`, or"),
+            format!(
+                "draining. Run `warren node activate {node}`, or `warren volume move data --to NODE`"
+            ),
         ),
     ] {
         perform(&mut world, db, &leave);
         perform(&mut world, db, &Op::Rounds(100));
         let report = plan(&world.feed.state, &world.observed, world.now).report;
         let waits = report.services[&db].waits.iter().map(|wait| wait.reason.to_string());
-        let told = format!(
-            "volume data is on {node}, which is {why} `warren volume forget data` to start with an empty volume"
-        );
+        let told = format!("volume data is on {node}, which is {why}");
         assert_eq!(waits.collect::<Vec<_>>(), [told]);
         perform(&mut world, db, &back);
         world.settle();
@@ -152,7 +159,7 @@ fn task_with_missing_volume_waits_for_an_operator() {
         perform(&mut world, db, &Op::Rounds(100));
         let report = plan(&world.feed.state, &world.observed, world.now).report;
         let waits = report.services[&db].waits.iter().map(|wait| wait.reason.to_string());
-        let told = restore_advice(&named("data"), &world.feed.state.host(node));
+        let told = restore_advice(&named("data").into(), &world.feed.state.host(node));
         assert_eq!(waits.collect::<Vec<_>>(), [told]);
         let (name, by) = (named("data"), Actor::named("test"));
         world.apply(Command::ChangeVolume { name, change, by });

@@ -32,7 +32,9 @@ impl State {
             .filter(move |name| !self.is_mounted_outside(app, name))
     }
 
-    fn is_mounted_outside(&self, app: &AppName, volume: &VolumeName) -> bool {
+    /// Whether a service outside `app` mounts `volume`, now or after a rollback.
+    #[must_use]
+    pub fn is_mounted_outside(&self, app: &AppName, volume: &VolumeName) -> bool {
         let mut others = self.services().filter(|service| service.app.as_ref() != Some(app));
         others.any(|service| {
             service.revisions.values().any(|revision| revision.template.may_mount(volume))
@@ -56,6 +58,11 @@ impl State {
         let mounted =
             release.steps.iter().flat_map(|step| step.member.spec.template.volumes(Slot(1)));
         let (external, own): (Vec<_>, Vec<_>) = mounted.partition(|name| release.is_external(name));
+
+        // A restore or an import may be about to create the volume.
+        for name in external.iter().chain(&own).filter(|name| self.volume(name).is_none()) {
+            self.check_no_transfer(name)?;
+        }
 
         if let Some(name) = external.iter().find(|name| self.volume(name).is_none()) {
             return Err(Rejection::NotNow(format!(

@@ -1,15 +1,18 @@
 //! Records which node has the data of each volume.
 //!
 //! A volume belongs to a node from the entry that places the first task with it there. So no leader ever plans without
-//! knowing where it is. Only [`VolumeChange::Forgotten`] lets a task start elsewhere, without the data.
+//! knowing where it is. Only [`VolumeChange::Forgotten`] lets a task start without the data.
+
+mod copies;
 
 use super::{Now, State};
 use crate::command::{Applied, Placing, Rejection};
-use crate::id::{NodeId, ServiceId, Slot, TaskId};
+use crate::id::{CopyId, NodeId, ServiceId, Slot, TaskId};
 use crate::objects::event::EventKind;
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::Task;
 use crate::objects::volume::{RecordedSize, VOLUMES_MAX, Volume, VolumeChange};
+use crate::objects::volume_copy::{COPIES_MAX, CopyCause, Retention, Storage};
 use crate::scheduler::is_met;
 use crate::spec::{FieldError, Mode, MountKind, ServiceName, ServiceSpec, VolumeName};
 use std::collections::BTreeMap;
@@ -53,6 +56,16 @@ impl State {
                 .is_some_and(|volume| volume.node == Some(task.node) && volume.used.is_some())
         });
         names
+    }
+
+    /// The volumes of a task whose current copy isn't stored under their own name.
+    #[must_use]
+    pub fn mounted_copies(&self, task: &Task) -> BTreeMap<VolumeName, CopyId> {
+        let volumes = self.mounted(task).into_iter().filter_map(|name| self.volume(&name));
+
+        // An exited task may be on a node that its volume has left, and that node isn't told of later changes.
+        let local = volumes.filter(|volume| volume.node == Some(task.node));
+        local.filter_map(|volume| Some((volume.name.clone(), volume.current.id()?))).collect()
     }
 
     /// Whether the node of a volume has reported that the volume and its data are gone. No task starts there until an
@@ -117,8 +130,8 @@ impl State {
             named = format!("{named} and {more} more");
         }
         Err(Rejection::NotNow(format!(
-            "{} has the volumes {named}: save their data, then repeat the command with --force. Tasks that use them \
-             wait until you run `warren volume forget NAME`",
+            "{0} has the volumes {named}: move them with `warren node drain {0} --move-volumes`. If the node is lost, \
+             repeat the command with --force, and their tasks wait until you restore or forget them",
             self.host(node)
         )))
     }
@@ -129,6 +142,8 @@ impl State {
     /// There is no such volume, or a task uses it.
     pub fn unused_volume(&self, name: &VolumeName) -> Result<&Arc<Volume>, Rejection> {
         let volume = self.volume(name).ok_or_else(|| Rejection::NoVolume(name.clone()))?;
+        self.check_no_transfer(name)?;
+
         let Some(task) = self.users(volume).into_iter().next() else { return Ok(volume) };
         let service = self.service(task.service).map(|service| &service.spec.name);
         let service = service.map(ToString::to_string).unwrap_or_default();
@@ -209,7 +224,8 @@ impl State {
             if let Some(unmet) = constraints.iter().find(|constraint| !is_met(constraint, node)) {
                 let host = &node.facts.hostname;
                 let problem = format!(
-                    "volume {name} is on {host}, which {unmet} rules out. Volumes don't move, so keep it on {host}"
+                    "volume {name} is on {host}, which {unmet} rules out. Keep it there, or leave the constraint out \
+                     until you've run `warren volume move {name} --to NODE`"
                 );
                 return Err(FieldError::new("placement.constraints", problem));
             }
@@ -226,6 +242,10 @@ impl State {
         let mut new = BTreeMap::new();
         for placing in placements {
             for name in volumes_of(service, placing) {
+                if self.transfer_blocking(&name, placing.slot).is_some() {
+                    return Err(Rejection::Stale(format!("volume {name} is in a transfer")));
+                }
+
                 let home = match self.volume(&name) {
                     Some(volume) => volume.node.unwrap_or(placing.node),
                     None => *new.entry(name.clone()).or_insert(placing.node),
@@ -265,17 +285,21 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         match change {
-            VolumeChange::Created(node) => self.create_volume(now, &name, node, by)?,
+            VolumeChange::Created(node) => {
+                self.check_creation(&name, node)?;
+                self.create_volume(now, &name, node, by)?;
+            }
             VolumeChange::Adopted(node) => {
-                self.create_volume(now, &name, Some(node), by)?;
-                if let Some(volume) = self.stored.volumes.get_mut(&name) {
-                    let volume = Arc::make_mut(volume);
-                    volume.used = Some(now.wall);
-                    volume.app = None;
-                }
+                self.check_creation(&name, Some(node))?;
+                self.adopt_volume(now, &name, node, by)?;
             }
             VolumeChange::Forgotten | VolumeChange::Deleted => {
                 self.unused_volume(&name)?;
+                if change == VolumeChange::Forgotten {
+                    self.check_copy_count(&name, COPIES_MAX)?;
+                    self.retire_current(now, &name, CopyCause::Forgotten, Retention::Indefinite);
+                }
+
                 self.forget_missing(&name);
                 self.stored.volumes.remove(&name);
                 self.record(now, EventKind::Volume { name, by, change });
@@ -291,14 +315,9 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Creates a volume for a user. It may replace an unused one that is missing, or whose node is gone.
-    fn create_volume(
-        &mut self,
-        now: Now,
-        name: &VolumeName,
-        node: Option<NodeId>,
-        by: Actor,
-    ) -> Result<(), Rejection> {
+    /// Checks that a user may create a volume. It may replace an unused one that is missing, or whose node is gone.
+    fn check_creation(&self, name: &VolumeName, node: Option<NodeId>) -> Result<(), Rejection> {
+        self.check_no_transfer(name)?;
         if let Some(existing) = self.volume(name) {
             // Allow replacing the volume of a removed node: its machine may have joined again as another node.
             let has_home = existing.node.is_none_or(|home| self.node(home).is_some());
@@ -314,14 +333,59 @@ impl State {
         {
             return Err(Rejection::NoNode(node));
         }
+        Ok(())
+    }
+
+    fn create_volume(
+        &mut self,
+        now: Now,
+        name: &VolumeName,
+        node: Option<NodeId>,
+        by: Actor,
+    ) -> Result<(), Rejection> {
+        // The user may have prepared a Docker volume of this name, so only avoid that where it may be stale. A
+        // removed node's machine may have rejoined as this one.
+        let has_stale_data = |node| {
+            self.named_copies(name).any(|copy| copy.node == node || self.node(copy.node).is_none())
+        };
+        let current = match (node, self.volume(name)) {
+            (None, _) => Storage::Named,
+            // Only a user with the permission `host` may adopt, and that was on one node.
+            (Some(_), Some(known)) if known.current != Storage::Adopted || known.node == node => {
+                known.current
+            }
+            (Some(node), None) if has_stale_data(node) => Storage::Copy(self.new_copy_id(now)),
+            (Some(_), _) => Storage::Named,
+        };
+        self.reclaim(name, node, current)?;
 
         self.forget_missing(name);
-        self.add_volume(now, name, node, None, by);
+        self.add_volume(now, name, node, None, by).current = current;
+        Ok(())
+    }
+
+    fn adopt_volume(
+        &mut self,
+        now: Now,
+        name: &VolumeName,
+        node: NodeId,
+        by: Actor,
+    ) -> Result<(), Rejection> {
+        // After a switch, the data under the volume's own name is stale. The user means the current copy then.
+        let switched = self.volume(name).and_then(|known| known.current.id());
+        let current = switched.map_or(Storage::Adopted, Storage::Copy);
+        self.reclaim(name, Some(node), current)?;
+
+        self.forget_missing(name);
+        let volume = self.add_volume(now, name, Some(node), None, by);
+        volume.current = current;
+        volume.used = Some(now.wall);
+        volume.app = None;
         Ok(())
     }
 
     /// Drops the reports that a volume is missing, because an operator has resolved it.
-    fn forget_missing(&mut self, name: &VolumeName) {
+    pub(super) fn forget_missing(&mut self, name: &VolumeName) {
         let Some(volume) = self.volume(name) else { return };
         let ended: Vec<_> = self.ended_without(volume).collect();
         for task in ended {
@@ -336,18 +400,36 @@ impl State {
         node: Option<NodeId>,
         service: Option<ServiceName>,
         by: Actor,
-    ) {
+    ) -> &mut Volume {
         let name = name.clone();
         // If it was known before, its data must be on the new node.
         let used = self.volume(&name).and_then(|known| known.used);
         let app = service.as_ref().and_then(|service| self.owner_of_new_volume(service, &name));
         let app = app.or_else(|| self.volume(&name)?.app.clone());
 
-        let volume =
-            Volume { name: name.clone(), node, service, app, created: now.wall, used, size: None };
-        self.stored.volumes.insert(name.clone(), Arc::new(volume));
+        // A new volume must not find the data of a forgotten one. Any node may have that, since a machine that rejoins
+        // gets another ID.
+        let current = if self.named_copies(&name).next().is_some() {
+            Storage::Copy(self.new_copy_id(now))
+        } else {
+            Storage::Named
+        };
+
         let change = VolumeChange::Created(node);
-        self.record(now, EventKind::Volume { name, by, change });
+        self.record(now, EventKind::Volume { name: name.clone(), by, change });
+
+        let volume = Volume {
+            name: name.clone(),
+            current,
+            node,
+            service,
+            app,
+            created: now.wall,
+            used,
+            size: None,
+        };
+        self.stored.volumes.remove(&name);
+        Arc::make_mut(self.stored.volumes.entry(name).or_insert_with(|| Arc::new(volume)))
     }
 }
 

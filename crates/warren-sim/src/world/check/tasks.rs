@@ -59,6 +59,8 @@ impl World {
             | Command::UpdateFile { .. }
             | Command::RemoveFile { .. }
             | Command::ChangeVolume { .. }
+            | Command::ChangeCopy { .. }
+            | Command::ChangeTransfer { .. }
             | Command::ChangeRuns { .. }
             | Command::ChangeApp { .. }
             | Command::PushImage(_)

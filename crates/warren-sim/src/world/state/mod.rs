@@ -14,6 +14,6 @@ pub(crate) use container::{BehaviourFault, Change, Container};
 pub(crate) use conversions::Conversions;
 pub(crate) use requests::{PAGES, Page, PersistentClient, Requests, ResponseFault};
 pub(crate) use resolver::{Answers, Resolver};
-pub(crate) use volume::{DataState, Mounted, VolumeData};
+pub(crate) use volume::{DataState, Mounted, Place, VolumeData};
 pub(crate) use worker::{Job, Worker};
 pub(crate) use world::{LeaderView, MetricValues, Node, NodeEvent, TermStart, World};

@@ -80,6 +80,7 @@ proptest! {
             healthy_deadline: Duration::from_secs(30),
             smoke: Default::default(),
             watches_mounts: false,
+            copies: existing.iter().map(|name| (name.clone(), warren_core::id::CopyId(slot))).collect(),
             name, template, restart, address, want, existing,
         };
         prop_assert_eq!(assignment::parse(assignment::render(&assignment)), Ok(assignment));

@@ -1,0 +1,299 @@
+//! Transfers: each fills a new copy of some volumes, and then keeps it or switches to it (ADR-048). Nothing is
+//! overwritten, so a transfer that fails changes no data.
+
+use crate::id::{CopyId, NodeId};
+use crate::objects::actor::Actor;
+use crate::objects::volume_copy::{DataOwner, EngineVolume, Storage};
+use crate::spec::{ServiceName, VolumeName};
+use crate::time::ClusterTime;
+use crate::units::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+use strum::Display;
+
+/// The number of passes while tasks run. The first copies everything, and the second shows how long the last will take.
+pub const LIVE_PASSES: u32 = 2;
+/// The maximum number of volumes in a transfer, each of which takes file descriptors on its nodes.
+pub const ITEMS_MAX: usize = 64;
+
+/// One snapshot, restore, import or move.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Transfer {
+    /// Its ID, which the new copies get too.
+    pub id: CopyId,
+    /// What it's for.
+    pub kind: TransferKind,
+    /// What it copies. There is at least one item.
+    pub items: Vec<TransferItem>,
+    /// The node that has the data.
+    pub from: NodeId,
+    /// The node that gets the new copies.
+    pub to: NodeId,
+    /// How long tasks may be paused or stopped before it fails.
+    pub limit: Duration,
+    /// Whether it may replace a volume whose node is down, or separate it from the other volumes of its tasks.
+    pub accepts_loss: bool,
+    /// Who started it.
+    pub by: Actor,
+    /// How far it is.
+    pub phase: TransferPhase,
+    /// When it was queued, when it began to stop tasks, or when it ended.
+    pub since: ClusterTime,
+    /// The services whose tasks it has stopped, or whose volumes it has switched.
+    pub services: BTreeSet<ServiceName>,
+    /// What the nodes have reported about the complete copy.
+    pub report: CopyReport,
+    /// Why it has failed. Empty otherwise.
+    pub failure: String,
+    /// The copy with the data that a restore or an import has replaced.
+    pub replaced: Option<CopyId>,
+}
+
+/// What a transfer is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum TransferKind {
+    /// Keeps a copy of the volumes. Their writers are paused for the last pass.
+    Snapshot,
+    /// Switches a volume to the content of a kept copy.
+    Restore,
+    /// Switches a volume to other data of a node.
+    Import,
+    /// Switches volumes to a copy on another node. Their tasks are stopped for the last pass.
+    Move,
+}
+
+/// One volume of a transfer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransferItem {
+    /// What is read.
+    pub source: DataSource,
+    /// The volume that gets the new copy.
+    pub volume: VolumeName,
+    /// Who owns the new copy.
+    pub owner: DataOwner,
+    /// The last known size of the source.
+    pub size: Option<Bytes>,
+}
+
+/// Data on a node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DataSource {
+    /// A copy of one of the cluster's volumes.
+    Volume(EngineVolume),
+    /// The same, but no task is known to have used it, so the node creates it if it's missing.
+    UnusedVolume(EngineVolume),
+    /// Any volume of the container engine, by name.
+    ForeignVolume(String),
+    /// A directory, by its absolute path.
+    Directory(String),
+}
+
+impl fmt::Display for DataSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(volume) | Self::UnusedVolume(volume) => {
+                write!(f, "Docker volume {volume}")
+            }
+            Self::ForeignVolume(name) => write!(f, "Docker volume {name}"),
+            Self::Directory(path) => write!(f, "directory {path}"),
+        }
+    }
+}
+
+/// The progress of a transfer. It only moves down this list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TransferPhase {
+    /// It waits until its nodes have fewer transfers.
+    Queued,
+    /// The nodes are copying, and tasks run as usual.
+    Copying,
+    /// The tasks that mount the volumes are stopping.
+    Stopping,
+    /// They've exited, and a move makes its last pass.
+    Finishing,
+    /// The new copies are kept or current.
+    Succeeded,
+    /// No data has changed.
+    Failed,
+}
+
+/// What the nodes report about a complete copy.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopyReport {
+    /// The size of each item's data.
+    pub sizes: Vec<Bytes>,
+    /// How long tasks were paused, if any were.
+    pub pause: Option<Duration>,
+}
+
+/// A node's part in a transfer. With both sources and targets, it copies locally.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopyOrder {
+    /// The kind of the transfer.
+    pub kind: TransferKind,
+    /// What the node reads. Empty if it only receives.
+    pub sources: Vec<DataSource>,
+    /// What the node creates and fills. Empty if it only sends.
+    pub targets: Vec<EngineVolume>,
+    /// How long the last pass may hold up tasks.
+    pub limit: Duration,
+}
+
+/// What a user asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum TransferRequest {
+    /// A snapshot of some volumes of one node, which share a pause.
+    Snapshot {
+        /// The volumes.
+        volumes: BTreeSet<VolumeName>,
+        /// The node that keeps it. By default, their own.
+        to: Option<NodeId>,
+        /// How long tasks may be paused.
+        max_pause: Duration,
+    },
+    /// A restore of a kept copy.
+    Restore {
+        /// The volume that the copy is of.
+        volume: VolumeName,
+        /// The copy.
+        copy: CopyId,
+        /// A new volume to create, instead of replacing the data of `volume`.
+        new_name: Option<VolumeName>,
+        /// The volume's node afterwards. By default, its current one if that's up, or else that of the copy.
+        to: Option<NodeId>,
+        /// See [`Transfer::accepts_loss`].
+        accepts_loss: bool,
+    },
+    /// An import into a new or existing volume.
+    Import {
+        /// The volume. It stays on its node if it has one that's up, and otherwise belongs to `from`.
+        volume: VolumeName,
+        /// The node with the data.
+        from: NodeId,
+        /// The data.
+        source: DataSource,
+        /// See [`Transfer::accepts_loss`].
+        accepts_loss: bool,
+    },
+    /// A move of a volume, with all that tasks mount together with it.
+    Move {
+        /// The volume.
+        volume: VolumeName,
+        /// Its new node.
+        to: NodeId,
+        /// How long tasks may be stopped before the move is abandoned.
+        max_downtime: Duration,
+    },
+}
+
+/// A change of the cluster's transfers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum TransferChange {
+    /// A user starts one.
+    Start(TransferRequest),
+    /// A user abandons the one of this volume.
+    Cancel(VolumeName),
+    /// The leader moves one on.
+    Advance {
+        /// The transfer.
+        id: CopyId,
+        /// The phase that it must still be in.
+        from: TransferPhase,
+        /// How that phase has ended.
+        step: TransferStep,
+    },
+}
+
+/// How a phase of a transfer has ended.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TransferStep {
+    /// The leader is about to instruct the nodes.
+    Begin,
+    /// A move only lacks its last pass.
+    CaughtUp,
+    /// The new copies are complete and on disk.
+    Copied(CopyReport),
+    /// No task mounts the volumes any longer.
+    Stopped,
+    /// It can't go on, for this reason.
+    Fail(String),
+}
+
+impl Transfer {
+    /// Whether it hasn't ended.
+    #[must_use]
+    pub const fn is_active(&self) -> bool {
+        !matches!(self.phase, TransferPhase::Succeeded | TransferPhase::Failed)
+    }
+
+    /// Whether the new copies become current.
+    #[must_use]
+    pub fn switches(&self) -> bool {
+        self.kind != TransferKind::Snapshot
+    }
+
+    /// Whether the tasks of its volumes are down because of it.
+    #[must_use]
+    pub const fn is_in_downtime(&self) -> bool {
+        matches!(self.phase, TransferPhase::Stopping | TransferPhase::Finishing)
+    }
+
+    /// Whether it depends on open requests to its nodes, which end with the leader's term.
+    #[must_use]
+    pub fn is_streaming(&self) -> bool {
+        self.phase == TransferPhase::Copying
+            || (self.kind == TransferKind::Move && self.is_in_downtime())
+    }
+
+    /// The volumes that get a new copy.
+    pub fn volumes(&self) -> impl Iterator<Item = &VolumeName> {
+        self.items.iter().map(|item| &item.volume)
+    }
+
+    /// Where the new copy of `item` is.
+    #[must_use]
+    pub fn target(&self, item: &TransferItem) -> EngineVolume {
+        EngineVolume { volume: item.volume.clone(), storage: Storage::Copy(self.id) }
+    }
+
+    /// What `node` has to do.
+    #[must_use]
+    pub fn order_for(&self, node: NodeId) -> CopyOrder {
+        let mut order = CopyOrder {
+            kind: self.kind,
+            sources: Vec::new(),
+            targets: Vec::new(),
+            limit: self.limit,
+        };
+        for item in &self.items {
+            if node == self.from {
+                order.sources.push(item.source.clone());
+            }
+            if node == self.to {
+                order.targets.push(self.target(item));
+            }
+        }
+        order
+    }
+}
+
+impl TransferKind {
+    /// How many passes precede the last. The source of a restore or an import doesn't change, so it needs none.
+    #[must_use]
+    pub const fn live_passes(self) -> u32 {
+        match self {
+            Self::Snapshot | Self::Move => LIVE_PASSES,
+            Self::Restore | Self::Import => 0,
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Copies of volumes (ADR-048). Tasks mount a volume's current copy, and the others never change.
+
+use crate::id::{CopyId, NodeId};
+use crate::spec::{AppName, VolumeName};
+use crate::time::WallTime;
+use crate::units::Bytes;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::time::Duration;
+
+/// How many copies a volume may have before snapshots are refused.
+pub const SNAPSHOTS_MAX: usize = 32;
+/// The same for everything else, so that too many snapshots don't prevent a restore.
+pub const COPIES_MAX: usize = 2 * SNAPSHOTS_MAX;
+
+/// Where a node's container engine keeps one copy of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Storage {
+    /// Under the volume's own name, as Compose would.
+    #[default]
+    Named,
+    /// The same, but something else has created it, so it lacks Warren's label.
+    Adopted,
+    /// Under the name `VOLUME.copy_ID`.
+    Copy(CopyId),
+}
+
+impl Storage {
+    /// The ID in its name, if there is one.
+    #[must_use]
+    pub const fn id(self) -> Option<CopyId> {
+        if let Self::Copy(id) = self { Some(id) } else { None }
+    }
+}
+
+/// A volume of a container engine. It prints as its name there.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EngineVolume {
+    /// The volume that it's a copy of.
+    pub volume: VolumeName,
+    /// Which copy.
+    pub storage: Storage,
+}
+
+impl From<VolumeName> for EngineVolume {
+    fn from(volume: VolumeName) -> Self {
+        Self { volume, storage: Storage::Named }
+    }
+}
+
+impl fmt::Display for EngineVolume {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.storage {
+            Storage::Named | Storage::Adopted => self.volume.fmt(f),
+            Storage::Copy(id) => write!(f, "{}{}{id}", self.volume, VolumeName::COPY_INFIX),
+        }
+    }
+}
+
+/// A copy that tasks don't mount. It outlives its volume.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeCopy {
+    /// Its ID, which is unique among the copies of its volume.
+    pub id: CopyId,
+    /// The node that has it.
+    pub node: NodeId,
+    /// Where it is on that node.
+    pub location: EngineVolume,
+    /// Why it exists.
+    pub cause: CopyCause,
+    /// When it was recorded, by the leader's wall clock.
+    pub taken: WallTime,
+    /// Its size, if that's known.
+    pub size: Option<Bytes>,
+    /// How long tasks were paused for it, if any were.
+    pub pause: Option<Duration>,
+    /// Whose data it is.
+    pub owner: DataOwner,
+    /// How long it stays.
+    pub retention: Retention,
+}
+
+impl VolumeCopy {
+    /// Whether users can see and restore it.
+    #[must_use]
+    pub fn is_kept(&self) -> bool {
+        self.retention != Retention::Deleting
+    }
+}
+
+/// Whose data a copy is. Each copy records it, so that reusing a deleted volume's name grants nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataOwner {
+    /// The app that owned the volume.
+    pub app: Option<AppName>,
+    /// Whether a service with access to its node mounted it.
+    pub has_host_access: bool,
+}
+
+/// Why a copy exists.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CopyCause {
+    /// Somebody has asked for it.
+    Snapshot,
+    /// It was current until a restore or an import.
+    Replaced,
+    /// It was current until the volume moved to another node.
+    Moved,
+    /// It was current until somebody gave it up.
+    Forgotten,
+    /// A transfer has failed while filling it.
+    Incomplete,
+}
+
+/// How long a copy stays.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Retention {
+    /// Until somebody removes it.
+    Indefinite,
+    /// At least until this time. Waiting for a cluster time would make an idle leader write checkpoints all day.
+    Until(WallTime),
+    /// Until its node has deleted it. This is final.
+    Deleting,
+}
+
+/// A change of a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CopyChange {
+    /// A user removes it.
+    Remove,
+    /// Its retention has ended.
+    Expire,
+    /// Its node has deleted it, or has left the cluster.
+    Deleted,
+}

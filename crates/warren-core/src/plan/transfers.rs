@@ -1,0 +1,74 @@
+//! Ends the waits of transfers. [`crate::leader::transfers`] decides about the copying.
+
+use super::Planner;
+use crate::id::Slot;
+use crate::leader::transfers::advance;
+use crate::objects::transfer::{Transfer, TransferKind, TransferPhase, TransferStep};
+use crate::report::WaitReason;
+use crate::spec::{AppName, Template};
+use crate::state::State;
+use crate::units::Span;
+
+pub(super) fn plan(planner: &mut Planner<'_>) {
+    let state = planner.state;
+    for transfer in state.active_transfers() {
+        if let Some(step) = next_step(planner, transfer) {
+            planner.plan.commands.push(advance(transfer.id, transfer.phase, step));
+        }
+    }
+}
+
+/// What a new task in `slot` has to wait for before its volumes have their data.
+pub(super) fn awaited_data(state: &State, template: &Template, slot: Slot) -> Option<WaitReason> {
+    for name in template.volumes(slot) {
+        if let Some(transfer) = state.transfer_blocking(&name, slot) {
+            return Some(WaitReason::Transfer { name, kind: transfer.kind });
+        }
+        if let Some(volume) = state.volume(&name).filter(|volume| state.is_missing(volume)) {
+            let node = volume.node.map(|node| state.host(node)).unwrap_or_default();
+            return Some(WaitReason::MissingVolume { location: volume.location(), node });
+        }
+    }
+    None
+}
+
+/// The transfer that a release of `app` has to wait for, since it would be blamed for the pause or the downtime.
+pub(super) fn awaited_by_release(state: &State, app: &AppName) -> Option<WaitReason> {
+    for transfer in state.active_transfers() {
+        for name in transfer.volumes() {
+            if state.services_of(app).any(|service| service.spec.template.may_mount(name)) {
+                return Some(WaitReason::Transfer { name: name.clone(), kind: transfer.kind });
+            }
+        }
+    }
+    None
+}
+
+fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferStep> {
+    let state = planner.state;
+    for node in [transfer.from, transfer.to] {
+        if !state.is_up(node) {
+            return Some(TransferStep::Fail(format!("{} went down", state.host(node))));
+        }
+    }
+    if !transfer.is_in_downtime() {
+        return None;
+    }
+
+    let deadline = transfer.since.after(transfer.limit);
+    if deadline <= planner.now {
+        let limit = Span(transfer.limit);
+        return Some(TransferStep::Fail(if transfer.kind == TransferKind::Move {
+            format!(
+                "stopping the tasks and copying their last changes took more than {limit}: raise --max-downtime"
+            )
+        } else {
+            format!("the tasks didn't stop within {limit}")
+        }));
+    }
+    planner.wake(deadline);
+
+    let has_stopped =
+        transfer.phase == TransferPhase::Stopping && state.tasks_in_transfer(transfer).is_empty();
+    has_stopped.then_some(TransferStep::Stopped)
+}

@@ -1,0 +1,265 @@
+//! What must hold for a transfer to start, to stop tasks and to switch. Each error is a message for the user.
+
+use crate::id::{NodeId, Slot};
+use crate::objects::service::Service;
+use crate::objects::transfer::{ITEMS_MAX, Transfer, TransferKind};
+use crate::objects::volume::Volume;
+use crate::scheduler::first_misfit;
+use crate::spec::{Mode, Mount, MountKind, ServiceSpec, VolumeName};
+use crate::state::State;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A node has fewer addresses than this, so no more tasks can share a volume.
+const SLOTS_MAX: u32 = 256;
+
+impl State {
+    /// The services that mount a volume of the transfer.
+    #[must_use]
+    pub fn services_mounting(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
+        let mounts_any = |service: &&Arc<Service>| {
+            !service.deleting
+                && transfer.volumes().any(|name| service.spec.template.may_mount(name))
+        };
+        self.services().filter(mounts_any).cloned().collect()
+    }
+
+    /// Those services and the rest of their apps, which may fail while they're paused or down.
+    pub(crate) fn services_affected_by(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
+        let mounting = self.services_mounting(transfer);
+        let ids: BTreeSet<_> = mounting.iter().map(|service| service.id).collect();
+        let apps: BTreeSet<_> =
+            mounting.iter().filter_map(|service| service.app.as_ref()).collect();
+        let is_affected = |service: &&Arc<Service>| {
+            ids.contains(&service.id) || service.app.as_ref().is_some_and(|app| apps.contains(app))
+        };
+        self.services().filter(is_affected).cloned().collect()
+    }
+
+    /// A volume, and all on its node that are connected to it by tasks that mount several. The search ends once there
+    /// are too many for a transfer.
+    #[must_use]
+    pub fn linked_volumes(&self, name: &VolumeName) -> Vec<&Volume> {
+        let Some(first) = self.volume(name) else { return Vec::new() };
+        let mut linked = BTreeMap::from([(&first.name, &**first)]);
+        let mut unvisited = vec![&first.name];
+
+        while linked.len() <= ITEMS_MAX
+            && let Some(name) = unvisited.pop()
+        {
+            for volume in self.services().flat_map(|service| self.mounted_with(&service.spec, name))
+            {
+                if volume.node == first.node && linked.insert(&volume.name, volume).is_none() {
+                    unvisited.push(&volume.name);
+                }
+            }
+        }
+        linked.into_values().collect()
+    }
+
+    /// The existing volumes of the tasks that mount `volume`.
+    fn mounted_with(&self, spec: &ServiceSpec, volume: &VolumeName) -> Vec<&Volume> {
+        let slots = slots_with(spec, volume);
+        let mut volumes = Vec::new();
+        for mount in &spec.template.mounts {
+            // Stopping at the first missing volume bounds the work by what exists.
+            let count =
+                if matches!(mount.kind, MountKind::VolumePerTask(_)) { slots.len() } else { 1 };
+            let existing =
+                slots.iter().take(count).map_while(|slot| self.volume(&mount.kind.volume(*slot)?));
+            volumes.extend(existing.map(Arc::as_ref));
+        }
+        volumes
+    }
+
+    pub(super) fn check_transfer(&self, transfer: &Transfer) -> Result<(), String> {
+        self.check_can_copy(transfer.from)?;
+        self.check_can_copy(transfer.to)?;
+        self.check_undisturbed(transfer)?;
+        if transfer.switches() {
+            self.check_switch(transfer)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a snapshot or a move in the middle of a rollout, and any switch that would interrupt a run.
+    pub(super) fn check_undisturbed(&self, transfer: &Transfer) -> Result<(), String> {
+        for service in self.services_affected_by(transfer) {
+            let name = &service.spec.name;
+
+            // A restore or an import doesn't wait, because the rollout may never end without its data.
+            if matches!(transfer.kind, TransferKind::Snapshot | TransferKind::Move)
+                && let Some(rollout) = service.active_rollout()
+                && !rollout.is_stuck()
+                && !rollout.is_paused_by_failure()
+            {
+                return Err(format!(
+                    "{name} is in a rollout: wait for its end, and see `warren why {name}`"
+                ));
+            }
+
+            // A migration needs its database even if it doesn't mount the volume.
+            let is_in_release =
+                service.app.as_ref().and_then(|app| self.app(app).ok()?.active_release()).is_some();
+            if transfer.switches()
+                && is_in_release
+                && service.runs.live().any(|run| run.task.is_some())
+            {
+                return Err(format!("a release is running {name}: wait for its end"));
+            }
+        }
+
+        if transfer.switches()
+            && let Some(run) =
+                self.tasks_in_transfer(transfer).into_iter().find(|task| task.slot.is_run())
+            && let Some(service) = self.service(run.service)
+        {
+            return Err(format!(
+                "a run of {} is using the data: wait for its end",
+                service.spec.name
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_unmounted(&self, transfer: &Transfer) -> Result<(), String> {
+        match self.tasks_in_transfer(transfer).first() {
+            Some(task) => Err(format!("task {} is still using the data", task.id)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the tasks could start on the new copies, and that no data is left behind unawares.
+    pub(super) fn check_switch(&self, transfer: &Transfer) -> Result<(), String> {
+        self.check_can_copy(transfer.to)?;
+        let services = self.services_mounting(transfer);
+
+        for mount in services.iter().flat_map(|service| &service.spec.template.mounts) {
+            if !mount.driver_opts.is_empty()
+                && let Some(name) = transfer.volumes().find(|name| mount.kind.may_be(name))
+            {
+                return Err(format!(
+                    "volume {name} has driver_opts, and Warren only copies plain volumes"
+                ));
+            }
+        }
+
+        // Only a move has several volumes, and they're linked, so the first stands for all.
+        if let Some(name) = transfer.volumes().next()
+            && let Some(home) = self.volume(name).and_then(|volume| volume.node)
+            && home != transfer.to
+        {
+            self.check_departure(transfer, name, home)?;
+            if self.is_up(home) {
+                check_no_bind_mounts(&services)?;
+            }
+            self.check_arrival(transfer, &services)?;
+        }
+        Ok(())
+    }
+
+    fn check_departure(
+        &self,
+        transfer: &Transfer,
+        name: &VolumeName,
+        home: NodeId,
+    ) -> Result<(), String> {
+        if transfer.accepts_loss {
+            return Ok(());
+        }
+
+        let host = self.host(home);
+        if !self.is_up(home) {
+            if home == transfer.from {
+                return Err(format!("{host} is down"));
+            }
+            return Err(format!(
+                "volume {name} is on {host}, which is down, so you would lose every write since this copy was made, \
+                 and whatever its tasks keep in bind mounts. If {host} is only cut off, it still accepts writes: power \
+                 it off first. Then add --accept-loss"
+            ));
+        }
+
+        for other in self.linked_volumes(name) {
+            if !transfer.volumes().any(|moving| *moving == other.name) {
+                return Err(format!(
+                    "tasks mount volume {name} together with {}, which would stay on {host}: `warren volume move` \
+                     moves both. If {host} is broken, restore each with --accept-loss",
+                    other.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_arrival(&self, transfer: &Transfer, services: &[Arc<Service>]) -> Result<(), String> {
+        let mut arriving = Vec::new();
+        for service in services {
+            let spec = &service.spec;
+            if spec.mode == Mode::Global {
+                return Err(format!("{} is global, so its volumes stay on their nodes", spec.name));
+            }
+
+            let slots: BTreeSet<_> =
+                transfer.volumes().flat_map(|name| slots_with(spec, name)).collect();
+            arriving.extend(std::iter::repeat_n(&**service, slots.len()));
+        }
+
+        match first_misfit(self, transfer.to, &arriving) {
+            Some((service, obstacle)) => Err(format!(
+                "{} can't run on {}: {obstacle}",
+                service.spec.name,
+                self.host(transfer.to)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn check_can_copy(&self, id: NodeId) -> Result<(), String> {
+        let host = self.host(id);
+        match self.node(id) {
+            None => Err(format!("{host} was removed from the cluster")),
+            Some(node) if !node.up => Err(format!("{host} is down: see `warren node ls`")),
+            Some(node) if !node.facts.has_containers() => {
+                Err(format!("{host} has no Docker, which volumes need"))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+}
+
+fn check_no_bind_mounts(services: &[Arc<Service>]) -> Result<(), String> {
+    let is_left_behind =
+        |mount: &&Mount| matches!(mount.kind, MountKind::Bind(_)) && mount.holds_data();
+    for service in services {
+        if let Some(mount) = service.spec.template.mounts.iter().find(is_left_behind) {
+            return Err(format!(
+                "{} also writes to a directory of its node, at {}, which wouldn't move: make it a volume with \
+                 `warren volume import`",
+                service.spec.name, mount.target
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The slots whose tasks mount `volume`. A job, or a service without replicas, counts as having one slot.
+fn slots_with(spec: &ServiceSpec, volume: &VolumeName) -> Vec<Slot> {
+    if !spec.template.may_mount(volume) {
+        return Vec::new();
+    }
+
+    // A per-task volume may belong to a slot that's scaled away at the moment.
+    let own_slot = volume.as_str().rsplit('-').next().and_then(|last| last.parse().ok());
+    let is_shared = spec
+        .template
+        .mounts
+        .iter()
+        .any(|mount| matches!(&mount.kind, MountKind::Volume(name) if name == volume));
+    match own_slot {
+        Some(slot) if !is_shared => vec![Slot(slot)],
+        Some(_) | None => {
+            (1..=spec.mode.replicas().unwrap_or(1).clamp(1, SLOTS_MAX)).map(Slot).collect()
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! Moves transfers through their phases. One entry switches a volume, and only while no task mounts it.
+
+mod checks;
+mod start;
+
+use super::{Now, State};
+use crate::command::{Applied, Rejection};
+use crate::id::{CopyId, Slot};
+use crate::objects::event::EventKind;
+use crate::objects::service::Actor;
+use crate::objects::task::{StopReason, Task};
+use crate::objects::transfer::{
+    Transfer, TransferChange, TransferKind, TransferPhase, TransferStep,
+};
+use crate::objects::volume::{RecordedSize, VolumeSize};
+use crate::objects::volume_copy::{CopyCause, Retention, Storage, VolumeCopy};
+use crate::spec::VolumeName;
+use crate::time::{WallTime, millis};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the data stays on its old node after a move.
+const KEPT_AFTER_MOVE: Duration = Duration::from_hours(24);
+/// How many ended transfers are kept for the clients that follow them.
+const ENDED_KEPT: usize = 64;
+/// The maximum length of a failure, which may come from a node.
+const FAILURE_BYTES_MAX: usize = 1024;
+
+impl State {
+    /// An active or recent transfer.
+    #[must_use]
+    pub fn transfer(&self, id: CopyId) -> Option<&Arc<Transfer>> {
+        self.stored.transfers.get(&id)
+    }
+
+    /// The transfers that haven't ended.
+    pub fn active_transfers(&self) -> impl Iterator<Item = &Arc<Transfer>> {
+        self.stored.transfers.values().filter(|transfer| transfer.is_active())
+    }
+
+    /// The active transfer of a volume. There is at most one.
+    #[must_use]
+    pub fn transfer_of(&self, volume: &VolumeName) -> Option<&Arc<Transfer>> {
+        self.active_transfers().find(|transfer| transfer.volumes().any(|name| name == volume))
+    }
+
+    /// The transfer that a new task in `slot` has to wait for before it mounts `volume`.
+    #[must_use]
+    pub fn transfer_blocking(&self, volume: &VolumeName, slot: Slot) -> Option<&Arc<Transfer>> {
+        let transfer = self.transfer_of(volume).filter(|transfer| transfer.switches())?;
+
+        // The switch would cut a run short, and a volume without data is about to get some.
+        let has_data = self.volume(volume).is_some_and(|volume| volume.used.is_some());
+        (transfer.is_in_downtime() || slot.is_run() || !has_data).then_some(transfer)
+    }
+
+    /// The live tasks that mount the volumes of a transfer. One may be listed twice.
+    #[must_use]
+    pub fn tasks_in_transfer(&self, transfer: &Transfer) -> Vec<&Arc<Task>> {
+        let volumes = transfer.volumes().filter_map(|name| self.volume(name));
+        volumes.flat_map(|volume| self.users(volume)).collect()
+    }
+
+    pub(super) fn check_no_transfer(&self, volume: &VolumeName) -> Result<(), Rejection> {
+        let Some(transfer) = self.transfer_of(volume) else { return Ok(()) };
+        Err(Rejection::NotNow(format!(
+            "the {} of volume {volume} is in progress: wait for it, or run `warren volume cancel {volume}`",
+            transfer.kind
+        )))
+    }
+
+    pub(super) fn change_transfer(
+        &mut self,
+        now: Now,
+        change: TransferChange,
+        by: Actor,
+    ) -> Result<Applied, Rejection> {
+        let transfer = match change {
+            TransferChange::Start(request) => self.draft_transfer(now, request, by)?,
+            TransferChange::Cancel(volume) => {
+                let Some(active) = self.transfer_of(&volume) else {
+                    return Err(Rejection::NotNow(format!("nothing is copying volume {volume}")));
+                };
+                let mut transfer = Transfer::clone(active);
+                self.fail_transfer(now, &mut transfer, format!("{by} cancelled it"));
+                transfer
+            }
+            TransferChange::Advance { id, from, step } => {
+                let current = self
+                    .transfer(id)
+                    .filter(|transfer| transfer.is_active() && transfer.phase == from);
+                let Some(current) = current else {
+                    return Err(Rejection::Stale(format!("transfer {id} has moved on")));
+                };
+                let mut transfer = Transfer::clone(current);
+                if let Err(why) = self.advance_transfer(now, &mut transfer, step) {
+                    self.fail_transfer(now, &mut transfer, why);
+                }
+                transfer
+            }
+        };
+
+        let id = transfer.id;
+        self.stored.transfers.insert(id, Arc::new(transfer));
+        Ok(Applied::Transfer(id))
+    }
+
+    /// An error is the reason for the transfer to fail.
+    fn advance_transfer(
+        &mut self,
+        now: Now,
+        transfer: &mut Transfer,
+        step: TransferStep,
+    ) -> Result<(), String> {
+        use TransferKind::{Import, Move, Restore, Snapshot};
+        use TransferPhase::{Copying, Finishing, Queued, Stopping};
+
+        if let TransferStep::Copied(report) = &step {
+            transfer.report = report.clone();
+        }
+
+        match (transfer.kind, transfer.phase, step) {
+            (_, _, TransferStep::Fail(why)) => return Err(why),
+            (_, Queued, TransferStep::Begin) => transfer.phase = Copying,
+
+            (Snapshot, Copying, TransferStep::Copied(_)) => {
+                self.record_new_copies(now, transfer, CopyCause::Snapshot, Retention::Indefinite);
+                self.end_transfer(now, transfer, TransferPhase::Succeeded);
+            }
+
+            (Restore | Import, Copying, TransferStep::Copied(_)) => {
+                self.stop_users(now, transfer)?
+            }
+            (Restore | Import, Stopping, TransferStep::Stopped) => {
+                self.switch_volumes(now, transfer)?
+            }
+
+            (Move, Copying, TransferStep::CaughtUp) => self.stop_users(now, transfer)?,
+            (Move, Stopping, TransferStep::Stopped) => {
+                self.check_unmounted(transfer)?;
+                transfer.phase = Finishing;
+            }
+            (Move, Finishing, TransferStep::Copied(_)) => self.switch_volumes(now, transfer)?,
+
+            _ => return Err("a node has skipped a step".to_owned()),
+        }
+        Ok(())
+    }
+
+    /// Stops the tasks without draining them, since no other task can take their traffic.
+    fn stop_users(&mut self, now: Now, transfer: &mut Transfer) -> Result<(), String> {
+        // Copying may have taken hours.
+        self.check_undisturbed(transfer)?;
+        self.check_switch(transfer)?;
+
+        // A probation would blame its release for the downtime.
+        let cause = format!("`warren volume {}`", transfer.kind);
+        for service in self.services_affected_by(transfer) {
+            self.end_probation(now, service.id, &cause);
+        }
+
+        let mut task_ids = Vec::new();
+        for task in self.tasks_in_transfer(transfer) {
+            task_ids.push(task.id);
+            if let Some(service) = self.service(task.service) {
+                transfer.services.insert(service.spec.name.clone());
+            }
+        }
+        self.stop_tasks(now, &task_ids, StopReason::VolumeSwitch);
+
+        transfer.phase = TransferPhase::Stopping;
+        transfer.since = now.at;
+        Ok(())
+    }
+
+    /// Makes the new copies current, and keeps those that they replace.
+    fn switch_volumes(&mut self, now: Now, transfer: &mut Transfer) -> Result<(), String> {
+        self.check_unmounted(transfer)?;
+        self.check_switch(transfer)?;
+
+        let is_move = transfer.kind == TransferKind::Move;
+        for (index, item) in transfer.items.iter().enumerate() {
+            let name = &item.volume;
+            if self.volume(name).is_none() {
+                let volume =
+                    self.add_volume(now, name, Some(transfer.to), None, transfer.by.clone());
+                volume.app.clone_from(&item.owner.app);
+            } else if is_move {
+                self.retire_current(
+                    now,
+                    name,
+                    CopyCause::Moved,
+                    Retention::Until(WallTime(now.wall.0 + millis(KEPT_AFTER_MOVE))),
+                );
+            } else {
+                self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
+                if self
+                    .volume(name)
+                    .is_some_and(|volume| volume.used.is_some() && !self.is_missing(volume))
+                {
+                    transfer.replaced = self.copies_of(name).last().map(|copy| copy.id);
+                }
+            }
+            self.forget_missing(name);
+
+            let Some(volume) = self.stored.volumes.get_mut(name).map(Arc::make_mut) else {
+                continue;
+            };
+            volume.current = Storage::Copy(transfer.id);
+            volume.node = Some(transfer.to);
+            volume.size = transfer.report.sizes.get(index).map(|bytes| RecordedSize {
+                size: VolumeSize { bytes: *bytes, is_partial: false },
+                at: now.wall,
+            });
+            // It has data now, so its node must never create it again.
+            volume.used.get_or_insert(now.wall);
+        }
+
+        // Crashes on the old data are no reason to delay the start on the new.
+        for service in self.services_mounting(transfer) {
+            if let Ok(service) = self.service_mut(service.id) {
+                service.failures.clear();
+                transfer.services.insert(service.spec.name.clone());
+            }
+        }
+
+        self.end_transfer(now, transfer, TransferPhase::Succeeded);
+        Ok(())
+    }
+
+    fn fail_transfer(&mut self, now: Now, transfer: &mut Transfer, mut why: String) {
+        if transfer.phase != TransferPhase::Queued {
+            self.record_new_copies(now, transfer, CopyCause::Incomplete, Retention::Deleting);
+        }
+
+        if matches!(transfer.kind, TransferKind::Restore | TransferKind::Import) {
+            self.keep_tasks_waiting(now, transfer);
+        }
+
+        why.truncate(why.floor_char_boundary(FAILURE_BYTES_MAX));
+        transfer.failure = why;
+        self.end_transfer(now, transfer, TransferPhase::Failed);
+    }
+
+    /// Keeps the tasks that were waiting for a volume's first data from starting with an empty one. It gets a current
+    /// copy that doesn't exist, so they find it missing until a user tries again or forgets it.
+    fn keep_tasks_waiting(&mut self, now: Now, transfer: &Transfer) {
+        if self.services_mounting(transfer).is_empty()
+            || !self.tasks_in_transfer(transfer).is_empty()
+        {
+            return;
+        }
+
+        for item in &transfer.items {
+            let existing = self.volume(&item.volume);
+            if existing.is_some_and(|volume| volume.used.is_some()) {
+                continue;
+            }
+
+            let node = existing.and_then(|volume| volume.node).unwrap_or(transfer.to);
+            self.retire_current(now, &item.volume, CopyCause::Replaced, Retention::Indefinite);
+
+            let absent = Storage::Copy(self.new_copy_id(now));
+            let volume = self.add_volume(now, &item.volume, Some(node), None, transfer.by.clone());
+            volume.app.clone_from(&item.owner.app);
+            volume.current = absent;
+            volume.used = Some(now.wall);
+        }
+    }
+
+    fn record_new_copies(
+        &mut self,
+        now: Now,
+        transfer: &Transfer,
+        cause: CopyCause,
+        retention: Retention,
+    ) {
+        for (index, item) in transfer.items.iter().enumerate() {
+            self.add_copy(VolumeCopy {
+                id: transfer.id,
+                node: transfer.to,
+                location: transfer.target(item),
+                cause,
+                taken: now.wall,
+                size: transfer.report.sizes.get(index).copied(),
+                pause: transfer.report.pause,
+                owner: item.owner.clone(),
+                retention,
+            });
+        }
+    }
+
+    fn end_transfer(&mut self, now: Now, transfer: &mut Transfer, phase: TransferPhase) {
+        transfer.phase = phase;
+        transfer.since = now.at;
+
+        for name in transfer.volumes() {
+            let failure = (phase == TransferPhase::Failed).then(|| transfer.failure.clone());
+            self.record(
+                now,
+                EventKind::Transfer {
+                    name: name.clone(),
+                    kind: transfer.kind,
+                    node: transfer.to,
+                    failure,
+                },
+            );
+        }
+
+        let ended = self.stored.transfers.values().filter(|other| !other.is_active());
+        let ended: Vec<_> = ended.map(|other| (other.since, other.id)).collect();
+        if ended.len() >= ENDED_KEPT
+            && let Some((_, oldest)) = ended.iter().min()
+        {
+            self.stored.transfers.remove(oldest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,235 @@
+//! Tests of what transfers keep and refuse. The simulator interrupts them at random.
+
+use super::*;
+use crate::command::{Command, Placing, TaskEdge};
+use crate::id::{Generation, NodeId, RevisionNumber, ServiceId};
+use crate::leader::transfers::advance;
+use crate::objects::credentials::TokenScope;
+use crate::objects::task::TaskPhase;
+use crate::objects::transfer::{CopyReport, TransferRequest};
+use crate::objects::volume::VolumeChange;
+use crate::objects::volume_copy::CopyChange;
+use crate::spec::{Mount, MountKind};
+use crate::state::tests::Feed;
+
+fn data() -> VolumeName {
+    VolumeName::parse("data").unwrap()
+}
+
+fn by() -> Actor {
+    Actor::named("ann")
+}
+
+/// Two nodes, and a database that has run on the first.
+struct Site {
+    feed: Feed,
+    db: ServiceId,
+    old: NodeId,
+    new: NodeId,
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut feed = Feed::cluster();
+        let old = feed.node("old");
+        let new = feed.node("new");
+        let db = feed.create_with(MountKind::Volume(data()), "db", 1);
+        let mut site = Self { feed, db, old, new };
+        site.run_task(old).unwrap();
+        site
+    }
+
+    fn run_task(&mut self, node: NodeId) -> Result<Applied, Rejection> {
+        let placements = vec![Placing { slot: Slot(1), revision: RevisionNumber(1), node }];
+        self.feed.apply(Command::PlaceTasks {
+            service: self.db,
+            expect: Generation(1),
+            placements,
+        })?;
+
+        // The first rollout would exclude transfers.
+        self.feed.state.service_mut(self.db)?.rollout = None;
+        let task = self.feed.state.tasks_of(self.db).last().unwrap().id;
+        let edges = vec![TaskEdge { task, phase: TaskPhase::Completed, end: None }];
+        self.feed.apply(Command::ReportTasks { node, edges })
+    }
+
+    fn start(&mut self, request: TransferRequest) -> Result<CopyId, Rejection> {
+        let started = self
+            .feed
+            .apply(Command::ChangeTransfer { change: TransferChange::Start(request), by: by() })?;
+        let Applied::Transfer(id) = started else { panic!("{started:?}") };
+        self.step(id, TransferStep::Begin);
+        Ok(id)
+    }
+
+    fn step(&mut self, id: CopyId, step: TransferStep) -> TransferPhase {
+        let phase = self.feed.state.transfer(id).unwrap().phase;
+        self.feed.apply(advance(id, phase, step)).unwrap();
+        self.feed.state.transfer(id).unwrap().phase
+    }
+
+    fn start_move(&mut self) -> CopyId {
+        self.start(TransferRequest::Move {
+            volume: data(),
+            to: self.new,
+            max_downtime: Duration::from_secs(60),
+        })
+        .unwrap()
+    }
+
+    fn finish_move(&mut self, id: CopyId) {
+        self.step(id, TransferStep::CaughtUp);
+        assert!(self.run_task(self.old).is_err(), "nothing may write during the last pass");
+        self.step(id, TransferStep::Stopped);
+        assert_eq!(
+            self.step(id, TransferStep::Copied(CopyReport::default())),
+            TransferPhase::Succeeded
+        );
+    }
+
+    fn change(&mut self, change: VolumeChange) -> Result<Applied, Rejection> {
+        self.feed.apply(Command::ChangeVolume { name: data(), change, by: by() })
+    }
+
+    fn first_copy(&self) -> &VolumeCopy {
+        &self.feed.state.copies_of(&data())[0]
+    }
+
+    fn would_expire(&self) -> bool {
+        self.feed.state.has_expired(self.first_copy(), WallTime(u64::MAX))
+    }
+}
+
+#[test]
+fn old_data_of_a_move_stays_while_it_may_be_the_only_copy() {
+    let mut site = Site::new();
+    let id = site.start_move();
+    site.finish_move(id);
+    assert!(!site.would_expire(), "no task has started on the new copy");
+
+    // The feed's wall clock stands still, so a real start wouldn't be any later than the move.
+    Arc::make_mut(site.feed.state.stored.volumes.get_mut(&data()).unwrap()).used =
+        Some(WallTime(1));
+    assert!(site.would_expire());
+    assert!(!site.feed.state.has_expired(site.first_copy(), WallTime(2)));
+
+    site.feed.apply(Command::SetNodeUp { node: site.new, up: false }).unwrap();
+    assert!(!site.would_expire());
+    site.change(VolumeChange::Forgotten).unwrap();
+    assert!(!site.would_expire());
+}
+
+#[test]
+fn move_never_switches_without_its_last_pass() {
+    let mut site = Site::new();
+    let id = site.start_move();
+    assert_eq!(site.step(id, TransferStep::Copied(CopyReport::default())), TransferPhase::Failed);
+    assert_eq!(site.feed.state.volume(&data()).unwrap().node, Some(site.old));
+}
+
+#[test]
+fn move_takes_the_other_volumes_of_its_tasks_along() {
+    let mut site = Site::new();
+    let dumps = VolumeName::parse("dumps").unwrap();
+    for name in [dumps.clone(), VolumeName::parse("unrelated").unwrap()] {
+        let change = VolumeChange::Created(Some(site.old));
+        site.feed.apply(Command::ChangeVolume { name, change, by: by() }).unwrap();
+    }
+    let db = site.feed.state.service_mut(site.db).unwrap();
+    db.spec.template.mounts.push(Mount::new(MountKind::Volume(dumps.clone()), "/dumps"));
+
+    let linked: Vec<_> =
+        site.feed.state.linked_volumes(&dumps).iter().map(|volume| volume.name.clone()).collect();
+    assert_eq!(linked, [data(), dumps]);
+}
+
+#[test]
+fn restore_of_a_dead_nodes_volume_needs_consent_and_protects_its_source() {
+    let mut site = Site::new();
+    let id = site.start_move();
+    site.finish_move(id);
+    site.feed.apply(Command::SetNodeUp { node: site.new, up: false }).unwrap();
+
+    let copy = site.first_copy().id;
+    let restore = |accepts_loss| TransferRequest::Restore {
+        volume: data(),
+        copy,
+        new_name: None,
+        to: None,
+        accepts_loss,
+    };
+    assert!(site.start(restore(false)).unwrap_err().to_string().contains("--accept-loss"));
+    site.start(restore(true)).unwrap();
+
+    let remove =
+        Command::ChangeCopy { volume: data(), id: copy, change: CopyChange::Remove, by: by() };
+    assert!(site.feed.apply(remove).is_err());
+    assert!(site.change(VolumeChange::Forgotten).is_err());
+}
+
+#[test]
+fn forgotten_data_only_returns_by_adoption() {
+    let mut site = Site::new();
+    let current = |site: &Site| site.feed.state.volume(&data()).unwrap().current;
+    site.change(VolumeChange::Forgotten).unwrap();
+    site.run_task(site.old).unwrap();
+    assert!(matches!(current(&site), Storage::Copy(_)));
+
+    site.change(VolumeChange::Deleted).unwrap();
+    site.change(VolumeChange::Created(Some(site.old))).unwrap();
+    assert!(matches!(current(&site), Storage::Copy(_)));
+
+    site.change(VolumeChange::Deleted).unwrap();
+    site.change(VolumeChange::Adopted(site.old)).unwrap();
+    assert_eq!(current(&site), Storage::Adopted);
+    assert_eq!(
+        site.feed.state.copies().count(),
+        0,
+        "removing that record would delete the volume's data"
+    );
+}
+
+#[test]
+fn restored_cluster_deletes_no_copy_that_may_have_become_current() {
+    let mut site = Site::new();
+    site.start_move();
+    site.feed.state.keep_all_copies();
+    assert_eq!(site.feed.state.active_transfers().count(), 0);
+    assert_eq!(site.feed.state.copies().count(), 0);
+}
+
+#[test]
+fn copies_are_out_of_reach_for_mounts_and_other_apps() {
+    let mut site = Site::new();
+    let id = site.start_move();
+    site.finish_move(id);
+    let location = site.feed.state.volume(&data()).unwrap().location();
+    assert!(VolumeName::parse(&location.to_string()).is_err());
+
+    let scope = TokenScope { apps: vec!["data".to_owned()], hosts: [].into() };
+    let visible = site.feed.state.restricted(&scope);
+    assert!(visible.copies().next().is_none() && visible.transfer(id).is_none());
+}
+
+#[test]
+fn failed_restore_leaves_waiting_tasks_no_empty_volume() {
+    let mut site = Site::new();
+    site.change(VolumeChange::Forgotten).unwrap();
+    let copy = site.first_copy().id;
+    let id = site
+        .start(TransferRequest::Restore {
+            volume: data(),
+            copy,
+            new_name: None,
+            to: None,
+            accepts_loss: false,
+        })
+        .unwrap();
+    assert!(site.run_task(site.old).is_err());
+
+    site.step(id, TransferStep::Fail("the disk is full".to_owned()));
+    let volume = site.feed.state.volume(&data()).unwrap();
+    assert!(volume.used.is_some(), "so its node refuses to create it");
+    assert!(volume.current.id().is_some_and(|current| current != id));
+}
