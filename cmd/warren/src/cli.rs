@@ -4,9 +4,9 @@ use crate::block_on::block_on;
 use crate::client::ClientArgs;
 use crate::commands::{
     Run, analysis, app, apply, audit, certificate, cluster, completion, config, context, dashboard,
-    data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node, rebalance,
-    reference, registry, rollout, route, run, secret, service, source, status, supervise, token,
-    top, traffic, up, version, volume, why,
+    data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node, pause,
+    rebalance, reference, registry, rollout, route, run, secret, service, source, status,
+    supervise, token, top, traffic, up, version, volume, why,
 };
 use crate::error::{EXIT_CODES, Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -76,7 +76,7 @@ enum Command {
     /// Manage configuration files for services
     #[command(subcommand)]
     Config(config::Config),
-    /// List, create and delete the volumes of services
+    /// List, snapshot, restore and move the volumes of services
     #[command(subcommand)]
     Volume(volume::Volume),
     /// Temporarily block rollouts
@@ -108,6 +108,8 @@ enum Command {
     Reference(reference::Reference),
     #[command(name = warren_node::SUPERVISE, hide = true)]
     Supervise(supervise::Supervise),
+    #[command(name = warren_drivers::runtime::docker::PAUSE_COMMAND, hide = true)]
+    Pause(pause::Pause),
     #[command(name = warren_node::DATA_PLANE, hide = true)]
     DataPlane(data_plane::DataPlane),
 }
@@ -240,6 +242,7 @@ pub fn run() -> Result {
         Command::DataPlane(command) => command.run(),
         Command::Install(command) => command.run(&client, tree()),
         Command::Reference(command) => command.run(tree()),
+        Command::Pause(command) => block_on(command.run()),
         Command::Doctor(command) => block_on(command.run(&client)),
         Command::Down(command) => block_on(command.run(&client)),
         Command::Uninstall(command) => block_on(command.run(&client, tree())),

@@ -40,7 +40,11 @@ const LEASE_MIN: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) enum ConnectionEvent {
     /// A leader accepted this node. `outbound` sends messages to it until the session ends.
-    Connected { welcome: Box<internal::Welcome>, outbound: mpsc::Sender<AgentMessage> },
+    Connected {
+        leader: Target,
+        welcome: Box<internal::Welcome>,
+        outbound: mpsc::Sender<AgentMessage>,
+    },
     /// A message from the leader.
     Message(Message),
     /// The session ended, or an attempt failed, with a readable reason.
@@ -151,11 +155,11 @@ impl Connection {
 
     /// Runs one session with the manager at `target` until it fails.
     async fn attempt(&mut self, target: Target) -> ConnectionError {
-        match self.attach(target).await {
+        match self.attach(target.clone()).await {
             Ok(Attached { channel, welcome, outbound, inbound }) => {
                 self.link.send_replace(Some(channel));
                 metrics::warren_agent_sessions_total("ok").increment(1);
-                let ended = self.receive(welcome, outbound, inbound).await;
+                let ended = self.receive(target, welcome, outbound, inbound).await;
                 self.link.send_replace(None);
                 ended
             }
@@ -206,12 +210,13 @@ impl Connection {
 
     async fn receive(
         &mut self,
+        leader: Target,
         welcome: internal::Welcome,
         outbound: mpsc::Sender<AgentMessage>,
         mut inbound: Streaming<internal::ManagerMessage>,
     ) -> ConnectionError {
         let mut lease = lease(welcome.lease_ms);
-        let connected = ConnectionEvent::Connected { welcome: Box::new(welcome), outbound };
+        let connected = ConnectionEvent::Connected { leader, welcome: Box::new(welcome), outbound };
         if self.events.send(connected).await.is_err() {
             return ConnectionError::AgentGone;
         }

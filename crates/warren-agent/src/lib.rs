@@ -17,6 +17,7 @@ mod image_gc;
 mod indirect_probe;
 mod load;
 pub mod metrics;
+mod pauses;
 mod prober;
 mod published;
 mod relay;

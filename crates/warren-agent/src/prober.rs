@@ -1,6 +1,7 @@
 //! Runs tasks' health and readiness probes, and reports when a result changes. Each probe of each run has its own loop,
 //! which is aborted when the task leaves the target list.
 
+use crate::pauses::Pauses;
 use crate::runtime::unix_nanos;
 use crate::stall;
 use std::collections::BTreeMap;
@@ -61,6 +62,7 @@ pub(crate) struct Prober {
     loops: JoinSet<()>,
     active: BTreeMap<(TaskId, Check), ActiveProbe>,
     permits: Arc<Semaphore>,
+    pauses: Pauses,
     result_sender: mpsc::Sender<ProbeResult>,
 }
 
@@ -72,9 +74,9 @@ struct ActiveProbe {
 
 impl Prober {
     /// A prober without tasks. It sends results to `result_sender`.
-    pub(crate) fn new(result_sender: mpsc::Sender<ProbeResult>) -> Self {
+    pub(crate) fn new(result_sender: mpsc::Sender<ProbeResult>, pauses: Pauses) -> Self {
         let permits = Arc::new(Semaphore::new(CONCURRENT_MAX));
-        Self { loops: JoinSet::new(), active: BTreeMap::new(), permits, result_sender }
+        Self { loops: JoinSet::new(), active: BTreeMap::new(), permits, pauses, result_sender }
     }
 
     /// Stops all exec probes until they're requested again.
@@ -115,6 +117,7 @@ impl Prober {
                 target: target.clone(),
                 runtime: Arc::clone(runtime),
                 permits: Arc::clone(&self.permits),
+                pauses: self.pauses.clone(),
                 result_sender: self.result_sender.clone(),
             };
             let handle = self.loops.spawn(probe_loop.run());
@@ -130,6 +133,7 @@ struct ProbeLoop {
     target: ProbeTarget,
     runtime: Arc<dyn ContainerRuntime>,
     permits: Arc<Semaphore>,
+    pauses: Pauses,
     result_sender: mpsc::Sender<ProbeResult>,
 }
 
@@ -150,6 +154,7 @@ impl ProbeLoop {
         loop {
             // Let a slow probe finish without its permit, so that it doesn't hold up the others.
             let Ok(permit) = self.permits.acquire().await else { return };
+            let started_at = Instant::now();
             let mut attempt = pin!(stall::measure(self.probe_once()));
             let fast_result = timeout(SLOW_AFTER, &mut attempt).await;
             drop(permit);
@@ -158,6 +163,11 @@ impl ProbeLoop {
                 Err(_) => attempt.await,
             };
 
+            // A task can't respond while it's paused for a snapshot, so repeat the probe after that.
+            if !outcome.passed() && self.pauses.has_paused(&self.target.container, started_at) {
+                drop(self.pauses.exclude().await);
+                continue;
+            }
             if !outcome.passed() && fold.try_excuse(check, stalled) {
                 tracing::warn!(task = %self.task, ?stalled, "repeating a probe, because this node was stalled");
                 continue;
@@ -223,7 +233,7 @@ mod tests {
         let targets = hanging.chain([target(last, Probe::Tcp { port })]).collect();
         let runtime: Arc<dyn ContainerRuntime> = Arc::new(Sim::new());
         let (result_sender, mut results) = mpsc::channel(PROBE_RESULTS_QUEUED);
-        let mut prober = Prober::new(result_sender);
+        let mut prober = Prober::new(result_sender, Pauses::default());
         prober.set_targets(targets, &runtime);
         assert_eq!(results.recv().await.unwrap().task, TaskId(last));
     }
@@ -240,7 +250,7 @@ mod tests {
 
         let runtime: Arc<dyn ContainerRuntime> = Arc::new(Sim::new());
         let (result_sender, mut results) = mpsc::channel(PROBE_RESULTS_QUEUED);
-        let mut prober = Prober::new(result_sender);
+        let mut prober = Prober::new(result_sender, Pauses::default());
         prober.set_targets([((TaskId(1), Check::Health), target)].into(), &runtime);
 
         // The clock jumps past the timeout while the probe is under way.

@@ -2,6 +2,7 @@
 
 use crate::blobs::TaskImage;
 use crate::metrics;
+use crate::pauses::Pauses;
 use crate::runtime::{failure, logged_in, with_timeout};
 use crate::task_files::TaskFiles;
 use futures::TryFutureExt as _;
@@ -39,6 +40,7 @@ pub(crate) struct TaskRunner {
     pub(crate) resolver: bool,
     pub(crate) runtime: Arc<dyn ContainerRuntime>,
     pub(crate) task_files: TaskFiles,
+    pub(crate) pauses: Pauses,
     pub(crate) progress: mpsc::Sender<Progress>,
     /// Cancels fetching an image or files, the only step that can take long and is safe to interrupt.
     pub(crate) cancel: CancellationToken,
@@ -129,7 +131,7 @@ impl TaskRunner {
                 Ok(())
             }
             RuntimeStep::StartCreated => match &results.created {
-                Some(container) => call("starting the container", runtime.start(container)).await,
+                Some(container) => self.start(container).await,
                 None => Err(moot()),
             },
             RuntimeStep::Start(key) => {
@@ -140,7 +142,7 @@ impl TaskRunner {
                     self.task_files.gate.pass(assignment).await?;
                 }
                 self.record_start().await?;
-                call("starting the container", runtime.start(key)).await
+                self.start(key).await
             }
             RuntimeStep::Stop(key, stop) => {
                 let limit = stop.timeout + STOP_SLACK;
@@ -150,6 +152,14 @@ impl TaskRunner {
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
             RuntimeStep::Remove(key) => call("removing the container", runtime.remove(key)).await,
         }
+    }
+
+    async fn start(&self, container: &ContainerKey) -> Result<(), Failure> {
+        // A writer that started during the pause of a snapshot would void it.
+        let writes_data =
+            self.assignment.as_ref().is_some_and(|assignment| assignment.template.writes_data());
+        let _no_pause = if writes_data { Some(self.pauses.exclude().await) } else { None };
+        call("starting the container", self.runtime.start(container)).await
     }
 
     /// A scan that fails doesn't stop the task. Its mounts then count as changed.
@@ -260,6 +270,7 @@ impl TaskRunner {
             dns: if self.resolver { dns } else { Dns::default() },
             files: self.task_files.files(assignment),
             existing: assignment.existing.clone(),
+            copies: assignment.copies.clone(),
         };
         call("creating the container", self.runtime.create(&spec)).await
     }

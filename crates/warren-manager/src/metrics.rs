@@ -65,7 +65,7 @@ warren_core::metrics! {
     gauge warren_hooks_waiting();
     /// Open requests to nodes for logs, commands and images.
     gauge warren_relays();
-    /// Requests to nodes, by kind (lookup: of an image, or to delete a volume, logs, exec).
+    /// Requests to nodes, by kind (lookup: of an image, or to delete a volume, logs, exec, copy).
     counter warren_relays_total(kind);
     /// API calls that the manager refused, by need (the missing permission, token: it is invalid, rate: too many calls,
     /// tries: too many invalid tokens).

@@ -44,6 +44,7 @@ pub mod install;
 pub mod job;
 pub mod login;
 pub mod node;
+pub mod pause;
 pub mod policy;
 pub mod rebalance;
 pub mod reference;

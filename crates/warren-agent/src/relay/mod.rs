@@ -1,13 +1,15 @@
 //! Requests from the leader to this node: resolving an image, reading task logs or metrics, running a command in a
-//! task, and measuring or deleting a volume.
+//! task, and measuring, copying or deleting a volume.
 //!
 //! They arrive on the session, and each is answered on its own stream. HTTP/2 flow control applies backpressure per
 //! stream, so no request delays another or the session.
 
+mod copy;
 mod exec;
 mod logs;
 
 use crate::metrics;
+use crate::pauses::Pauses;
 use crate::runtime::{TaskContainer, logged_in, login};
 use crate::task_meter::scrape;
 use std::collections::BTreeMap;
@@ -22,10 +24,13 @@ use tonic::{Code, Status};
 use warren_core::analysis::checks::{SourceProblems, TaskMetrics};
 use warren_core::assignment::Assignments;
 use warren_core::id::TaskId;
+use warren_core::leader::transfers::TRANSFERS_PER_NODE;
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::{Image, PinnedImage, VolumeName};
 use warren_drivers::runtime::{ContainerRuntime, RuntimeError};
+use warren_wire::channel::{Dialer, Target};
 use warren_wire::convert::agent_report::ERROR_BYTES_MAX;
-use warren_wire::convert::{sanitize, task_metrics};
+use warren_wire::convert::{self, sanitize, task_metrics};
 use warren_wire::internal;
 use warren_wire::internal::relay::Request;
 use warren_wire::internal::relay_reply::Reply;
@@ -38,7 +43,9 @@ const EXECS_MAX: usize = 64;
 /// Maximum number of concurrent image lookups, metric reads and volume operations. Each just calls a registry, a task
 /// or the runtime, and needs almost no memory.
 const LOOKUPS_MAX: usize = 64;
-/// Capacity of a request's reply queue. Each reply is at most 64 KiB.
+/// Maximum number of concurrent copies: those that the leader runs, and as many that it has just abandoned.
+const COPIES_MAX: usize = 2 * TRANSFERS_PER_NODE;
+/// Capacity of a request's reply queue. Each reply is at most 64 KiB, or one batch of a copy.
 const REPLIES_QUEUED: usize = 4;
 /// The timeout for resolving an image: a registry may be slow, but a caller is waiting.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -52,9 +59,19 @@ pub(crate) struct Relays {
     lookups: Arc<Semaphore>,
     logs: Arc<Semaphore>,
     execs: Arc<Semaphore>,
+    copies: Arc<Semaphore>,
     containers: TaskContainers,
     /// The channel to the leader, while there is a session.
     link: watch::Receiver<Option<Channel>>,
+    /// The leader of the latest session.
+    leader: Option<Leader>,
+}
+
+/// What it takes to open another connection to the leader.
+#[derive(Clone)]
+struct Leader {
+    dialer: Dialer,
+    target: Target,
 }
 
 /// The replies to one request, which the leader reads as fast as the caller does.
@@ -66,7 +83,8 @@ struct Accepted {
     runtime: Arc<dyn ContainerRuntime>,
     containers: TaskContainers,
     assignments: Arc<Assignments>,
-    _permit: OwnedSemaphorePermit,
+    pauses: Pauses,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Relays {
@@ -76,9 +94,15 @@ impl Relays {
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             logs: Arc::new(Semaphore::new(LOGS_MAX)),
             execs: Arc::new(Semaphore::new(EXECS_MAX)),
+            copies: Arc::new(Semaphore::new(COPIES_MAX)),
             containers,
             link,
+            leader: None,
         }
+    }
+
+    pub(crate) fn set_leader(&mut self, dialer: Dialer, target: Target) {
+        self.leader = Some(Leader { dialer, target });
     }
 
     /// Starts handling a request.
@@ -86,19 +110,33 @@ impl Relays {
         &mut self,
         relay: internal::Relay,
         runtime: Option<&Arc<dyn ContainerRuntime>>,
+        pauses: &Pauses,
         assignments: &Arc<Assignments>,
     ) {
         while self.handlers.try_join_next().is_some() {}
         // Without a session, the leader isn't waiting for a reply either.
         let Some(channel) = self.link.borrow().clone() else { return };
-        let accepted = self.accept(relay.request, runtime, assignments);
-        self.handlers.spawn(respond(relay.id, accepted, SessionsClient::new(channel)));
+        let is_copy = matches!(relay.request, Some(Request::CopyVolumes(_)));
+        let accepted = self.accept(relay.request, runtime, pauses, assignments);
+
+        // On the session's connection, heartbeats would queue behind the data of a copy.
+        if is_copy && let Some(Leader { dialer, target }) = self.leader.clone() {
+            self.handlers.spawn(async move {
+                match dialer.connect(&target).await {
+                    Ok(own) => respond(relay.id, accepted, SessionsClient::new(own)).await,
+                    Err(error) => tracing::warn!(%error, "cannot connect to the leader for a copy"),
+                }
+            });
+        } else {
+            self.handlers.spawn(respond(relay.id, accepted, SessionsClient::new(channel)));
+        }
     }
 
     fn accept(
         &self,
         request: Option<Request>,
         runtime: Option<&Arc<dyn ContainerRuntime>>,
+        pauses: &Pauses,
         assignments: &Arc<Assignments>,
     ) -> Result<Accepted, Status> {
         let request = request.ok_or_else(|| {
@@ -123,6 +161,7 @@ impl Relays {
             }
             Request::Logs(_) => (&self.logs, LOGS_MAX, "reads logs"),
             Request::Exec(_) => (&self.execs, EXECS_MAX, "runs commands in tasks"),
+            Request::CopyVolumes(_) => (&self.copies, COPIES_MAX, "copies volumes"),
         };
         let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(format!(
@@ -135,7 +174,8 @@ impl Relays {
             runtime,
             containers: self.containers.clone(),
             assignments: Arc::clone(assignments),
-            _permit: permit,
+            pauses: pauses.clone(),
+            permit,
         })
     }
 
@@ -202,9 +242,9 @@ impl Accepted {
         self,
         replies: &Replies,
         input: internal::FetchInputRequest,
-        leader: SessionsClient<Channel>,
+        mut leader: SessionsClient<Channel>,
     ) -> Result<(), Status> {
-        let Self { request, runtime, containers, assignments, _permit } = self;
+        let Self { request, runtime, containers, assignments, pauses, permit } = self;
         match request {
             Request::Resolve(request) => resolve(request, &runtime, replies).await,
             Request::CheckLogin(request) => {
@@ -223,14 +263,23 @@ impl Accepted {
                 Ok(())
             }
             Request::RemoveVolume(request) => {
-                runtime.remove_volume(&volume(&request.name)?).await.map_err(to_status)
+                runtime.remove_volume(&engine_volume(&request.volume)?).await.map_err(to_status)
             }
             Request::MeasureVolume(request) => {
-                let size =
-                    runtime.measure_volume(&volume(&request.name)?).await.map_err(to_status)?;
+                let size = runtime
+                    .measure_volume(&engine_volume(&request.volume)?)
+                    .await
+                    .map_err(to_status)?;
                 let Some(size) = size else { return Ok(()) };
                 let size = internal::VolumeSize { bytes: size.bytes.0, partial: size.is_partial };
                 replies.send(Reply::VolumeSize(size)).await
+            }
+            Request::CopyVolumes(request) => {
+                let order = convert::volume::parse_order(&request)
+                    .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                let input = leader.fetch_input(input).await?.into_inner();
+                let job = copy::Job { order, runtime, pauses };
+                Box::pin(job.run(input, replies.0.clone(), permit)).await
             }
             Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,
             Request::Logs(request) => logs::run(request, &runtime, &containers, replies).await,
@@ -244,6 +293,10 @@ impl Accepted {
 
 fn volume(name: &str) -> Result<VolumeName, Status> {
     VolumeName::parse(name).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn engine_volume(encoded: &[u8]) -> Result<EngineVolume, Status> {
+    convert::volume::parse(encoded).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 async fn read_metrics(

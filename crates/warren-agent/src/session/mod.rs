@@ -176,7 +176,8 @@ impl LeaderSession {
 
     pub(super) fn handle(&mut self, event: ConnectionEvent, worker: &Worker, now: Tick) {
         match event {
-            ConnectionEvent::Connected { welcome, outbound } => {
+            ConnectionEvent::Connected { leader, welcome, outbound } => {
+                self.relays.set_leader(self.options.dialer.clone(), leader);
                 self.handle_connected(*welcome, outbound, now);
             }
             ConnectionEvent::Disconnected(why) => self.handle_disconnected(&why),
@@ -317,7 +318,12 @@ impl LeaderSession {
                 self.publish.certificates.send_replace(Arc::new(certificates));
             }
             Message::Relay(relay) => {
-                self.relays.respond(relay, worker.runtime(), self.assigned.assignments());
+                self.relays.respond(
+                    relay,
+                    worker.runtime(),
+                    worker.pauses(),
+                    self.assigned.assignments(),
+                );
             }
             Message::Probe(request) => {
                 if let Some(link) = &self.link {

@@ -237,18 +237,23 @@ async fn refusals_carry_a_code_and_a_reason() {
 async fn a_volume_is_measured_by_the_runtime_and_deleted_from_it() {
     let machine = Machine::new();
     let (mut manager, _agent, mut session) = two_tasks(&machine).await;
-    let measure = Ask::MeasureVolume(internal::MeasureVolume { name: "data".to_owned() });
+    let data = warren_core::spec::VolumeName::parse("data").unwrap();
+    let data = warren_wire::convert::volume::render(&data.into());
+    let measure = Ask::MeasureVolume(internal::MeasureVolume { volume: data.clone() });
     let mut response = manager.ask(&mut session, measure).await;
     let replies = session.during("it is measured", response.all()).await;
     let size = internal::VolumeSize { bytes: 7 << 20, partial: false };
     assert_eq!(replies, [Reply::VolumeSize(size), Reply::End(internal::RelayEnd {})]);
-    let remove = |name: &str| Ask::RemoveVolume(internal::RemoveVolume { name: name.to_owned() });
-    let mut response = manager.ask(&mut session, remove("data")).await;
+    let remove = |volume| Ask::RemoveVolume(internal::RemoveVolume { volume });
+    let mut response = manager.ask(&mut session, remove(data.clone())).await;
     let replies = session.during("it is deleted", response.all()).await;
     assert_eq!(replies, [Reply::End(internal::RelayEnd {})]);
     let removed = machine.sim.world().volumes_removed.clone();
     assert_eq!(removed.iter().map(ToString::to_string).collect::<Vec<_>>(), ["data"]);
-    let mut response = manager.ask(&mut session, remove("../data")).await;
+    let mut traversal = data;
+    let at = traversal.windows(4).position(|window| window == b"data").unwrap();
+    traversal[at..at + 4].copy_from_slice(b"../d");
+    let mut response = manager.ask(&mut session, remove(traversal)).await;
     let refused = session.during("a refusal", response.all()).await;
     assert!(matches!(&refused[..], [Reply::Error(error)] if error.code == 3), "{refused:?}");
 }

@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::{broadcast, watch};
 use warren_core::id::TaskId;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 use warren_core::units::{Bytes as Size, MilliCpu};
 use warren_drivers::runtime::*;
@@ -391,13 +392,16 @@ impl ContainerRuntime for Sim {
         Ok(Vec::new())
     }
 
-    async fn remove_volume(&self, name: &VolumeName) -> Result<(), RuntimeError> {
+    async fn remove_volume(&self, name: &EngineVolume) -> Result<(), RuntimeError> {
         self.ensure_up()?;
-        self.change(|world| world.volumes_removed.push(name.clone()));
+        self.change(|world| world.volumes_removed.push(name.volume.clone()));
         Ok(())
     }
 
-    async fn measure_volume(&self, _name: &VolumeName) -> Result<Option<VolumeSize>, RuntimeError> {
+    async fn measure_volume(
+        &self,
+        _name: &EngineVolume,
+    ) -> Result<Option<VolumeSize>, RuntimeError> {
         self.ensure_up()?;
         Ok(Some(VolumeSize { bytes: Size::from_mib(7), is_partial: false }))
     }

@@ -96,6 +96,7 @@ impl Worker {
                 resolver: options.resolver,
                 runtime: Arc::clone(&runtime),
                 task_files: self.task_files.clone(),
+                pauses: self.pauses.clone(),
                 progress: self.progress.clone(),
                 cancel,
             };

@@ -18,6 +18,7 @@ use self::smoke::{Attempt, SmokeTester};
 use crate::cache::Cached;
 use crate::image_gc;
 use crate::metrics;
+use crate::pauses::Pauses;
 use crate::prober::{ProbeResult, ProbeTargets, Prober};
 use crate::runtime::{self, OpenRuntime, TaskContainer, with_timeout};
 use crate::task_files::TaskFiles;
@@ -145,6 +146,7 @@ pub(super) struct Worker {
     work: JoinSet<Work>,
     progress: mpsc::Sender<Progress>,
     prober: Prober,
+    pauses: Pauses,
     smoke: SmokeTester,
     resolved: BTreeMap<TaskId, PinnedImage>,
     wake_at: Option<Tick>,
@@ -167,6 +169,7 @@ impl Worker {
         // Initialize the counter, so that Prometheus sees the first restart.
         metrics::warren_agent_restarts_total().increment(0);
         let adopted = cached.ready.iter().map(|(task, run)| (*task, TaskState::adopted(*run)));
+        let pauses = Pauses::default();
 
         Self {
             open,
@@ -186,7 +189,8 @@ impl Worker {
             jobs: JoinSet::new(),
             work: JoinSet::new(),
             progress,
-            prober: Prober::new(probe_sender),
+            prober: Prober::new(probe_sender, pauses.clone()),
+            pauses,
             smoke: SmokeTester::default(),
             resolved: BTreeMap::new(),
             wake_at: None,
@@ -204,6 +208,10 @@ impl Worker {
             Link::Open(runtime) => Some(runtime),
             Link::Closed(_) | Link::Opening => None,
         }
+    }
+
+    pub(super) const fn pauses(&self) -> &Pauses {
+        &self.pauses
     }
 
     pub(super) fn resolved(&self) -> &BTreeMap<TaskId, PinnedImage> {

@@ -73,9 +73,13 @@ impl Worker {
     }
 
     fn list_containers(&mut self, runtime: Arc<dyn ContainerRuntime>) {
+        let pauses = self.pauses.clone();
         self.work.spawn(async move {
-            let listed = with_timeout("listing containers", LIST_TIMEOUT, runtime.list());
-            Work::Listed(listed.await)
+            let listed = with_timeout("listing containers", LIST_TIMEOUT, runtime.list()).await;
+            if listed.is_ok() {
+                pauses.resume_leftovers(&*runtime).await;
+            }
+            Work::Listed(listed)
         });
         self.is_listing = true;
         self.stale_until_next_listing = self.stale.clone();

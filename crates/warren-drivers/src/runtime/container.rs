@@ -6,6 +6,8 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use warren_core::converge::{ContainerKey, ContainerState};
+use warren_core::id::CopyId;
+use warren_core::objects::volume_copy::{EngineVolume, Storage};
 use warren_core::spec::{HealthCheck, PinnedImage, Template, VolumeName};
 use warren_core::units::Bytes;
 
@@ -54,6 +56,8 @@ pub struct ContainerSpec {
     pub files: Option<FileSet>,
     /// Volumes that already hold data. The runtime creates other missing volumes, but never these.
     pub existing: Vec<VolumeName>,
+    /// The copies to mount. Its other volumes are stored under their own names.
+    pub copies: BTreeMap<VolumeName, CopyId>,
 }
 
 /// A container as its runtime reports it.
@@ -97,6 +101,12 @@ pub struct Stats {
 }
 
 impl ContainerSpec {
+    /// Where the runtime has the copy of `volume` that the task mounts.
+    pub(crate) fn location_of(&self, volume: VolumeName) -> EngineVolume {
+        let storage = self.copies.get(&volume).map_or(Storage::Named, |id| Storage::Copy(*id));
+        EngineVolume { volume, storage }
+    }
+
     /// The task's environment: the template's variables plus Warren's. If both set the same variable, Warren's value
     /// wins.
     ///

@@ -3,13 +3,16 @@
 use crate::metrics::warren_runtime_call_seconds;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerRuntime, ContainerSpec, ExecSession, ExecSpec,
-    Fingerprint, LogLine, LogOptions, Login, NetworkSpec, PullProgress, RuntimeError, RuntimeInfo,
-    RuntimeKind, Stats, TtySize,
+    Fingerprint, LogLine, LogOptions, Login, NetworkSpec, Pause, PullProgress, RuntimeError,
+    RuntimeInfo, RuntimeKind, Stats, TtySize, Writer,
 };
 use async_trait::async_trait;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 
@@ -83,7 +86,12 @@ measured! {
     pin(image: &PinnedImage, name: &Image) -> ();
     cleanup(keep: &[PinnedImage]) -> Vec<PinnedImage>;
     unpin() -> ();
-    remove_volume(name: &VolumeName) -> ();
-    measure_volume(name: &VolumeName) -> Option<VolumeSize>;
+    remove_volume(name: &EngineVolume) -> ();
+    measure_volume(name: &EngineVolume) -> Option<VolumeSize>;
+    locate_data(source: &DataSource) -> PathBuf;
+    create_volume(volume: &EngineVolume) -> PathBuf;
+    writers(source: &DataSource) -> Vec<Writer>;
+    pause(containers: &[ContainerKey], limit: Duration) -> Box<dyn Pause>;
+    resume_all() -> ();
     remove_networks() -> ();
 }

@@ -7,6 +7,7 @@
 mod container;
 #[cfg(any(test, feature = "testing"))]
 pub mod contract;
+mod data;
 pub mod docker;
 mod error;
 mod image;
@@ -18,6 +19,7 @@ mod sockets;
 mod stream;
 
 pub use container::{Container, ContainerSpec, Dns, FileSet, Stats, unix_nanos};
+pub use data::{Pause, Writer};
 pub use error::RuntimeError;
 pub use image::{BlobSource, BlobStream, Login, PullProgress};
 pub use info::{NetworkSpec, RuntimeInfo, RuntimeKind};
@@ -33,10 +35,13 @@ use self::docker::{Docker, DockerOptions};
 use self::instrumented::Instrumented;
 use self::process::{Process, ProcessOptions};
 use async_trait::async_trait;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 
@@ -321,9 +326,9 @@ pub trait ContainerRuntime: Send + Sync {
     /// volume.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if a running container uses it, [`RuntimeError::Refused`] if it was not created for
-    /// services.
-    async fn remove_volume(&self, _name: &VolumeName) -> Result<(), RuntimeError> {
+    /// [`RuntimeError::Conflict`] if a running container uses it, [`RuntimeError::Refused`] if it was neither created
+    /// for services nor adopted.
+    async fn remove_volume(&self, _name: &EngineVolume) -> Result<(), RuntimeError> {
         Ok(())
     }
 
@@ -332,8 +337,55 @@ pub trait ContainerRuntime: Send + Sync {
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
-    async fn measure_volume(&self, _name: &VolumeName) -> Result<Option<VolumeSize>, RuntimeError> {
+    async fn measure_volume(
+        &self,
+        _name: &EngineVolume,
+    ) -> Result<Option<VolumeSize>, RuntimeError> {
         Ok(None)
+    }
+
+    /// The directory on this machine that holds some data.
+    ///
+    /// # Errors
+    /// [`RuntimeError::NotFound`] if it doesn't exist, [`RuntimeError::Refused`] if it isn't a plain directory here.
+    async fn locate_data(&self, _: &DataSource) -> Result<PathBuf, RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// Creates a volume if it's missing, and returns its directory.
+    ///
+    /// # Errors
+    /// As for [`locate_data`](Self::locate_data).
+    async fn create_volume(&self, _: &EngineVolume) -> Result<PathBuf, RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// The containers that have ever started with a writable mount of some data, including those that aren't tasks.
+    ///
+    /// # Errors
+    /// As for [`locate_data`](Self::locate_data).
+    async fn writers(&self, _: &DataSource) -> Result<Vec<Writer>, RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// Pauses running containers for at most `limit`.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Conflict`] if one can't be paused. The others are resumed then.
+    async fn pause(
+        &self,
+        _: &[ContainerKey],
+        _limit: Duration,
+    ) -> Result<Box<dyn Pause>, RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// Resumes all paused containers of this [`Scope`].
+    ///
+    /// # Errors
+    /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
+    async fn resume_all(&self) -> Result<(), RuntimeError> {
+        Ok(())
     }
 
     /// Deletes the networks of this [`Scope`]. Does nothing if there are none.

@@ -377,7 +377,8 @@ mod tests {
     use crate::relay::Input;
     use async_trait::async_trait;
     use warren_core::analysis::checks::{Scrape, TaskMetrics};
-    use warren_core::spec::{Image, PinnedImage, PullPolicy, VolumeName};
+    use warren_core::objects::volume_copy::EngineVolume;
+    use warren_core::spec::{Image, PinnedImage, PullPolicy};
 
     /// The first node hangs. Each other one has written a line.
     struct Nodes;
@@ -388,7 +389,7 @@ mod tests {
             Err(ApiError::unavailable("not here"))
         }
 
-        async fn remove_volume(&self, _: NodeId, _: &VolumeName) -> Result<(), ApiError> {
+        async fn remove_volume(&self, _: NodeId, _: &EngineVolume) -> Result<(), ApiError> {
             Err(ApiError::unavailable("not here"))
         }
 

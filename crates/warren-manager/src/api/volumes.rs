@@ -100,7 +100,7 @@ impl Volumes for Api {
             };
 
             // Delete the record last, so that the call can be retried if the node's response is lost.
-            let removed = self.node_access.remove_volume(node, &name).await;
+            let removed = self.node_access.remove_volume(node, &volume.location()).await;
             removed.map_err(|error| match error.code {
                 Code::Unavailable => error.hint(format!(
                     "start the node and try again. If it is lost, {}",

@@ -4,6 +4,7 @@
 //! A watchdog checks the dispatcher and the reconciler. If one of them is stuck, the manager becomes unhealthy and
 //! restarts its loops.
 
+mod copy_gc;
 pub(crate) mod freeze;
 mod gauges;
 pub(crate) mod jobs;
@@ -13,6 +14,7 @@ pub(crate) mod reconciler;
 pub(crate) mod reseal;
 pub mod rollout_metrics;
 pub(crate) mod term;
+pub(crate) mod transfers;
 pub(crate) mod volume_sizes;
 
 use crate::blobs::Blobs;
@@ -86,6 +88,7 @@ pub struct ManagerHandle {
     pub(crate) blobs: Blobs,
     /// The clients of attached runs.
     pub(crate) attached: jobs::Attached,
+    pub(crate) transfer_progress: transfers::Progress,
     pub(crate) source_poller: SourcePoller,
     /// The services whose live traffic is being watched.
     pub(crate) watched: Watched,
@@ -140,6 +143,7 @@ impl Manager {
             requests: Requests::default(),
             blobs,
             attached: jobs::Attached::default(),
+            transfer_progress: transfers::Progress::default(),
             source_poller,
             watched: Watched::default(),
             known_certificates: KnownCertificates::default(),
@@ -291,14 +295,27 @@ impl Manager {
         loops.spawn(named("certificates", until(stop.clone(), certificates.run())));
 
         loops.spawn(named("rollout counter", RolloutCounter::new(raft.state()).run(stop.clone())));
-        let sizes = VolumeSizes { raft, relay: self.handle.relay(), pause: self.options.slow };
-        loops.spawn(named("volume sizes", until(stop.clone(), sizes.run())));
+        self.spawn_volume_loops(&mut loops, &stop);
 
         let ended = self.watch(term, shutdown, &mut loops, &dispatcher_alive, &busy_since).await;
         self.term.send_replace(None);
         stop.cancel();
         join(term, loops).await;
         ended
+    }
+
+    fn spawn_volume_loops(&self, loops: &mut JoinSet<&'static str>, stop: &CancellationToken) {
+        let relay = self.handle.relay();
+        let sizes = VolumeSizes {
+            raft: relay.raft.clone(),
+            relay: relay.clone(),
+            pause: self.options.slow,
+        };
+        loops.spawn(named("volume sizes", until(stop.clone(), sizes.run())));
+
+        let transfers = transfers::run(relay.clone(), self.handle.transfer_progress.clone());
+        loops.spawn(named("transfers", until(stop.clone(), transfers)));
+        loops.spawn(named("copy gc", until(stop.clone(), copy_gc::run(relay))));
     }
 
     /// Watches the loops until the term ends.

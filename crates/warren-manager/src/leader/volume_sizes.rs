@@ -56,7 +56,7 @@ impl VolumeSizes {
             sleep(self.pause).await;
             let state = Arc::clone(&self.raft.state().borrow());
             let due = schedule.due(measurable(&state), Instant::now());
-            let requests = due.into_iter().map(|(node, names)| self.measure(node, names));
+            let requests = due.into_iter().map(|(node, names)| self.measure(&state, node, names));
             let responses = stream::iter(requests).buffer_unordered(NODES_AT_ONCE);
             let measured: Vec<Vec<Measured>> = responses.collect().await;
             let commands = schedule.changes_to_record(&state, measured.into_iter().flatten());
@@ -64,10 +64,11 @@ impl VolumeSizes {
         }
     }
 
-    async fn measure(&self, node: NodeId, names: Vec<VolumeName>) -> Vec<Measured> {
+    async fn measure(&self, state: &State, node: NodeId, names: Vec<VolumeName>) -> Vec<Measured> {
         let mut measured = Vec::new();
         for name in names {
-            match self.relay.measure_volume(node, &name).await {
+            let Some(volume) = state.volume(&name) else { continue };
+            match self.relay.measure_volume(node, &volume.location()).await {
                 Ok(Some(size)) => measured.push(Measured { name, node, size }),
                 Ok(None) => {}
                 Err(error) => {

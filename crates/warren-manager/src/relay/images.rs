@@ -81,6 +81,23 @@ impl Relay {
         Some(found.into_iter().take(PLATFORMS_MAX).collect())
     }
 
+    /// Pulls an image to a node that's about to get tasks with it, and therefore gets its login too.
+    pub(crate) async fn pull_ahead(
+        &self,
+        node: NodeId,
+        image: &Image,
+        pinned: &PinnedImage,
+    ) -> Result<(), ApiError> {
+        let state = Arc::clone(&self.raft.state().borrow());
+        let login =
+            state.login_for(image).map(|login| self.secrets.credentials(login)).transpose()?;
+
+        let mut request = self.inspect_request(node, image, pinned)?;
+        request.image.get_or_insert_default().login = login;
+        self.texts(node, Request::InspectImage(request)).await?;
+        Ok(())
+    }
+
     /// The nodes to ask about an image, best first.
     pub(super) fn resolvers(&self, image: &Image) -> Result<Vec<NodeId>, ApiError> {
         let term = self.term.borrow();

@@ -21,12 +21,14 @@ use warren_core::analysis::checks::{Scrape, TaskMetrics};
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::node::Role;
 use warren_core::objects::registry::LOGIN_REJECTED;
+use warren_core::objects::transfer::CopyOrder;
 use warren_core::objects::volume::VolumeSize;
-use warren_core::spec::{Image, PinnedImage, PullPolicy, VolumeName};
+use warren_core::objects::volume_copy::EngineVolume;
+use warren_core::spec::{Image, PinnedImage, PullPolicy};
 use warren_core::units::Bytes;
 use warren_raft::Raft;
 use warren_wire::convert::agent_report::parse_reply;
-use warren_wire::convert::task_metrics;
+use warren_wire::convert::{self, task_metrics};
 use warren_wire::internal;
 use warren_wire::internal::ManagerMessage;
 use warren_wire::internal::manager_message::Message;
@@ -66,7 +68,7 @@ pub trait NodeAccess: Send + Sync + 'static {
     ///
     /// # Errors
     /// The node cannot be reached, or a container uses the volume.
-    async fn remove_volume(&self, node: NodeId, name: &VolumeName) -> Result<(), ApiError>;
+    async fn remove_volume(&self, node: NodeId, volume: &EngineVolume) -> Result<(), ApiError>;
 
     /// Scrapes a task on `node` once. If the task doesn't respond, the result says why.
     ///
@@ -129,8 +131,10 @@ impl NodeAccess for Relay {
         Err(last_error)
     }
 
-    async fn remove_volume(&self, node: NodeId, name: &VolumeName) -> Result<(), ApiError> {
-        let request = Request::RemoveVolume(internal::RemoveVolume { name: name.to_string() });
+    async fn remove_volume(&self, node: NodeId, volume: &EngineVolume) -> Result<(), ApiError> {
+        let request = Request::RemoveVolume(internal::RemoveVolume {
+            volume: convert::volume::render(volume),
+        });
         match self.first_reply(node, request, RESPONSE_TIMEOUT).await? {
             None => Ok(()),
             Some(_) => Err(connection_lost(node)),
@@ -181,9 +185,11 @@ impl Relay {
     pub(crate) async fn measure_volume(
         &self,
         node: NodeId,
-        name: &VolumeName,
+        volume: &EngineVolume,
     ) -> Result<Option<VolumeSize>, ApiError> {
-        let request = Request::MeasureVolume(internal::MeasureVolume { name: name.to_string() });
+        let request = Request::MeasureVolume(internal::MeasureVolume {
+            volume: convert::volume::render(volume),
+        });
         match self.first_reply(node, request, RESPONSE_TIMEOUT).await? {
             Some(Reply::VolumeSize(internal::VolumeSize { bytes, partial })) => {
                 Ok(Some(VolumeSize { bytes: Bytes(bytes), is_partial: partial }))
@@ -191,6 +197,20 @@ impl Relay {
             None => Ok(None),
             Some(_) => Err(connection_lost(node)),
         }
+    }
+
+    /// Gives a node its part in a transfer.
+    ///
+    /// # Errors
+    /// The node is unreachable.
+    pub(crate) async fn copy_volumes(
+        &self,
+        node: NodeId,
+        order: &CopyOrder,
+        input: Input,
+    ) -> Result<Replies, ApiError> {
+        let request = Request::CopyVolumes(convert::volume::render_order(order));
+        self.open(node, RequestKind::Copy, "", request, Some(input)).await
     }
 
     /// Has a manager's container engine try a login.

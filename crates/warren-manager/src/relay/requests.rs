@@ -25,6 +25,7 @@ pub(super) enum RequestKind {
     Lookup,
     Logs,
     Exec,
+    Copy,
 }
 
 impl RequestKind {
@@ -33,6 +34,7 @@ impl RequestKind {
             Self::Lookup => "lookup",
             Self::Logs => "logs",
             Self::Exec => "exec",
+            Self::Copy => "copy",
         }
     }
 
@@ -42,13 +44,14 @@ impl RequestKind {
             Self::Lookup => "lookups of images",
             Self::Logs => "requests for logs",
             Self::Exec => "commands in tasks",
+            Self::Copy => "copies of volumes",
         }
     }
 
     /// The maximum open on this manager.
     const fn limit(self) -> usize {
         match self {
-            Self::Lookup | Self::Exec => 512,
+            Self::Lookup | Self::Exec | Self::Copy => 512,
             Self::Logs => 2_048,
         }
     }

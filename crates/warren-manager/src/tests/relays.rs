@@ -295,7 +295,8 @@ async fn the_leader_asks_for_the_size_of_a_volume_and_records_it() {
     site.apply(Command::CreateService { spec: Box::new(spec), by }).await.unwrap();
     node.until("it is asked", |agent| !agent.relayed.is_empty()).await;
     let internal::Relay { id, request } = node.agent.relayed.remove(0);
-    let wanted = Request::MeasureVolume(internal::MeasureVolume { name: data.to_string() });
+    let volume = warren_wire::convert::volume::render(&data.clone().into());
+    let wanted = Request::MeasureVolume(internal::MeasureVolume { volume });
     assert_eq!(request, Some(wanted));
 
     let mut response = Answer::begin(&node, &id).await.unwrap();

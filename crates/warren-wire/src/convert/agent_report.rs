@@ -271,6 +271,7 @@ pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
         | Reply::Live(_)
         | Reply::Exec(_)
         | Reply::VolumeSize(_)
+        | Reply::Copy(_)
         | Reply::End(_)) => reply,
     })
 }

@@ -14,6 +14,7 @@ pub mod spec;
 pub mod task;
 pub mod task_metrics;
 pub mod traffic;
+pub mod volume;
 
 #[cfg(test)]
 mod tests;

@@ -231,6 +231,7 @@ impl<'a> Bench<'a> {
             dns: Dns::default(),
             files: None,
             existing: Vec::new(),
+            copies: [].into(),
         }
     }
 

@@ -17,6 +17,7 @@ use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::time::Duration;
+use warren_core::objects::volume_copy::{EngineVolume, Storage};
 use warren_core::spec::{self, HealthCheck, Resources, ServiceName, Signal, Template, VolumeName};
 use warren_core::units::Bytes;
 
@@ -88,7 +89,7 @@ async fn network_owner(
 async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), RuntimeError> {
     for name in spec.template.volumes(spec.labels.slot) {
         let has_data = spec.existing.contains(&name);
-        match check_volume(client, &name).await {
+        match check_volume(client, &spec.location_of(name.clone())).await {
             Ok(exists) if has_data && !exists => return Err(RuntimeError::VolumeMissing { name }),
             Ok(_) => {}
             // An adopted volume has no label of ours.
@@ -101,9 +102,14 @@ async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), Runt
 
 /// Refuses a volume that wasn't created for services, since it may hold other applications' data or point to any
 /// directory on the host. Returns whether the volume exists.
-pub(super) async fn check_volume(client: &Client, name: &VolumeName) -> Result<bool, RuntimeError> {
+pub(super) async fn check_volume(
+    client: &Client,
+    volume: &EngineVolume,
+) -> Result<bool, RuntimeError> {
+    let name = volume.to_string();
     let what = format!("volume {name}");
     match client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str())).await {
+        Ok(_) if volume.storage == Storage::Adopted => Ok(true),
         Ok(found) if found.labels.contains_key(label::VOLUME) => Ok(true),
         Ok(_) => {
             let why = format!(

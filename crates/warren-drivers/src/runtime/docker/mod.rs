@@ -7,6 +7,7 @@ mod auth;
 mod cgroup;
 mod client;
 mod container;
+mod data;
 mod exec;
 mod health;
 mod image;
@@ -15,6 +16,7 @@ mod loopback;
 mod mounts;
 mod network;
 mod options;
+mod pause;
 mod progress;
 mod read;
 mod store;
@@ -22,20 +24,24 @@ mod stream;
 mod support;
 mod volume;
 
+pub use pause::{PAUSE_COMMAND, hold_paused};
+
 use self::client::Client;
 use self::interruptions::Interruptions;
 use crate::runtime::instrumented::Instrumented;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerRuntime, ContainerSpec, ExecSession, ExecSpec,
-    Fingerprint, LogLine, LogOptions, Login, NetworkSpec, PullProgress, RuntimeError, RuntimeInfo,
-    RuntimeKind, Scope, Stats, TtySize,
+    Fingerprint, LogLine, LogOptions, Login, NetworkSpec, Pause, PullProgress, RuntimeError,
+    RuntimeInfo, RuntimeKind, Scope, Stats, TtySize, Writer,
 };
 use async_trait::async_trait;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
+use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 use warren_core::units::Bytes;
@@ -93,6 +99,15 @@ impl Docker {
             measuring: Arc::new(Semaphore::new(1)),
             interruptions: Arc::default(),
         })
+    }
+
+    /// Refuses a remote engine, whose paths would name other data on this machine.
+    fn check_local(&self) -> Result<(), RuntimeError> {
+        if self.options.endpoint.starts_with("unix://") {
+            Ok(())
+        } else {
+            Err(super::data::unsupported())
+        }
     }
 }
 
@@ -268,16 +283,45 @@ impl ContainerRuntime for Docker {
         image::unpin(&self.client, &self.options.scope).await
     }
 
-    async fn remove_volume(&self, name: &VolumeName) -> Result<(), RuntimeError> {
+    async fn remove_volume(&self, name: &EngineVolume) -> Result<(), RuntimeError> {
         volume::remove(&self.client, &self.options.scope, name).await
     }
 
-    async fn measure_volume(&self, name: &VolumeName) -> Result<Option<VolumeSize>, RuntimeError> {
+    async fn measure_volume(
+        &self,
+        name: &EngineVolume,
+    ) -> Result<Option<VolumeSize>, RuntimeError> {
         // A remote engine's data isn't on this machine.
         if !self.options.endpoint.starts_with("unix://") {
             return Ok(None);
         }
         volume::measure(&self.client, &self.measuring, name).await
+    }
+
+    async fn locate_data(&self, source: &DataSource) -> Result<PathBuf, RuntimeError> {
+        self.check_local()?;
+        data::locate(&self.client, source).await
+    }
+
+    async fn create_volume(&self, volume: &EngineVolume) -> Result<PathBuf, RuntimeError> {
+        self.check_local()?;
+        data::create(&self.client, volume).await
+    }
+
+    async fn writers(&self, source: &DataSource) -> Result<Vec<Writer>, RuntimeError> {
+        data::writers(&self.client, &self.options.scope, source).await
+    }
+
+    async fn pause(
+        &self,
+        containers: &[ContainerKey],
+        limit: Duration,
+    ) -> Result<Box<dyn Pause>, RuntimeError> {
+        pause::start(&self.options.endpoint, containers, limit).await
+    }
+
+    async fn resume_all(&self) -> Result<(), RuntimeError> {
+        pause::resume_all(&self.client, &self.options.scope).await
     }
 
     async fn remove_networks(&self) -> Result<(), RuntimeError> {

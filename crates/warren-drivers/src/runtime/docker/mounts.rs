@@ -7,7 +7,6 @@ use bollard::models::{
     MountVolumeOptionsDriverConfig,
 };
 use std::collections::{BTreeMap, HashMap};
-use warren_core::id::Slot;
 use warren_core::spec::{self, MountKind};
 
 /// Adds the mounts to `host`. The older `Binds` and `Tmpfs` are for what `Mounts` can only do in recent engines.
@@ -30,7 +29,7 @@ pub(super) fn apply(spec: &ContainerSpec, host: &mut HostConfig) {
                 let options = format!("{access},{}{size}", options.join(","));
                 host.tmpfs.get_or_insert_default().insert(target.clone(), options);
             }
-            _ => mounts.push(translate(mount, spec.labels.slot)),
+            _ => mounts.push(translate(mount, spec)),
         }
     }
 
@@ -39,13 +38,13 @@ pub(super) fn apply(spec: &ContainerSpec, host: &mut HostConfig) {
         for target in &files.targets {
             let source = MountKind::Bind(files.source(target).display().to_string());
             let mount = spec::Mount { read_only: true, ..spec::Mount::new(source, target) };
-            mounts.push(translate(&mount, spec.labels.slot));
+            mounts.push(translate(&mount, spec));
         }
     }
     host.mounts = Some(mounts);
 }
 
-fn translate(mount: &spec::Mount, slot: Slot) -> Mount {
+fn translate(mount: &spec::Mount, spec: &ContainerSpec) -> Mount {
     let common = Mount {
         target: Some(mount.target.clone()),
         read_only: Some(mount.read_only),
@@ -64,7 +63,10 @@ fn translate(mount: &spec::Mount, slot: Slot) -> Mount {
         },
         MountKind::Volume(_) | MountKind::VolumePerTask(_) => Mount {
             typ: Some(MountType::VOLUME),
-            source: mount.kind.volume(slot).map(String::from),
+            source: mount
+                .kind
+                .volume(spec.labels.slot)
+                .map(|name| spec.location_of(name).to_string()),
             volume_options: Some(volume_options(mount)),
             ..common
         },
@@ -103,6 +105,7 @@ pub(super) async fn check_driver_opts(
     for mount in &spec.template.mounts {
         let Some(name) = mount.kind.volume(spec.labels.slot) else { continue };
         let what = format!("volume {name}");
+        let name = spec.location_of(name).to_string();
         let found = match client
             .call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str()))
             .await

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use warren_core::objects::volume::VolumeSize;
+use warren_core::objects::volume_copy::{EngineVolume, Storage};
 use warren_core::spec::VolumeName;
 
 /// Limits for measuring a volume. Most volumes have fewer files, and keeping the disk busy for this long is acceptable.
@@ -27,11 +28,11 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn remove(
     client: &Client,
     scope: &Scope,
-    name: &VolumeName,
+    volume: &EngineVolume,
 ) -> Result<(), RuntimeError> {
     let began = tokio::time::Instant::now();
     loop {
-        match try_remove(client, scope, name).await {
+        match try_remove(client, scope, volume).await {
             Err(RuntimeError::Conflict { .. }) if began.elapsed() < RELEASE_TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -40,8 +41,13 @@ pub(super) async fn remove(
     }
 }
 
-async fn try_remove(client: &Client, scope: &Scope, name: &VolumeName) -> Result<(), RuntimeError> {
-    if !container::check_volume(client, name).await? {
+async fn try_remove(
+    client: &Client,
+    scope: &Scope,
+    volume: &EngineVolume,
+) -> Result<(), RuntimeError> {
+    let name = volume.to_string();
+    if !container::check_volume(client, volume).await? {
         return Ok(());
     }
 
@@ -49,7 +55,7 @@ async fn try_remove(client: &Client, scope: &Scope, name: &VolumeName) -> Result
     let mut filters = scope_filter(scope);
     let stopped = ["created", "exited", "dead"].map(str::to_owned);
     filters.insert("status".to_owned(), stopped.to_vec());
-    filters.insert("volume".to_owned(), vec![name.to_string()]);
+    filters.insert("volume".to_owned(), vec![name.clone()]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
     let listing = client.docker.list_containers(Some(query));
     for container in client.call("listing containers", READ_TIMEOUT, listing).await? {
@@ -101,8 +107,9 @@ pub(super) async fn find_data(
 pub(super) async fn measure(
     client: &Client,
     permits: &Arc<Semaphore>,
-    name: &VolumeName,
+    volume: &EngineVolume,
 ) -> Result<Option<VolumeSize>, RuntimeError> {
+    let name = volume.to_string();
     let inspected = client.docker.inspect_volume(name.as_str());
     let details = match client.call(&format!("volume {name}"), READ_TIMEOUT, inspected).await {
         Err(RuntimeError::NotFound { .. }) => return Ok(None),
@@ -111,7 +118,8 @@ pub(super) async fn measure(
 
     // Only measure plain directories. With driver options, the data could be on an NFS server that might hang.
     let is_local = details.driver == "local" && details.options.is_empty();
-    if !is_local || !details.labels.contains_key(label::VOLUME) {
+    let is_ours = details.labels.contains_key(label::VOLUME) || volume.storage == Storage::Adopted;
+    if !is_local || !is_ours {
         return Ok(None);
     }
 

@@ -170,11 +170,11 @@ async fn a_volume_is_deleted_with_its_data_unless_a_task_runs_with_it() {
         let written = bench.output(&with_volume(1, &["write", "/mnt/file", "old"])).await.unwrap();
         assert_eq!(written.1.code, Some(0), "{written:?}");
         let running = bench.run(&with_volume(2, &["sleep"])).await.unwrap();
-        let refused = bench.runtime.remove_volume(&name).await;
+        let refused = bench.runtime.remove_volume(&name.clone().into()).await;
         assert!(matches!(refused, Err(RuntimeError::Conflict { .. })), "{refused:?}");
         bench.runtime.kill(&running).await.unwrap();
         for _ in 0..2 {
-            bench.runtime.remove_volume(&name).await.unwrap();
+            bench.runtime.remove_volume(&name.clone().into()).await.unwrap();
         }
         let (_, exit, output) =
             bench.output(&with_volume(3, &["read", "/mnt/file"])).await.unwrap();
@@ -194,12 +194,17 @@ async fn the_data_of_a_volume_is_measured_on_the_disk() {
     with_engine("the_data_of_a_volume_is_measured_on_the_disk", async |engine| {
         let bench = Bench::new(engine).await.unwrap();
         let name = VolumeName::parse(&format!("v-{}", engine.scope.cluster)).unwrap();
-        assert_eq!(bench.runtime.measure_volume(&name).await, Ok(None), "there is no volume yet");
+        assert_eq!(
+            bench.runtime.measure_volume(&name.clone().into()).await,
+            Ok(None),
+            "there is no volume yet"
+        );
         let mut spec = bench.spec(1, &["write", "/mnt/file", "kept"]);
         spec.template.mounts = vec![mount(MountKind::Volume(name.clone()), false)];
         let (_, exit, output) = bench.output(&spec).await.unwrap();
         assert_eq!(exit.code, Some(0), "{output}");
-        let size = bench.runtime.measure_volume(&name).await.unwrap().expect("a size");
+        let size =
+            bench.runtime.measure_volume(&name.clone().into()).await.unwrap().expect("a size");
         assert!(size.bytes > Bytes(0) && !size.is_partial, "{size:?}");
     })
     .await;

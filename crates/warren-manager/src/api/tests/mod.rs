@@ -34,6 +34,7 @@ use warren_core::command::{Applied, Command, Placing};
 use warren_core::id::{Generation, NodeId, RevisionNumber, ServiceId, Slot, TaskId};
 use warren_core::lease::Suspect;
 use warren_core::objects::task::TaskPhase;
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::observed::Observed;
 use warren_core::report::Report;
 use warren_core::rollout::Transition;
@@ -108,6 +109,7 @@ impl Cluster {
             metric_client: MetricClient::new(Arc::new(metric_servers.clone()), Secrets::default()),
             requests: Requests::default(),
             source_poller,
+            transfer_progress: crate::leader::transfers::Progress::default(),
             attached: crate::leader::jobs::Attached::default(),
             watched: watched.clone(),
             known_certificates: crate::KnownCertificates::default(),
@@ -352,8 +354,8 @@ impl NodeAccess for FakeNodes {
         known.map(PinnedImage).ok_or_else(missing)
     }
 
-    async fn remove_volume(&self, node: NodeId, name: &VolumeName) -> Result<(), ApiError> {
-        self.volumes.lock().unwrap().push((node, name.clone()));
+    async fn remove_volume(&self, node: NodeId, name: &EngineVolume) -> Result<(), ApiError> {
+        self.volumes.lock().unwrap().push((node, name.volume.clone()));
         Ok(())
     }
 
