@@ -178,11 +178,19 @@ const TABLE: &[(&str, Permission, ServedBy)] = &[
     ("/warren.v1.Tasks/Logs", View, Leader),
     ("/warren.v1.TlsCertificates/ListCertificates", View, Leader),
     ("/warren.v1.TlsCertificates/RenewCertificate", Deploy, Leader),
+    ("/warren.v1.Volumes/CancelTransfer", Rollback, Leader),
     ("/warren.v1.Volumes/CreateVolume", Deploy, Leader),
+    ("/warren.v1.Volumes/DeleteCopy", Deploy, Leader),
     ("/warren.v1.Volumes/DeleteVolume", Deploy, Leader),
     ("/warren.v1.Volumes/ForgetVolume", Deploy, Leader),
+    ("/warren.v1.Volumes/GetTransfer", View, Leader),
     ("/warren.v1.Volumes/GetVolume", View, Read),
+    ("/warren.v1.Volumes/ImportVolume", Deploy, Leader),
+    ("/warren.v1.Volumes/ListCopies", View, Read),
     ("/warren.v1.Volumes/ListVolumes", View, Read),
+    ("/warren.v1.Volumes/MoveVolume", Deploy, Leader),
+    ("/warren.v1.Volumes/RestoreVolume", Deploy, Leader),
+    ("/warren.v1.Volumes/SnapshotVolumes", Rollback, Leader),
 ];
 
 /// The permission for the call at `path`, and which manager handles it. `None` for an unknown call.

@@ -33,7 +33,11 @@ const CALLS: [(&str, &str); 10] = [
          ScaleService WatchService WatchTraffic",
     ),
     ("Tasks", "Exec ListTasks Logs"),
-    ("Volumes", "DeleteVolume GetVolume ListVolumes"),
+    (
+        "Volumes",
+        "CancelTransfer DeleteCopy DeleteVolume GetTransfer GetVolume ListCopies ListVolumes RestoreVolume \
+         SnapshotVolumes",
+    ),
 ];
 
 /// Whether a scoped token may make the call at `path`.

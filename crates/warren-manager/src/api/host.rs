@@ -12,11 +12,12 @@ use warren_core::host_access::{self, HostUse};
 use warren_core::id::RevisionNumber;
 use warren_core::objects::service::Service;
 use warren_core::objects::task::Task;
+use warren_core::objects::volume_copy::VolumeCopy;
 use warren_core::spec::{FileKind, FileName, ServiceSpec, Template, VolumeName};
 use warren_wire::status::{ApiError, Code};
 
 /// How a caller gets the permission.
-const HOST_HINT: &str = "ask an administrator for a token with it: warren token create NAME --role deployer --role host";
+pub(super) const HOST_HINT: &str = "ask an administrator for a token with it: warren token create NAME --role deployer --role host";
 
 /// The `user` of a command that runs as its task does.
 pub(super) const DEFAULT_USER: &str = "";
@@ -124,6 +125,23 @@ impl Api {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// The same for restoring or removing a copy. The service that its data is from may be gone.
+    pub(super) fn may_use_copy(
+        &self,
+        principal: &Principal,
+        copy: &VolumeCopy,
+    ) -> Result<(), ApiError> {
+        let volume = &copy.location.volume;
+        if copy.owner.has_host_access && !principal.may(Permission::Host) {
+            let message = format!(
+                "{volume}@{} is from a service with access to its node, so it needs the permission `host`",
+                copy.id
+            );
+            return Err(ApiError::new(Code::PermissionDenied, message).hint(HOST_HINT));
+        }
+        self.may_change_volume(principal, &self.state(), volume)
     }
 
     /// Refuses a new version of a file if a service with access to its nodes reads it. The next update of that service

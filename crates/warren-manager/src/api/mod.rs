@@ -48,6 +48,7 @@ mod sources;
 mod tasks;
 mod tokens;
 mod traffic;
+mod transfers;
 mod update;
 mod validate;
 mod versions;

@@ -476,7 +476,7 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
 }
 
 /// Applies a command to a copy of the state, as a dry run.
-fn try_on(state: &mut State, command: Command) -> Result<Applied, Rejection> {
+pub(super) fn try_on(state: &mut State, command: Command) -> Result<Applied, Rejection> {
     state.apply(Entry { index: state.applied(), at: state.time(), wall: wall_now(), command })
 }
 

@@ -1,5 +1,6 @@
-//! Calls that show, create and delete volumes.
+//! Calls that show, create, copy and delete volumes.
 
+use super::transfers;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use crate::access::Permission;
@@ -7,6 +8,7 @@ use tonic::Request;
 use v1::volumes_server::Volumes;
 use warren_core::command::{Command, Rejection};
 use warren_core::objects::volume::VolumeChange;
+use warren_core::objects::volume_copy::CopyChange;
 use warren_core::spec::VolumeName;
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
@@ -127,6 +129,97 @@ impl Volumes for Api {
         };
         let respond = |_: &Written| Ok(v1::ForgetVolumeResponse {});
         self.write("ForgetVolume", CALL_TIMEOUT, request, apply, respond).await
+    }
+
+    async fn list_copies(
+        &self,
+        request: Request<v1::ListCopiesRequest>,
+    ) -> RpcResult<v1::ListCopiesResponse> {
+        self.read("ListCopies", request, |snapshot, request| {
+            let sources = snapshot.sources();
+            let mut copies = Vec::new();
+            for copy in snapshot.state.copies().filter(|copy| copy.is_kept()) {
+                if request.name.is_empty() || copy.location.volume.as_str() == request.name {
+                    copies.push(sources.volume_copy(copy));
+                }
+            }
+
+            // A mistyped name shouldn't look like a volume without copies.
+            if copies.is_empty() && !request.name.is_empty() {
+                snapshot.volume(&text("name", &request.name)?)?;
+            }
+            Ok(v1::ListCopiesResponse { copies })
+        })
+        .await
+    }
+
+    async fn delete_copy(
+        &self,
+        request: Request<v1::DeleteCopyRequest>,
+    ) -> RpcResult<v1::DeleteCopyResponse> {
+        let apply = |request: v1::DeleteCopyRequest, author: Author| async move {
+            let volume = text("name", &request.name)?;
+            let id = text("copy_id", &request.copy_id)?;
+            let state = self.linearizable_read().await?.state;
+            self.may_use_copy(&author.principal, state.kept_copy(&volume, id)?)?;
+
+            let by = author.by.clone();
+            self.commit_as(
+                &author,
+                Command::ChangeCopy { volume, id, change: CopyChange::Remove, by },
+            )
+            .await
+        };
+        let respond = |_: &Written| Ok(v1::DeleteCopyResponse {});
+        self.write("DeleteCopy", CALL_TIMEOUT, request, apply, respond).await
+    }
+
+    async fn snapshot_volumes(
+        &self,
+        request: Request<v1::SnapshotVolumesRequest>,
+    ) -> RpcResult<v1::TransferResponse> {
+        self.change_transfer("SnapshotVolumes", request, transfers::snapshot).await
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<v1::RestoreVolumeRequest>,
+    ) -> RpcResult<v1::TransferResponse> {
+        self.change_transfer("RestoreVolume", request, transfers::restore).await
+    }
+
+    async fn import_volume(
+        &self,
+        request: Request<v1::ImportVolumeRequest>,
+    ) -> RpcResult<v1::TransferResponse> {
+        self.change_transfer("ImportVolume", request, transfers::import).await
+    }
+
+    async fn move_volume(
+        &self,
+        request: Request<v1::MoveVolumeRequest>,
+    ) -> RpcResult<v1::TransferResponse> {
+        self.change_transfer("MoveVolume", request, transfers::relocate).await
+    }
+
+    async fn cancel_transfer(
+        &self,
+        request: Request<v1::CancelTransferRequest>,
+    ) -> RpcResult<v1::TransferResponse> {
+        self.change_transfer("CancelTransfer", request, transfers::cancel).await
+    }
+
+    async fn get_transfer(
+        &self,
+        request: Request<v1::GetTransferRequest>,
+    ) -> RpcResult<v1::TransferResponse> {
+        self.read("GetTransfer", request, |snapshot, request| {
+            let id = text("id", &request.id)?;
+            let copied_bytes = self.manager.transfer_progress.copied_bytes(id);
+            let transfer = v1::Transfer { copied_bytes, ..snapshot.transfer(id)? };
+            Ok(v1::TransferResponse { transfer: Some(transfer) })
+        })
+        .await
     }
 }
 

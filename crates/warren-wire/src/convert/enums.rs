@@ -7,6 +7,7 @@ use warren_core::objects::app::{Outcome as ReleaseOutcome, Progress};
 use warren_core::objects::node::{Availability, Role};
 use warren_core::objects::run::RunOutcome;
 use warren_core::objects::task::TaskPhase;
+use warren_core::objects::transfer::{TransferKind, TransferPhase};
 use warren_core::report::ServiceStatus;
 use warren_core::rollout::{ActionNeeded, Kind, Outcome, Phase, Trigger};
 use warren_core::spec::{FieldError, FileKind, Strategy};
@@ -46,6 +47,8 @@ common! {
 
 from_core! {
     v1::FileKind = FileKind { Secret, Config }
+    v1::TransferKind = TransferKind { Snapshot, Restore, Import, Move }
+    v1::TransferPhase = TransferPhase { Queued, Copying, Stopping, Finishing, Succeeded, Failed }
     v1::RolloutPhase = Phase {
         Queued, Preparing, Updating, Scaling, Promoting, Shifting, Holding, Gating, Monitoring,
         Standby, Finalizing, Probation, RollingBack, RollbackStalled

@@ -3,6 +3,7 @@
 mod app;
 mod rollout;
 mod thresholds;
+mod transfer;
 
 pub use rollout::freeze;
 
@@ -316,6 +317,8 @@ impl Sources<'_> {
             size_bytes: size.map(|measured| measured.size.bytes.0),
             size_partial: size.is_some_and(|measured| measured.size.is_partial),
             size_unix_ms: size.map_or(0, |measured| measured.at.0),
+            docker_volume: volume.location().to_string(),
+            transfer: self.state.transfer_of(&volume.name).map(|transfer| self.transfer(transfer)),
         }
     }
 

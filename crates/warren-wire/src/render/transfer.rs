@@ -1,0 +1,69 @@
+//! Copies of volumes, and the transfers that make them.
+
+use super::Sources;
+use crate::v1;
+use warren_core::objects::transfer::Transfer;
+use warren_core::objects::volume_copy::{CopyCause, Retention, VolumeCopy};
+use warren_core::time::millis;
+
+impl Sources<'_> {
+    /// Renders a kept copy.
+    #[must_use]
+    pub fn volume_copy(&self, copy: &VolumeCopy) -> v1::VolumeCopy {
+        let node = self.state.node(copy.node);
+        let cause = match copy.cause {
+            CopyCause::Snapshot => v1::CopyCause::Snapshot,
+            CopyCause::Replaced => v1::CopyCause::Replaced,
+            CopyCause::Moved => v1::CopyCause::Moved,
+            CopyCause::Forgotten => v1::CopyCause::Forgotten,
+            // These are never kept.
+            CopyCause::Incomplete => v1::CopyCause::Unspecified,
+        };
+
+        v1::VolumeCopy {
+            volume: copy.location.volume.to_string(),
+            id: copy.id.to_string(),
+            cause: cause.into(),
+            node_id: copy.node.to_string(),
+            node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
+            available: self.state.is_up(copy.node),
+            docker_volume: copy.location.to_string(),
+            taken_unix_ms: copy.taken.0,
+            size_bytes: copy.size.map(|size| size.0),
+            pause_ms: copy.pause.map(millis),
+            expires_unix_ms: match copy.retention {
+                Retention::Until(end) => Some(end.0),
+                Retention::Indefinite | Retention::Deleting => None,
+            },
+        }
+    }
+
+    /// Renders a transfer, without its progress.
+    #[must_use]
+    pub fn transfer(&self, transfer: &Transfer) -> v1::Transfer {
+        v1::Transfer {
+            id: transfer.id.to_string(),
+            kind: v1::TransferKind::from(transfer.kind).into(),
+            phase: v1::TransferPhase::from(transfer.phase).into(),
+            volumes: transfer.volumes().map(ToString::to_string).collect(),
+            from_node: self.state.host(transfer.from),
+            to_node: self.state.host(transfer.to),
+            size_bytes: total_bytes(transfer),
+            copied_bytes: None,
+            pause_ms: transfer.report.pause.map(millis),
+            services: transfer.services.iter().map(ToString::to_string).collect(),
+            failure: transfer.failure.clone(),
+            replaced_id: transfer.replaced.map(|id| id.to_string()).unwrap_or_default(),
+        }
+    }
+}
+
+/// `None` if the size of any item is unknown.
+fn total_bytes(transfer: &Transfer) -> Option<u64> {
+    let mut total = 0_u64;
+    for (index, item) in transfer.items.iter().enumerate() {
+        let size = transfer.report.sizes.get(index).copied().or(item.size)?;
+        total = total.saturating_add(size.0);
+    }
+    Some(total)
+}
