@@ -596,6 +596,7 @@ mod tests {
             &["node", "config"],
             &["volume", "ls"],
             &["volume", "inspect"],
+            &["volume", "history"],
         ];
         for path in reads {
             let tree = tree();

@@ -16,6 +16,9 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("override_freeze", "--override-freeze"),
     ("reason", "--reason"),
     ("lifetime_ms", "--lifetime"),
+    ("data_source", "--from"),
+    ("max_pause_ms", "--max-pause"),
+    ("max_downtime_ms", "--max-downtime"),
 ];
 
 /// The flag that sets `field`, a path in the API such as `spec.health.interval`. Without such a flag, the field itself.

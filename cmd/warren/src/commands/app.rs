@@ -292,7 +292,9 @@ impl Run for Rm {
 
         // A volume can't be deleted while a task uses it, so this has to come last.
         for name in volumes_to_delete {
-            client.volumes().delete_volume(change(v1::DeleteVolumeRequest { name })?).await?;
+            let message = v1::DeleteVolumeRequest { name: name.clone() };
+            client.volumes().delete_volume(change(message)?).await?;
+            super::volume::mention_copies(&client, &name).await;
         }
 
         let verb = if wait.detach { "deleting" } else { "deleted" };

@@ -1,6 +1,7 @@
 //! Third-party software, run the way people run it.
 
 mod compose;
+mod copies;
 mod deploy;
 mod docker_run;
 mod engines;

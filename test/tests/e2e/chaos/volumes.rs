@@ -12,7 +12,9 @@ use super::of_containers;
 /// The directory of the volume `data` on a machine.
 async fn directory(fleet: &Fleet, index: usize) -> anyhow::Result<PathBuf> {
     let engine = fleet.bed().machine(index).engine.as_ref().context("an engine")?;
-    Ok(engine.client()?.inspect_volume("data").await?.mountpoint.into())
+    let volume = fleet.node(0).json(&["volume", "inspect", "data"]).await?;
+    let name = volume["docker_volume"].as_str().context("its name in Docker")?;
+    Ok(engine.client()?.inspect_volume(name).await?.mountpoint.into())
 }
 
 async fn runs_on(db: &Web, node: &str) -> anyhow::Result<()> {

@@ -78,6 +78,7 @@ fn with_names(command: Command, path: &[&str], client: &ClientArgs) -> Command {
         let kind = match arg.get_long() {
             Some("context") => Some(Kind::Context),
             Some("node") => Some(Kind::Node),
+            Some("to") if path == ["volume", "move"] => Some(Kind::Node),
             Some("service") => Some(Kind::Service),
             None if first.as_ref() == Some(arg.get_id()) => subject(path),
             _ => None,

@@ -1,6 +1,7 @@
 //! `warren node drain`
 
 use crate::client::{Client, ClientArgs, failover_request, node_error, request};
+use crate::commands::volume::move_anywhere;
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -18,11 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The node gets no new tasks until you run `warren node activate`. A task that its service needs to stay available
 /// stays until a replacement is ready, or until the deadline. If you drain a node again, the new deadline applies.
 ///
-/// Volumes do not move. Tasks that mount one of the node's volumes stop, and start again after `warren node activate`.
+/// Tasks that mount one of the node's volumes stop, and start again after `warren node activate`. With --move-volumes,
+/// they restart on other nodes instead, with their data.
+///
 /// If each task has a volume of its own, the service keeps the tasks that it cannot spare until the deadline.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren node drain worker-2 --wait",
+    "warren node drain worker-2 --move-volumes",
     "warren node drain worker-2 --deadline 10m"
 ))]
 pub struct Drain {
@@ -31,6 +35,9 @@ pub struct Drain {
     /// Move all remaining tasks after this time, even those that their services cannot spare
     #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration)]
     deadline: Option<Duration>,
+    /// First move the node's volumes to other nodes, one after the other
+    #[arg(long)]
+    move_volumes: bool,
     /// Don't ask before stopping tasks whose volumes are on the node
     #[arg(long, short)]
     yes: bool,
@@ -46,6 +53,9 @@ pub struct Drain {
 impl Run for Drain {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        if self.move_volumes {
+            Box::pin(move_volumes(&client, &self.name)).await?;
+        }
         confirm_downtime(&client, &self.name, self.yes).await?;
 
         let node =
@@ -84,17 +94,42 @@ impl Run for Drain {
     }
 }
 
-/// Asks before stopping tasks that cannot start elsewhere.
-async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
+/// This precedes the drain, which would stop the volumes' tasks for the whole copy.
+async fn move_volumes(client: &Client, name: &str) -> Result {
+    let node = find_node(client, name).await?;
+
+    // List them again each time, because a move takes linked volumes along.
+    while let Some(volume) = volumes_on(client, &node).await?.first() {
+        if let Err(mut error) = move_anywhere(client, &volume.name).await {
+            error.message = format!(
+                "{} isn't drained, because of volume {}: {}",
+                node.hostname, volume.name, error.message
+            );
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+async fn find_node(client: &Client, name: &str) -> Result<v1::Node> {
     let message = request(v1::GetNodeRequest { node_id: name.to_owned() });
     let response = client.nodes().get_node(message).await.map_err(node_error)?;
-    let node = response.into_inner().node.unwrap_or_default();
+    Ok(response.into_inner().node.unwrap_or_default())
+}
 
+async fn volumes_on(client: &Client, node: &v1::Node) -> Result<Vec<v1::Volume>> {
     let response = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;
-    let volumes = response.into_inner().volumes;
-    let on_node = volumes.iter().filter(|volume| volume.node_id == node.id);
+    let mut volumes = response.into_inner().volumes;
+    volumes.retain(|volume| volume.node_id == node.id);
+    Ok(volumes)
+}
+
+/// Asks before stopping tasks that cannot start elsewhere.
+async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
+    let node = find_node(client, name).await?;
+    let volumes = volumes_on(client, &node).await?;
     let tasks: BTreeSet<&str> =
-        on_node.flat_map(|volume| &volume.tasks).map(String::as_str).collect();
+        volumes.iter().flat_map(|volume| &volume.tasks).map(String::as_str).collect();
 
     if !tasks.is_empty() {
         let host = &node.hostname;
@@ -102,6 +137,7 @@ async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
         output::say(format_args!(
             "{host} has the volumes of {tasks}. These tasks stop, and start again after `warren node activate {host}`"
         ));
+        output::say("to move them to other nodes instead, add --move-volumes");
         confirm(yes || node.availability() == NodeAvailability::Drain, "Drain it anyway?")?;
     }
     Ok(())

@@ -1,5 +1,13 @@
 //! `warren volume`
 
+mod follow;
+mod history;
+mod restore;
+mod transfer;
+
+pub use history::mention_copies;
+pub use transfer::move_anywhere;
+
 use crate::client::{ClientArgs, change, node_error, request};
 use crate::commands::{Run, confirm};
 use crate::error::Result;
@@ -15,19 +23,27 @@ pub enum Volume {
     #[command(visible_alias = "list")]
     Ls(Ls),
     Inspect(Inspect),
+    Snapshot(transfer::Snapshot),
+    History(history::History),
+    Restore(restore::Restore),
+    Import(restore::Import),
+    Move(transfer::Move),
+    Cancel(transfer::Cancel),
     Rm(Rm),
     Forget(Forget),
 }
 
-run_subcommand!(Volume: Create, Ls, Inspect, Rm, Forget);
+run_subcommand!(
+    Volume: Create, Ls, Inspect, Snapshot, History, Restore, Import, Move, Cancel, Rm, Forget
+);
 
 /// Choose the node of a volume before a service uses it
 ///
 /// Without this, a volume belongs to the node that its release, or else its first task, chooses. If the node already
 /// has a Docker volume of this name with the label `warren.volume`, the tasks get its data.
 ///
-/// If a volume is missing, or its node was removed from the cluster, use this command to say where you have restored
-/// the data. The tasks that wait for it then start.
+/// If a volume is missing, or its node was removed from the cluster, use this command to say which node has its Docker
+/// volume again. The tasks that wait for it then start.
 ///
 /// With --all-nodes, tasks that mount the volume may run anywhere. First create a Docker volume of this name on every
 /// node that points to the same data, for example on an NFS server.
@@ -89,9 +105,16 @@ impl Run for Ls {
                 let tasks = volume.tasks.join(", ");
                 vec![volume.name.clone(), home(volume), tasks, size(volume, now), used(volume)]
             });
-            let table = output::table(&["NAME", "NODE", "USED BY", "SIZE", "LAST USE"], rows);
-            let problems = volumes.iter().filter(|volume| !volume.problem.is_empty());
-            table + &problems.map(|volume| format!("\n{}\n", volume.problem)).collect::<String>()
+
+            let mut text = output::table(&["NAME", "NODE", "USED BY", "SIZE", "LAST USE"], rows);
+            for volume in volumes {
+                if let Some(transfer) = &volume.transfer {
+                    text += &format!("\n{}\n", follow::progress_line(transfer));
+                } else if !volume.problem.is_empty() {
+                    text += &format!("\n{}\n", volume.problem);
+                }
+            }
+            text
         })
     }
 }
@@ -115,6 +138,7 @@ impl Run for Inspect {
             output::pairs(&[
                 ("name", volume.name.clone()),
                 ("node", home(volume)),
+                ("Docker volume", volume.docker_volume.clone()),
                 ("created by", volume.service.clone()),
                 ("used by", volume.tasks.join(", ")),
                 ("created", output::moment(volume.created_unix_ms)),
@@ -126,14 +150,14 @@ impl Run for Inspect {
     }
 }
 
-/// Delete a volume and its data
+/// Delete a volume and its data, or one of its copies
 ///
-/// Warren refuses this while a task uses the volume. If the node of the volume is permanently lost, use
-/// `warren volume forget`.
+/// Warren refuses to delete a volume while a task uses it. Its snapshots and other copies stay. If the node of the
+/// volume is permanently lost, use `warren volume forget`.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren volume rm db-data"))]
+#[command(after_help = examples!("warren volume rm db-data", "warren volume rm db-data@5f3a91c2"))]
 pub struct Rm {
-    /// Name of the volume
+    /// Name of the volume, or NAME@ID for a copy
     name: String,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -143,10 +167,15 @@ pub struct Rm {
 impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        if let Some((name, id)) = self.name.split_once('@') {
+            return history::remove(&client, name, id, self.yes).await;
+        }
+
         confirm(self.yes, &format!("Delete volume {} and all its data?", self.name))?;
         let message = v1::DeleteVolumeRequest { name: self.name.clone() };
         client.volumes().delete_volume(change(message)?).await?;
         output::say(format_args!("volume {} is deleted", self.name));
+        mention_copies(&client, &self.name).await;
         Ok(())
     }
 }
@@ -155,8 +184,8 @@ impl Run for Rm {
 ///
 /// Tasks that mount a volume wait for its node. After this command they start on any node, without the data.
 ///
-/// The Docker volume stays on the old node. If you do not need its data, delete it there with `docker volume rm`.
-/// Otherwise, a later volume of the same name on that node starts with the old data.
+/// The old data stays on its node as a copy, which `warren volume history` lists. If the node returns, you can restore
+/// or remove it.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume forget db-data"))]
 pub struct Forget {

@@ -1,0 +1,177 @@
+//! Follows a transfer until it has ended, and its services are up again.
+
+use crate::client::{Client, failover_request};
+use crate::error::{Error, Exit, Result};
+use crate::output::{self, OutputArgs};
+use crate::progress::{self, Goal, ProgressLines, WaitArgs};
+use clap::Args;
+use std::time::Duration;
+use warren_wire::v1::{self, TransferKind, TransferPhase};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The flags of the commands that start a transfer.
+#[derive(Args, Debug, Default)]
+pub struct FollowArgs {
+    /// Return immediately and let the work continue in the background
+    #[arg(long, short)]
+    detach: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl FollowArgs {
+    pub(super) async fn follow(
+        &self,
+        client: &Client,
+        started: tonic::Response<v1::TransferResponse>,
+    ) -> Result {
+        let transfer = started.into_inner().transfer.unwrap_or_default();
+        if self.detach {
+            return output::print(self.output.output, &transfer, |transfer| {
+                format!("{}\n", continue_hint(transfer))
+            });
+        }
+
+        let mut display = ProgressLines::new();
+        let ended = tokio::select! {
+            ended = await_end(client, &transfer.id, &mut display) => ended,
+            _ = tokio::signal::ctrl_c() => {
+                Err(Error::new(Exit::Unfinished, "stopped watching").hint(continue_hint(&transfer)))
+            }
+        };
+        display.end();
+
+        let transfer = ended?;
+        if transfer.phase() == TransferPhase::Failed {
+            return Err(failure(&transfer));
+        }
+
+        let printed = output::print(self.output.output, &transfer, |transfer| {
+            format!("{}\n", summary(transfer))
+        });
+        output::ignore_broken_pipe(printed)?;
+
+        // This comes first, because it matters most if the services don't come up.
+        if let Some(undo) = undo_hint(&transfer) {
+            output::say(undo);
+        }
+        await_services(client, &transfer.services).await
+    }
+}
+
+async fn await_end(client: &Client, id: &str, display: &mut ProgressLines) -> Result<v1::Transfer> {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let message = failover_request(v1::GetTransferRequest { id: id.to_owned() });
+        let transfer =
+            client.volumes().get_transfer(message).await?.into_inner().transfer.unwrap_or_default();
+
+        if matches!(transfer.phase(), TransferPhase::Succeeded | TransferPhase::Failed) {
+            return Ok(transfer);
+        }
+        display.show(vec![progress_line(&transfer)]);
+    }
+}
+
+async fn await_services(client: &Client, names: &[String]) -> Result {
+    let wait = WaitArgs {
+        detach: false,
+        wait: true,
+        wait_probation: false,
+        wait_timeout: None,
+        started_at: None,
+    };
+    for name in names {
+        let service = client.service(name).await?.service.unwrap_or_default();
+        if service.desired > 0 {
+            Box::pin(progress::wait(client, name, Goal::of(&service), &wait)).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn progress_line(transfer: &v1::Transfer) -> String {
+    let activity = match transfer.phase() {
+        TransferPhase::Queued => "waiting for other copies on its nodes".to_owned(),
+        TransferPhase::Copying => match (transfer.copied_bytes, transfer.size_bytes) {
+            (None | Some(0), _) => "copying".to_owned(),
+            (Some(copied), Some(size)) if copied <= size => {
+                format!("copied {} of about {}", output::size(copied), output::size(size))
+            }
+            (Some(copied), _) => format!("copied {}", output::size(copied)),
+        },
+        TransferPhase::Stopping => "stopping the tasks".to_owned(),
+        TransferPhase::Finishing => "copying the last changes".to_owned(),
+        phase @ (TransferPhase::Succeeded | TransferPhase::Failed | TransferPhase::Unspecified) => {
+            phase.to_string()
+        }
+    };
+    format!("{}: {activity}", title(transfer))
+}
+
+pub(super) fn title(transfer: &v1::Transfer) -> String {
+    format!("{} of {}", transfer.kind(), transfer.volumes.join(", "))
+}
+
+fn continue_hint(transfer: &v1::Transfer) -> String {
+    let name = transfer.volumes.first().map_or("NAME", String::as_str);
+    format!(
+        "the {} continues: `warren events` shows its result, and `warren volume cancel {name}` abandons it",
+        title(transfer)
+    )
+}
+
+fn failure(transfer: &v1::Transfer) -> Error {
+    let message = format!("the {} failed: {}", title(transfer), transfer.failure);
+    let mut hint = "no data was changed".to_owned();
+    if !transfer.services.is_empty() {
+        hint += &format!(", and Warren restarts {}", transfer.services.join(", "));
+    }
+    Error::new(Exit::Failed, message).hint(hint)
+}
+
+fn summary(transfer: &v1::Transfer) -> String {
+    let volumes = transfer.volumes.join(", ");
+    let node = &transfer.to_node;
+    let size =
+        transfer.size_bytes.map(|bytes| format!(" ({})", output::size(bytes))).unwrap_or_default();
+
+    match transfer.kind() {
+        TransferKind::Snapshot => {
+            let copies: Vec<_> =
+                transfer.volumes.iter().map(|name| format!("{name}@{}", transfer.id)).collect();
+            let mut line = format!("saved {} on {node}{size}", copies.join(", "));
+            if let Some(ms) = transfer.pause_ms {
+                line += &format!(
+                    "; tasks were paused for {}",
+                    output::duration(Duration::from_millis(ms))
+                );
+            }
+            line
+        }
+        TransferKind::Restore => format!("restored {volumes} on {node}{size}"),
+        TransferKind::Import => format!("imported {volumes} on {node}{size}"),
+        TransferKind::Move => format!("moved {volumes} to {node}{size}"),
+        TransferKind::Unspecified => format!("copied {volumes} to {node}{size}"),
+    }
+}
+
+/// How to get back what a switch has replaced.
+fn undo_hint(transfer: &v1::Transfer) -> Option<String> {
+    let name = transfer.volumes.first()?;
+    if transfer.kind() == TransferKind::Move {
+        let old = &transfer.from_node;
+        return Some(format!(
+            "{old} keeps the old data for at least a day; `warren volume move {name} --to {old}` moves back"
+        ));
+    }
+
+    if transfer.replaced_id.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the replaced data is kept; `warren volume restore {name}@{}` brings it back",
+        transfer.replaced_id
+    ))
+}

@@ -1,0 +1,117 @@
+//! `warren volume history`, and the other commands' lookups of copies.
+
+use crate::client::{Client, ClientArgs, change, request};
+use crate::commands::{Run, confirm};
+use crate::error::{Error, Exit, Result};
+use crate::output::{self, OutputArgs};
+use clap::Args;
+use std::time::{Duration, UNIX_EPOCH};
+use warren_wire::v1::{self, CopyCause};
+
+/// List snapshots and other copies of volumes
+///
+/// Besides snapshots, Warren keeps the data that a restore, an import, a move or `warren volume forget` has replaced.
+/// Copies outlive their volumes, and take disk space until you run `warren volume rm NAME@ID`. Only those of a
+/// move expire.
+#[derive(Args, Debug)]
+#[command(after_help = examples!("warren volume history db-data"))]
+pub struct History {
+    /// Name of the volume [default: all]
+    name: Option<String>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl Run for History {
+    async fn run(self, client: &ClientArgs) -> Result {
+        let client = client.connect().await?;
+        let copies = list(&client, &self.name.unwrap_or_default()).await?;
+        output::print(self.output.output, &copies, |copies| {
+            output::table(
+                &["COPY", "CAUSE", "NODE", "AGE", "SIZE", "PAUSE", "EXPIRES"],
+                copies.iter().map(row),
+            )
+        })
+    }
+}
+
+fn row(copy: &v1::VolumeCopy) -> Vec<String> {
+    let node = if copy.node.is_empty() {
+        format!("{} (removed)", copy.node_id)
+    } else if copy.available {
+        copy.node.clone()
+    } else {
+        format!("{} (down)", copy.node)
+    };
+
+    vec![
+        reference(copy),
+        copy.cause().to_string(),
+        node,
+        age(copy),
+        copy.size_bytes.map_or_else(|| "unknown".to_owned(), output::size),
+        copy.pause_ms.map(|ms| output::duration(Duration::from_millis(ms))).unwrap_or_default(),
+        copy.expires_unix_ms.map_or_else(|| "never".to_owned(), output::moment),
+    ]
+}
+
+/// How commands name a copy.
+pub(super) fn reference(copy: &v1::VolumeCopy) -> String {
+    format!("{}@{}", copy.volume, copy.id)
+}
+
+pub(super) fn age(copy: &v1::VolumeCopy) -> String {
+    let age =
+        (UNIX_EPOCH + Duration::from_millis(copy.taken_unix_ms)).elapsed().unwrap_or_default();
+    output::duration(Duration::from_secs(age.as_secs()))
+}
+
+/// The copies of a volume, oldest first.
+async fn list(client: &Client, name: &str) -> Result<Vec<v1::VolumeCopy>> {
+    let message = request(v1::ListCopiesRequest { name: name.to_owned() });
+    Ok(client.volumes().list_copies(message).await?.into_inner().copies)
+}
+
+/// The copy with this ID, or else the latest snapshot on a node that's up.
+pub(super) async fn find(client: &Client, name: &str, id: Option<&str>) -> Result<v1::VolumeCopy> {
+    let is_wanted = |copy: &v1::VolumeCopy| match id {
+        Some(id) => copy.id == id,
+        None => copy.cause() == CopyCause::Snapshot && copy.available,
+    };
+    let copies = list(client, name).await?;
+    if let Some(copy) = copies.into_iter().rfind(|copy| copy.volume == name && is_wanted(copy)) {
+        return Ok(copy);
+    }
+
+    let message = match id {
+        Some(id) => format!("volume {name} has no copy {id}"),
+        None => format!("volume {name} has no snapshot on a node that's up"),
+    };
+    Err(Error::new(Exit::NotFound, message)
+        .hint(format!("`warren volume history {name}` lists its copies")))
+}
+
+pub(super) async fn remove(client: &Client, name: &str, id: &str, yes: bool) -> Result {
+    let copy = find(client, name, Some(id)).await?;
+    confirm(yes, &format!("Delete the copy of {name} from {} ago?", age(&copy)))?;
+
+    let message = v1::DeleteCopyRequest { name: name.to_owned(), copy_id: id.to_owned() };
+    client.volumes().delete_copy(change(message)?).await?;
+
+    let fate = if copy.node.is_empty() {
+        "its machine has left the cluster, so the data stays there".to_owned()
+    } else if copy.available {
+        format!("{} is deleting its data", copy.node)
+    } else {
+        format!("{} deletes its data when it's back", copy.node)
+    };
+    output::say(format_args!("removed {name}@{id}; {fate}"));
+    Ok(())
+}
+
+/// Says so if a deleted volume's data lives on in copies.
+pub async fn mention_copies(client: &Client, name: &str) {
+    if list(client, name).await.is_ok_and(|copies| !copies.is_empty()) {
+        output::say(format_args!("the copies of {name} stay: see `warren volume history {name}`"));
+    }
+}

@@ -1,0 +1,130 @@
+//! `warren volume restore` and `import`, which replace a volume's data.
+
+use super::follow::FollowArgs;
+use super::history;
+use crate::client::{Client, ClientArgs, change, request};
+use crate::commands::{Run, confirm};
+use crate::error::Result;
+use crate::output;
+use clap::Args;
+use warren_core::spec::VolumeName;
+use warren_wire::v1;
+
+/// Bring back the data of a snapshot or another copy
+///
+/// Warren fills a new copy while the tasks keep running, then restarts them on it. The snapshot stays, and so does the
+/// replaced data, so you can undo this. It needs the snapshot's size in free space.
+#[derive(Args, Debug)]
+#[command(after_help = examples!(
+    "warren volume restore db-data",
+    "warren volume restore db-data@5f3a91c2 --as db-yesterday"
+))]
+pub struct Restore {
+    /// NAME@ID from `warren volume history`, or a volume's name for its latest snapshot
+    name: String,
+    /// Create a volume of this name, and leave the existing one alone
+    #[arg(long = "as", value_name = "NEW", value_parser = VolumeName::parse)]
+    new_name: Option<VolumeName>,
+    /// Node for the volume [default: its own if that's up, or else that of the copy]
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    #[command(flatten)]
+    replace: ReplaceArgs,
+    #[command(flatten)]
+    follow: FollowArgs,
+}
+
+impl Run for Restore {
+    async fn run(self, client: &ClientArgs) -> Result {
+        let client = client.connect().await?;
+        let copy = match self.name.split_once('@') {
+            Some((name, id)) => history::find(&client, name, Some(id)).await?,
+            None => history::find(&client, &self.name, None).await?,
+        };
+
+        output::say(format_args!(
+            "{} is from {} ago",
+            history::reference(&copy),
+            history::age(&copy)
+        ));
+        if self.new_name.is_none() {
+            self.replace.confirm(&client, &copy.volume).await?;
+        }
+
+        let message = v1::RestoreVolumeRequest {
+            name: copy.volume,
+            copy_id: copy.id,
+            new_name: self.new_name.map(String::from).unwrap_or_default(),
+            node_id: self.node.unwrap_or_default(),
+            accept_loss: self.replace.accept_loss,
+        };
+        let started = client.volumes().restore_volume(change(message)?).await?;
+        self.follow.follow(&client, started).await
+    }
+}
+
+/// Fill a volume from a directory or a Docker volume on a node
+///
+/// Use this for a compose project's ./data, an anonymous volume, or your own backup. The source stays as it is, and
+/// nothing may be writing to it. If the volume exists, its tasks restart, and its old data is kept as a copy.
+///
+/// This needs the role `host`.
+#[derive(Args, Debug)]
+#[command(after_help = examples!("warren volume import shop_db --node worker-1 --from /srv/shop/data"))]
+pub struct Import {
+    /// Name of a new or existing volume
+    name: String,
+    /// Hostname or ID of the node that has the data
+    #[arg(long, value_name = "NODE")]
+    node: String,
+    /// Absolute path on that node, or name of a Docker volume
+    #[arg(long, value_name = "SOURCE")]
+    from: String,
+    #[command(flatten)]
+    replace: ReplaceArgs,
+    #[command(flatten)]
+    follow: FollowArgs,
+}
+
+impl Run for Import {
+    async fn run(self, client: &ClientArgs) -> Result {
+        let client = client.connect().await?;
+        self.replace.confirm(&client, &self.name).await?;
+
+        let message = v1::ImportVolumeRequest {
+            name: self.name,
+            node_id: self.node,
+            data_source: self.from,
+            accept_loss: self.replace.accept_loss,
+        };
+        let started = client.volumes().import_volume(change(message)?).await?;
+        self.follow.follow(&client, started).await
+    }
+}
+
+/// The flags for replacing the data of a volume that exists.
+#[derive(Args, Debug)]
+struct ReplaceArgs {
+    /// Go ahead although the volume's node is down or broken, and do without the newer data there
+    #[arg(long)]
+    accept_loss: bool,
+    /// Don't ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl ReplaceArgs {
+    async fn confirm(&self, client: &Client, name: &str) -> Result {
+        let message = request(v1::GetVolumeRequest { name: name.to_owned() });
+        let volume = match client.volumes().get_volume(message).await {
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            response => response?.into_inner().volume.unwrap_or_default(),
+        };
+
+        let mut question = format!("Replace the data of {name}");
+        if !volume.tasks.is_empty() {
+            question += &format!(", and restart {}", volume.tasks.join(", "));
+        }
+        confirm(self.yes, &format!("{question}?"))
+    }
+}
