@@ -475,9 +475,13 @@ fn of_transfer(change: &TransferChange, by: &Actor) -> Option<AuditAction> {
             let names: Vec<_> = volumes.iter().map(VolumeName::as_str).collect();
             AuditAction::new(by, "volume snapshot", names.join(", "))
         }
-        TransferRequest::Restore { volume, copy, new_name, .. } => {
-            AuditAction::new(by, "volume restore", new_name.as_ref().unwrap_or(volume))
-                .with(format!("from={volume}@{copy}"))
+        TransferRequest::Restore { copies, new_name, .. } => {
+            let names: Vec<_> = copies.keys().map(VolumeName::as_str).collect();
+            let sources: Vec<_> =
+                copies.iter().map(|(volume, id)| format!("{volume}@{id}")).collect();
+            let target = new_name.as_ref().map_or_else(|| names.join(", "), ToString::to_string);
+            AuditAction::new(by, "volume restore", target)
+                .with(format!("from={}", sources.join(",")))
         }
         TransferRequest::Import { volume, from, source, .. } => {
             AuditAction::new(by, "volume import", volume)

@@ -8,7 +8,7 @@ use crate::spec::{ServiceName, VolumeName};
 use crate::time::ClusterTime;
 use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 use strum::Display;
@@ -48,8 +48,8 @@ pub struct Transfer {
     pub report: CopyReport,
     /// Why it has failed. Empty otherwise.
     pub failure: String,
-    /// The copy with the data that a restore or an import has replaced.
-    pub replaced: Option<CopyId>,
+    /// The copies with the data that a restore or an import has replaced.
+    pub replaced: BTreeMap<VolumeName, CopyId>,
 }
 
 /// What a transfer is for.
@@ -160,13 +160,11 @@ pub enum TransferRequest {
         /// How long tasks may be paused.
         max_pause: Duration,
     },
-    /// A restore of a kept copy.
+    /// A restore of kept copies. Their volumes switch together.
     Restore {
-        /// The volume that the copy is of.
-        volume: VolumeName,
-        /// The copy.
-        copy: CopyId,
-        /// A new volume to create, instead of replacing the data of `volume`.
+        /// A copy of each volume.
+        copies: BTreeMap<VolumeName, CopyId>,
+        /// A new volume to create from the only copy, instead of replacing any data.
         new_name: Option<VolumeName>,
         /// The volume's node afterwards. By default, its current one if that's up, or else that of the copy.
         to: Option<NodeId>,

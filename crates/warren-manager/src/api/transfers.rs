@@ -5,7 +5,7 @@ use super::release::try_on;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup, scoped};
 use crate::access::{Permission, Principal};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Request;
 use warren_core::State;
@@ -105,14 +105,15 @@ pub(super) fn restore(
     caller: &Caller<'_>,
     request: v1::RestoreVolumeRequest,
 ) -> Result<TransferChange, ApiError> {
-    let volume = text("name", &request.name)?;
-    let copy = text("copy_id", &request.copy_id)?;
     let to = caller.target_node(&request.node_id)?;
-    caller.api.may_use_copy(caller.principal, caller.visible.kept_copy(&volume, copy)?)?;
+    Rejection::limit("volumes in a transfer", request.copy_ids.len(), ITEMS_MAX)?;
 
-    // Another app may have taken over the name since the copy was made.
-    if caller.is_scoped() {
-        caller.existing_volume(&request.name)?;
+    let mut copies = BTreeMap::new();
+    for (name, id) in &request.copy_ids {
+        let volume = text("copy_ids", name)?;
+        let id = text("copy_ids", id)?;
+        caller.may_restore(&volume, id)?;
+        copies.insert(volume, id);
     }
 
     let mut new_name = None;
@@ -124,7 +125,7 @@ pub(super) fn restore(
     }
 
     let accepts_loss = request.accept_loss;
-    Ok(TransferChange::Start(TransferRequest::Restore { volume, copy, new_name, to, accepts_loss }))
+    Ok(TransferChange::Start(TransferRequest::Restore { copies, new_name, to, accepts_loss }))
 }
 
 pub(super) fn import(
@@ -228,6 +229,16 @@ impl Caller<'_> {
             scoped::require(!is_shared, format_args!("copy {name}, which another app mounts"))?;
         }
         Ok(name)
+    }
+
+    fn may_restore(&self, volume: &VolumeName, id: CopyId) -> Result<(), ApiError> {
+        self.api.may_use_copy(self.principal, self.visible.kept_copy(volume, id)?)?;
+
+        // Another app may have taken over the name since the copy was made.
+        if self.is_scoped() {
+            self.existing_volume(volume.as_str())?;
+        }
+        Ok(())
     }
 
     fn target_node(&self, name: &str) -> Result<Option<NodeId>, ApiError> {

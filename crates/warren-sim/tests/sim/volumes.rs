@@ -143,8 +143,7 @@ fn use_copies(cluster: &mut Cluster, rng: &mut SplitMix) {
             });
         }
         (1 | 2, Some(copy)) => TransferChange::Start(TransferRequest::Restore {
-            volume: copy.location.volume,
-            copy: copy.id,
+            copies: [(copy.location.volume, copy.id)].into(),
             new_name: None,
             to: None,
             accepts_loss: rng.one_in(2),

@@ -53,7 +53,11 @@ impl Sources<'_> {
             pause_ms: transfer.report.pause.map(millis),
             services: transfer.services.iter().map(ToString::to_string).collect(),
             failure: transfer.failure.clone(),
-            replaced_id: transfer.replaced.map(|id| id.to_string()).unwrap_or_default(),
+            replaced_ids: transfer
+                .replaced
+                .iter()
+                .map(|(name, id)| (name.to_string(), id.to_string()))
+                .collect(),
         }
     }
 }

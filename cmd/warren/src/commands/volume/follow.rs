@@ -167,11 +167,13 @@ fn undo_hint(transfer: &v1::Transfer) -> Option<String> {
         ));
     }
 
-    if transfer.replaced_id.is_empty() {
+    if transfer.replaced_ids.is_empty() {
         return None;
     }
+    let copies: Vec<_> =
+        transfer.replaced_ids.iter().map(|(name, id)| format!("{name}@{id}")).collect();
     Some(format!(
-        "the replaced data is kept; `warren volume restore {name}@{}` brings it back",
-        transfer.replaced_id
+        "the replaced data is kept; `warren volume restore {}` brings it back",
+        copies.join(" ")
     ))
 }

@@ -7,6 +7,7 @@ use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::output;
 use clap::Args;
+use std::collections::BTreeMap;
 use warren_core::spec::VolumeName;
 use warren_wire::v1;
 
@@ -21,7 +22,8 @@ use warren_wire::v1;
 ))]
 pub struct Restore {
     /// NAME@ID from `warren volume history`, or a volume's name for its latest snapshot
-    name: String,
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
     /// Create a volume of this name, and leave the existing one alone
     #[arg(long = "as", value_name = "NEW", value_parser = VolumeName::parse)]
     new_name: Option<VolumeName>,
@@ -37,23 +39,27 @@ pub struct Restore {
 impl Run for Restore {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let copy = match self.name.split_once('@') {
-            Some((name, id)) => history::find(&client, name, Some(id)).await?,
-            None => history::find(&client, &self.name, None).await?,
-        };
 
-        output::say(format_args!(
-            "{} is from {} ago",
-            history::reference(&copy),
-            history::age(&copy)
-        ));
-        if self.new_name.is_none() {
-            self.replace.confirm(&client, &copy.volume).await?;
+        let mut copy_ids = BTreeMap::new();
+        for reference in &self.names {
+            let copy = match reference.split_once('@') {
+                Some((name, id)) => history::find(&client, name, Some(id)).await?,
+                None => history::find(&client, reference, None).await?,
+            };
+
+            output::say(format_args!(
+                "{} is from {} ago",
+                history::reference(&copy),
+                history::age(&copy)
+            ));
+            if self.new_name.is_none() {
+                self.replace.confirm(&client, &copy.volume).await?;
+            }
+            copy_ids.insert(copy.volume, copy.id);
         }
 
         let message = v1::RestoreVolumeRequest {
-            name: copy.volume,
-            copy_id: copy.id,
+            copy_ids,
             new_name: self.new_name.map(String::from).unwrap_or_default(),
             node_id: self.node.unwrap_or_default(),
             accept_loss: self.replace.accept_loss,

@@ -144,15 +144,20 @@ impl State {
             }
         }
 
-        // Only a move has several volumes, and they're linked, so the first stands for all.
-        if let Some(name) = transfer.volumes().next()
-            && let Some(home) = self.volume(name).and_then(|volume| volume.node)
-            && home != transfer.to
-        {
-            self.check_departure(transfer, name, home)?;
-            if self.is_up(home) {
-                check_no_bind_mounts(&services)?;
+        let mut changes_node = false;
+        for name in transfer.volumes() {
+            if let Some(home) = self.volume(name).and_then(|volume| volume.node)
+                && home != transfer.to
+            {
+                changes_node = true;
+                self.check_departure(transfer, name, home)?;
+                if self.is_up(home) {
+                    check_no_bind_mounts(&services)?;
+                }
             }
+        }
+
+        if changes_node {
             self.check_arrival(transfer, &services)?;
         }
         Ok(())

@@ -1,6 +1,8 @@
 //! Moves transfers through their phases. One entry switches a volume, and only while no task mounts it.
 
 mod checks;
+mod draft;
+mod restore;
 mod start;
 
 use super::{Now, State};
@@ -193,12 +195,12 @@ impl State {
                     Retention::Until(WallTime(now.wall.0 + millis(KEPT_AFTER_MOVE))),
                 );
             } else {
-                self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
-                if self
+                let had_data = self
                     .volume(name)
-                    .is_some_and(|volume| volume.used.is_some() && !self.is_missing(volume))
-                {
-                    transfer.replaced = self.copies_of(name).last().map(|copy| copy.id);
+                    .is_some_and(|volume| volume.used.is_some() && !self.is_missing(volume));
+                self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
+                if had_data && let Some(copy) = self.copies_of(name).last() {
+                    transfer.replaced.insert(name.clone(), copy.id);
                 }
             }
             self.forget_missing(name);

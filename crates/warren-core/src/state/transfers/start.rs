@@ -1,34 +1,24 @@
 //! Turns a user's request into a transfer. Nothing here changes the state.
 
+use super::draft::{Draft, STOP_TIMEOUT};
 use crate::command::Rejection;
-use crate::id::{CopyId, NodeId};
+use crate::id::NodeId;
 use crate::objects::service::Actor;
 use crate::objects::transfer::{
     CopyReport, DataSource, ITEMS_MAX, Transfer, TransferItem, TransferKind, TransferPhase,
     TransferRequest,
 };
-use crate::objects::volume::{VOLUMES_MAX, Volume};
+use crate::objects::volume::VOLUMES_MAX;
 use crate::objects::volume_copy::{COPIES_MAX, SNAPSHOTS_MAX};
 use crate::spec::VolumeName;
 use crate::state::{Now, State};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum number of active transfers. Every placement of a task with a volume searches them.
 const TRANSFERS_MAX: usize = 64;
 /// The same for one user, so that it takes several to reach the limit.
 const TRANSFERS_OF_USER_MAX: usize = 8;
-/// How long a restore or an import waits for tasks to exit. Their own stop timeouts normally end that much earlier.
-const STOP_TIMEOUT: Duration = Duration::from_mins(15);
-
-/// The parts of a transfer that depend on its kind.
-struct Draft {
-    kind: TransferKind,
-    items: Vec<TransferItem>,
-    from: NodeId,
-    to: NodeId,
-    limit: Duration,
-}
 
 impl State {
     pub(super) fn draft_transfer(
@@ -46,8 +36,8 @@ impl State {
             TransferRequest::Snapshot { volumes, to, max_pause } => {
                 self.draft_snapshot(&volumes, to, max_pause)?
             }
-            TransferRequest::Restore { volume, copy, new_name, to, .. } => {
-                self.draft_restore(volume, copy, new_name, to)?
+            TransferRequest::Restore { copies, new_name, to, .. } => {
+                self.draft_restore(&copies, new_name, to)?
             }
             TransferRequest::Import { volume, from, source, .. } => {
                 self.draft_import(volume, from, source)?
@@ -71,7 +61,7 @@ impl State {
             services: BTreeSet::new(),
             report: CopyReport::default(),
             failure: String::new(),
-            replaced: None,
+            replaced: BTreeMap::new(),
         };
 
         self.check_transfer_limits(&transfer)?;
@@ -102,75 +92,6 @@ impl State {
             items.push(self.item_of(volume));
         }
         Ok(Draft { kind: TransferKind::Snapshot, items, from, to: to.unwrap_or(from), limit })
-    }
-
-    fn draft_restore(
-        &self,
-        volume: VolumeName,
-        copy: CopyId,
-        new_name: Option<VolumeName>,
-        to: Option<NodeId>,
-    ) -> Result<Draft, Rejection> {
-        let copy = self.kept_copy(&volume, copy)?;
-        let mut item = TransferItem {
-            source: DataSource::Volume(copy.location.clone()),
-            volume,
-            owner: copy.owner.clone(),
-            size: copy.size,
-        };
-        let mut default_node = copy.node;
-
-        if let Some(new_name) = new_name {
-            if self.volume(&new_name).is_some() {
-                return Err(Rejection::VolumeTaken(new_name));
-            }
-            item.volume = new_name;
-            // Like any volume that a user has created, it isn't deleted with an app.
-            item.owner.app = None;
-        } else if self.volume(&item.volume).is_some() {
-            let (_, home) = self.local_volume(&item.volume)?;
-            if self.is_up(home) {
-                default_node = home;
-                self.check_restores_alone(&item.volume, copy.id)?;
-            }
-            item.owner = self.data_owner(&item.volume);
-        }
-
-        let to = to.unwrap_or(default_node);
-        Ok(Draft {
-            kind: TransferKind::Restore,
-            items: vec![item],
-            from: copy.node,
-            to,
-            limit: STOP_TIMEOUT,
-        })
-    }
-
-    /// Refuses to restart a task on one half of a snapshot, such as a database's tables without their WAL.
-    fn check_restores_alone(&self, name: &VolumeName, copy: CopyId) -> Result<(), Rejection> {
-        for service in self.services() {
-            let template = &service.spec.template;
-            let would_start =
-                !service.stopped && service.spec.mode.replicas().is_some_and(|count| count > 0);
-            if !would_start || !template.may_mount(name) {
-                continue;
-            }
-
-            let mut same_snapshot = self
-                .copies()
-                .filter(|other| other.id == copy && other.is_kept())
-                .map(|other| &other.location.volume);
-            if let Some(other) =
-                same_snapshot.find(|other| *other != name && template.may_mount(other))
-            {
-                let service = &service.spec.name;
-                return Err(Rejection::NotNow(format!(
-                    "this copy was made together with {other}@{copy}, and {service} would restart with only one of \
-                     them. Run `warren service scale {service} 0`, restore what you need, and scale it up again"
-                )));
-            }
-        }
-        Ok(())
     }
 
     fn draft_import(
@@ -208,30 +129,6 @@ impl State {
         let items =
             self.linked_volumes(name).into_iter().map(|volume| self.item_of(volume)).collect();
         Ok(Draft { kind: TransferKind::Move, items, from, to, limit })
-    }
-
-    /// A volume that belongs to one node, with that node.
-    fn local_volume(&self, name: &VolumeName) -> Result<(&Volume, NodeId), Rejection> {
-        let volume = self.volume(name).ok_or_else(|| Rejection::NoVolume(name.clone()))?;
-        let Some(home) = volume.node else {
-            return Err(Rejection::NotNow(format!(
-                "volume {name} is on all nodes, so Warren can't copy it: use the tools of its file server"
-            )));
-        };
-        Ok((volume, home))
-    }
-
-    /// The item that copies a volume's current data.
-    fn item_of(&self, volume: &Volume) -> TransferItem {
-        TransferItem {
-            source: match volume.used {
-                Some(_) => DataSource::Volume(volume.location()),
-                None => DataSource::UnusedVolume(volume.location()),
-            },
-            volume: volume.name.clone(),
-            owner: self.data_owner(&volume.name),
-            size: volume.size.map(|recorded| recorded.size.bytes),
-        }
     }
 
     fn check_transfer_limits(&self, transfer: &Transfer) -> Result<(), Rejection> {

@@ -153,8 +153,7 @@ fn restore_of_a_dead_nodes_volume_needs_consent_and_protects_its_source() {
 
     let copy = site.first_copy().id;
     let restore = |accepts_loss| TransferRequest::Restore {
-        volume: data(),
-        copy,
+        copies: [(data(), copy)].into(),
         new_name: None,
         to: None,
         accepts_loss,
@@ -219,8 +218,7 @@ fn failed_restore_leaves_waiting_tasks_no_empty_volume() {
     let copy = site.first_copy().id;
     let id = site
         .start(TransferRequest::Restore {
-            volume: data(),
-            copy,
+            copies: [(data(), copy)].into(),
             new_name: None,
             to: None,
             accepts_loss: false,

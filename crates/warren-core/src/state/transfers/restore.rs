@@ -1,0 +1,106 @@
+//! Drafts restores.
+
+use super::draft::{Draft, STOP_TIMEOUT};
+use crate::command::Rejection;
+use crate::id::{CopyId, NodeId};
+use crate::objects::transfer::{DataSource, TransferItem, TransferKind};
+use crate::spec::VolumeName;
+use crate::state::State;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl State {
+    pub(super) fn draft_restore(
+        &self,
+        copies: &BTreeMap<VolumeName, CopyId>,
+        new_name: Option<VolumeName>,
+        to: Option<NodeId>,
+    ) -> Result<Draft, Rejection> {
+        let mut items = Vec::new();
+        let mut source_nodes = BTreeSet::new();
+        for (volume, id) in copies {
+            let copy = self.kept_copy(volume, *id)?;
+            source_nodes.insert(copy.node);
+            items.push(TransferItem {
+                source: DataSource::Volume(copy.location.clone()),
+                volume: volume.clone(),
+                owner: copy.owner.clone(),
+                size: copy.size,
+            });
+        }
+
+        let mut homes = BTreeSet::new();
+        if let Some(new_name) = new_name {
+            self.rename_item(&mut items, new_name)?;
+        }
+        for item in items.iter_mut().filter(|item| self.volume(&item.volume).is_some()) {
+            let (_, home) = self.local_volume(&item.volume)?;
+            if self.is_up(home) {
+                homes.insert(home);
+                self.check_complete(&item.volume, copies)?;
+            }
+            item.owner = self.data_owner(&item.volume);
+        }
+
+        if source_nodes.len() > 1 || homes.len() > 1 {
+            let why =
+                "these volumes or their copies are in different places: restore them separately";
+            return Err(Rejection::NotNow(why.to_owned()));
+        }
+        let Some(from) = source_nodes.pop_first() else {
+            return Err(Rejection::Unfit("name a volume".to_owned()));
+        };
+
+        let to = to.or(homes.pop_first()).unwrap_or(from);
+        Ok(Draft { kind: TransferKind::Restore, items, from, to, limit: STOP_TIMEOUT })
+    }
+
+    fn rename_item(
+        &self,
+        items: &mut [TransferItem],
+        new_name: VolumeName,
+    ) -> Result<(), Rejection> {
+        let [item] = items else {
+            return Err(Rejection::Unfit("a new volume takes exactly one copy".to_owned()));
+        };
+        if self.volume(&new_name).is_some() {
+            return Err(Rejection::VolumeTaken(new_name));
+        }
+
+        item.volume = new_name;
+        // Like any volume that a user has created, it isn't deleted with an app.
+        item.owner.app = None;
+        Ok(())
+    }
+
+    /// Refuses to restart a task on one half of a snapshot, such as a database's tables without their WAL.
+    fn check_complete(
+        &self,
+        name: &VolumeName,
+        copies: &BTreeMap<VolumeName, CopyId>,
+    ) -> Result<(), Rejection> {
+        let Some(id) = copies.get(name) else { return Ok(()) };
+        let mut taken_together = self.linked_volumes(name);
+        taken_together.retain(|volume| self.kept_copy(&volume.name, *id).is_ok());
+
+        for service in self.services().filter(|service| service.spec.template.may_mount(name)) {
+            let spec = &service.spec;
+            let would_start =
+                !service.stopped && spec.mode.replicas().is_some_and(|count| count > 0);
+            let lacks_some = taken_together.iter().any(|volume| {
+                !copies.contains_key(&volume.name) && spec.template.may_mount(&volume.name)
+            });
+
+            if would_start && lacks_some {
+                let all: Vec<_> =
+                    taken_together.iter().map(|volume| format!("{}@{id}", volume.name)).collect();
+                return Err(Rejection::NotNow(format!(
+                    "{0} would restart with only some of its volumes restored. Run `warren volume restore {1}`. If \
+                     you do want only some, run `warren service scale {0} 0` first",
+                    spec.name,
+                    all.join(" ")
+                )));
+            }
+        }
+        Ok(())
+    }
+}
