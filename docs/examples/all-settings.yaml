@@ -33,6 +33,15 @@ mounts:
   - {target: /etc/everything, bind: /etc/ssl, read_only: true}
   - {target: /data, volume: everything}
   - {target: /scratch, tmpfs: {size: 16Mi}}
+volume_settings:
+  - volume: everything
+    backup:
+      disable: true
+      schedule: 30 4 * * *
+      time_zone: Europe/Berlin
+      live: true
+      keep: {last: 5, daily: 14, weekly: 8, monthly: 12}
+    max_pause: 10s
 secrets:
   - {name: session-key, target: /run/secrets/session-key}
 configs:

@@ -466,10 +466,31 @@ fn swarm_constraints_on_the_platform_are_translated() {
 #[test]
 fn misplaced_extension_is_refused() {
     for yaml in [
-        "services: {a: {image: a}}\nvolumes: {data: {x-warren: {backup: daily}}}",
+        "services: {a: {image: a, volumes: [{type: volume, target: /d, x-warren: {}}]}}",
         "services: {a: {image: a}}\nnetworks: {back: {x-warren: {encrypted: true}}}",
         "services: {a: {image: a, deploy: {x-warren: {routes: [a.example]}}}}",
     ] {
         assert!(plan(yaml, "").unwrap_err().contains("has no effect here"), "{yaml}");
+    }
+}
+
+#[test]
+fn mistakes_in_the_settings_of_a_volume_are_reported_there() {
+    let with = |settings: &str| {
+        let service = "services: {a: {image: a, volumes: ['data:/data']}}";
+        plan(&format!("{service}\nvolumes: {{data: {{x-warren: {settings}}}}}"), "")
+    };
+    for valid in ["{backup: false}", "{backup: {live: true, keep: {last: 9}}, max_pause: 1m}"] {
+        with(valid).unwrap();
+    }
+    for invalid in [
+        "off",
+        "{backups: false}",
+        "{backup: daily}",
+        "{backup: {schedule: often}}",
+        "{backup: {keep: {daily: 1}}}",
+    ] {
+        let error = with(invalid).unwrap_err();
+        assert!(error.contains("volumes.data.x-warren"), "{invalid}: {error}");
     }
 }

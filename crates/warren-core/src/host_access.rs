@@ -107,6 +107,7 @@ pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
         address: _,
         job: _,
         network: _,
+        volume_settings: _,
     } = spec;
     let Placement { constraints, spread: _, max_per_node: _ } = placement;
 

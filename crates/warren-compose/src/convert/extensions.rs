@@ -24,6 +24,7 @@ const EXTENSIONS: &[&str] = &[
     "address",
     "schedule",
     "timeout",
+    "volume_settings",
 ];
 
 /// Manifest fields, each with a compose key of another name that it may come from. They give errors their line.
@@ -156,6 +157,11 @@ impl ServiceReader<'_, '_> {
 
         match (&node.value, manifest[key].as_object_mut()) {
             (Value::List(_) | Value::Null, _) if key == "routes" => {}
+            // This is for anonymous volumes and relative paths, so it adds to those of the named volumes.
+            (Value::List(given), _) if key == "volume_settings" => {
+                let converted = manifest[key].as_array().into_iter().flatten().cloned();
+                manifest[key] = converted.chain(given.iter().map(Node::to_json)).collect();
+            }
             // A health check replaces `disable: true`, whereas other sections add to what was converted.
             (Value::Map(given), Some(converted)) if key != "health" => {
                 converted.extend(given.iter().map(|(key, node)| (key.clone(), node.to_json())));

@@ -15,6 +15,7 @@ mod process;
 mod reader;
 mod readiness;
 mod service;
+mod volume_settings;
 
 use crate::keys::{Key, Kind, PROJECT, Support};
 use crate::load::Project;

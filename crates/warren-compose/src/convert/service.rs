@@ -35,6 +35,7 @@ impl<'a> ServiceReader<'_, 'a> {
         self.set_ports(&mut spec);
         self.add_files(&mut spec.template);
         self.add_mounts(&mut spec);
+        self.add_volume_settings(&mut spec);
 
         // These two depend on everything above.
         self.set_update_order(&mut spec);

@@ -123,10 +123,10 @@ impl Reader<'_> {
         let Some(extension) = node.get("x-warren") else { return };
         let path = child(path, "x-warren");
 
-        // Only a project has `services`, and only a service `depends_on`. The converter checks a service's keys.
+        // Only a project has `services`, and only a service `depends_on`. The converter checks the keys.
         let has_key = |name| keys.iter().any(|key| key.name == name);
-        if !has_key("services") && !has_key("depends_on") {
-            let why = "has no effect here: remove it, or move it directly under a service";
+        if !has_key("services") && !has_key("depends_on") && !path.starts_with("volumes.") {
+            let why = "has no effect here: remove it, or move it directly under a service or a top-level volume";
             self.problems.push(extension.at.problem(&path, why));
         }
     }

@@ -43,6 +43,7 @@ impl ServiceSpec {
         self.check_runs()?;
         self.network.check()?;
         self.check_network_mode()?;
+        self.check_volume_settings()?;
         self.template.container.check()?;
         check_resources(&self.template.resources).map_err(|error| error.within("resources"))?;
         if let Some(check) = &self.template.health {

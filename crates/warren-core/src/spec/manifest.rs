@@ -8,7 +8,7 @@ use super::publish::PublishedPortForm;
 use super::{
     AddressMode, Advance, Autoscale, FieldError, IngressRoute, JobSettings, LabelKey,
     MetricSettings, Mode, NetworkSettings, Placement, REPLICAS_MAX, RestartPolicy, ServiceName,
-    ServiceSpec, Step, Template, UpdateSettings,
+    ServiceSpec, Step, Template, UpdateSettings, VolumeSettings,
 };
 use crate::units::{Span, Weight};
 use crate::variants::unknown_variant;
@@ -41,6 +41,9 @@ pub struct Manifest {
     network: NetworkSettings,
     #[serde(flatten)]
     template: Template,
+    /// The backups and snapshots of the volumes in `mounts`. Changing them restarts nothing.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    volume_settings: Vec<VolumeSettings>,
     /// Ports that every node opens and forwards to the ready tasks. At most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     publish: Vec<PublishedPortForm>,
@@ -139,6 +142,7 @@ impl From<ServiceSpec> for Manifest {
             autoscale: spec.autoscale,
             job: spec.job,
             network: spec.network,
+            volume_settings: spec.volume_settings,
             template: spec.template,
             publish: spec.publish.into_iter().map(Into::into).collect(),
             routes: spec.routes,
@@ -181,6 +185,7 @@ impl TryFrom<Manifest> for ServiceSpec {
             advance: manifest.advance,
             job: manifest.job,
             network: manifest.network,
+            volume_settings: manifest.volume_settings,
         })
     }
 }

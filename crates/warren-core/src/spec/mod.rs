@@ -52,6 +52,7 @@ mod traffic_rule;
 mod update;
 mod update_rules;
 pub(crate) mod url_path;
+mod volume_settings;
 
 pub use admission::{OWN_LABEL_PREFIX, check_labels, check_user};
 pub use advance::Advance;
@@ -116,6 +117,7 @@ pub use traffic_rule::{RuleSource, RuleValue, STICKY_COOKIE, Sticky, TrafficRule
 pub use update::{
     OnChangedData, OnUpdate, Order, ROLLBACK_WINDOW_MAX, SafetyChecks, Strategy, UpdateSettings,
 };
+pub use volume_settings::{BackupSettings, Keep, PAUSE_DEFAULT, PAUSE_MAX, VolumeSettings};
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -214,6 +216,8 @@ pub struct ServiceSpec {
     pub job: JobSettings,
     /// Its networks and aliases.
     pub network: NetworkSettings,
+    /// How its volumes are protected.
+    pub volume_settings: Vec<VolumeSettings>,
 }
 
 impl ServiceSpec {
@@ -235,6 +239,7 @@ impl ServiceSpec {
             address: AddressMode::default(),
             job: JobSettings::default(),
             network: NetworkSettings::default(),
+            volume_settings: Vec::new(),
         }
     }
 

@@ -204,6 +204,11 @@ fn merged_spec(queued: &QueuedUpdate, service: &Service) -> ServiceSpec {
         address: merge_field(&requested.address, &base.address, &current.address),
         job: merge_field(&requested.job, &base.job, &current.job),
         network: merge_field(&requested.network, &base.network, &current.network),
+        volume_settings: merge_field(
+            &requested.volume_settings,
+            &base.volume_settings,
+            &current.volume_settings,
+        ),
     };
 
     // Each of the two changes was valid on its own. If their combination is not, the update stays as it was written.

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use warren_core::State;
 use warren_core::objects::credentials::TokenScope;
 use warren_core::spec::{
-    AppName, FileName, Image, MetricSource, MountKind, RoleName, RouteHost, ServiceSpec, Template,
+    AppName, FileName, Image, MetricSource, MountKind, PAUSE_DEFAULT, RoleName, RouteHost,
+    ServiceSpec, Template,
 };
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
@@ -114,6 +115,7 @@ pub(super) fn check(
         publish,
         routes,
         network,
+        volume_settings,
         autoscale: _,
         advance: _,
         mode: _,
@@ -123,6 +125,12 @@ pub(super) fn check(
         address: _,
         job: _,
     } = spec;
+
+    // A pause delays the tasks of other apps on that node.
+    require(
+        volume_settings.iter().all(|settings| settings.max_pause <= PAUSE_DEFAULT),
+        "raise `max_pause`",
+    )?;
 
     require(
         name.as_str().starts_with(&format!("{app}-")),

@@ -13,17 +13,13 @@ use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::{CopyId, NodeId};
 use warren_core::objects::transfer::{DataSource, ITEMS_MAX, TransferChange, TransferRequest};
 use warren_core::scheduler::rank_new_homes;
-use warren_core::spec::VolumeName;
+use warren_core::spec::{PAUSE_DEFAULT, PAUSE_MAX, VolumeName};
 use warren_core::units::Span;
 use warren_wire::convert::text;
 use warren_wire::request::Message;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-/// Enough for tens of GiB of changing files, and shorter than the timeouts of most clients.
-const PAUSE_DEFAULT: Duration = Duration::from_secs(30);
-/// No task with data starts on a node during a pause, so that can't be arbitrarily long.
-const PAUSE_MAX: Duration = Duration::from_mins(10);
 /// Enough for a database to shut down cleanly.
 const DOWNTIME_DEFAULT: Duration = Duration::from_mins(2);
 const DOWNTIME_MAX: Duration = Duration::from_hours(1);
@@ -84,7 +80,7 @@ pub(super) fn snapshot(
 ) -> Result<TransferChange, ApiError> {
     let to = caller.target_node(&request.node_id)?;
     let limit = if caller.is_scoped() { PAUSE_DEFAULT } else { PAUSE_MAX };
-    let max_pause = duration("max_pause_ms", request.max_pause_ms, limit)?.unwrap_or(PAUSE_DEFAULT);
+    let max_pause = duration("max_pause_ms", request.max_pause_ms, limit)?;
 
     let mut volumes = BTreeSet::new();
     for name in &request.names {
@@ -98,6 +94,8 @@ pub(super) fn snapshot(
             caller.may_change(name)?;
         }
     }
+
+    let max_pause = max_pause.unwrap_or_else(|| caller.visible.max_pause(&volumes));
     Ok(TransferChange::Start(TransferRequest::Snapshot { volumes, to, max_pause }))
 }
 

@@ -29,7 +29,7 @@ pub struct Snapshot {
     /// Node that keeps the snapshot [default: that of the volume]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Fail rather than pause the tasks for longer than this [default: 30s]
+    /// Fail rather than pause the tasks for longer than this [default: the volume's `max_pause`, or 30s]
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     max_pause: Option<Duration>,
     #[command(flatten)]

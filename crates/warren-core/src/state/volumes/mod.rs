@@ -4,6 +4,7 @@
 //! knowing where it is. Only [`VolumeChange::Forgotten`] lets a task start without the data.
 
 mod copies;
+mod settings;
 
 use super::{Now, State};
 use crate::command::{Applied, Placing, Rejection};

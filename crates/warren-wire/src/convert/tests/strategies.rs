@@ -41,6 +41,7 @@ pub(super) fn service_spec() -> impl Strategy<Value = ServiceSpec> {
             }
             let spec = ServiceSpec {
                 network: Default::default(),
+                volume_settings: Vec::new(),
                 name,
                 mode,
                 autoscale: None,

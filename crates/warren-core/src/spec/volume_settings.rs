@@ -1,0 +1,151 @@
+//! How the data in a service's volumes is protected.
+
+use super::form::{As, is_unset, seconds};
+use super::require::{Checked, at_least, at_most, require};
+use super::{FieldError, MOUNTS_MAX, MountKind, ServiceSpec, VolumeName};
+use crate::calendar::Calendar;
+use crate::units::Span;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Enough for tens of GiB of changing files, and shorter than the timeouts of most clients.
+pub const PAUSE_DEFAULT: Duration = seconds::<30>();
+/// No task with data starts on a node during a pause, so that can't be arbitrarily long.
+pub const PAUSE_MAX: Duration = seconds::<600>();
+/// The days that are always kept, so that whoever may deploy can't erase the recent backups along with the data.
+const DAILY_MIN: u32 = 7;
+/// The maximum of each count in [`Keep`]. Every backup has a record in the state.
+const KEEP_MAX: u32 = 120;
+
+/// How one volume is protected.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeSettings {
+    /// A `volume` or `volume_per_task` of `mounts`.
+    pub volume: VolumeName,
+    /// Its backups, once the cluster has a bucket.
+    #[serde(default)]
+    pub backup: BackupSettings,
+    /// How long its writers may be paused for a snapshot or a backup, at most `10m`.
+    #[serde(with = "As::<Span>", default = "pause_default")]
+    pub max_pause: Duration,
+}
+
+const fn pause_default() -> Duration {
+    PAUSE_DEFAULT
+}
+
+/// When a volume is backed up, and for how long.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupSettings {
+    /// Whether it's left out of backups.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub disable: bool,
+    /// Five cron fields, or a word such as `@hourly`.
+    pub schedule: String,
+    /// The IANA time zone of `schedule`, such as `Europe/Berlin`.
+    pub time_zone: String,
+    /// Whether to upload it without a pause or a local copy. That's only safe for files that are written once.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub live: bool,
+    /// Which backups stay.
+    pub keep: Keep,
+}
+
+/// A retention policy, as in `restic forget`. A backup stays if any rule keeps it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Keep {
+    /// This many of the latest.
+    pub last: u32,
+    /// The latest of this many days that have one. At least 7.
+    pub daily: u32,
+    /// The latest of this many weeks that have one.
+    pub weekly: u32,
+    /// The latest of this many months that have one.
+    pub monthly: u32,
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        Self {
+            disable: false,
+            schedule: "0 3 * * *".to_owned(),
+            time_zone: "UTC".to_owned(),
+            live: false,
+            keep: Keep::default(),
+        }
+    }
+}
+
+impl Default for Keep {
+    fn default() -> Self {
+        Self { last: 3, daily: DAILY_MIN, weekly: 4, monthly: 6 }
+    }
+}
+
+impl VolumeSettings {
+    /// The defaults.
+    #[must_use]
+    pub fn new(volume: VolumeName) -> Self {
+        Self { volume, backup: BackupSettings::default(), max_pause: PAUSE_DEFAULT }
+    }
+
+    fn is_for(&self, mount: &MountKind) -> bool {
+        matches!(mount, MountKind::Volume(name) | MountKind::VolumePerTask(name) if *name == self.volume)
+    }
+
+    fn check(&self) -> Checked {
+        at_least("max_pause", self.max_pause, Duration::from_millis(1))?;
+        require("max_pause", self.max_pause <= PAUSE_MAX, || {
+            format!("is longer than {}", Span(PAUSE_MAX))
+        })?;
+        self.backup.check().map_err(|error| error.within("backup"))
+    }
+}
+
+impl BackupSettings {
+    pub(crate) fn calendar(&self) -> Result<Calendar, FieldError> {
+        let calendar =
+            Calendar::parse(&self.schedule).map_err(|why| FieldError::new("schedule", why))?;
+        calendar.in_zone(&self.time_zone).map_err(|why| FieldError::new("time_zone", why))
+    }
+
+    fn check(&self) -> Checked {
+        self.calendar()?;
+
+        let Keep { last, daily, weekly, monthly } = self.keep;
+        require("keep.daily", daily >= DAILY_MIN, || {
+            format!("write at least {DAILY_MIN}: a deploy can't erase last week's backups")
+        })?;
+        let is_bounded = [last, daily, weekly, monthly].iter().all(|count| *count <= KEEP_MAX);
+        require("keep", is_bounded, || format!("write at most {KEEP_MAX} for each rule"))
+    }
+}
+
+impl ServiceSpec {
+    /// What it says about a volume that it mounts.
+    pub(crate) fn settings_of(&self, volume: &VolumeName) -> Option<&VolumeSettings> {
+        let mount = self.template.mounts.iter().find(|mount| mount.kind.may_be(volume))?;
+        self.volume_settings.iter().find(|settings| settings.is_for(&mount.kind))
+    }
+
+    pub(super) fn check_volume_settings(&self) -> Checked {
+        at_most("volume_settings", self.volume_settings.len(), MOUNTS_MAX)?;
+
+        for (index, settings) in self.volume_settings.iter().enumerate() {
+            let field = format!("volume_settings[{index}]");
+            let name = &settings.volume;
+
+            let is_mounted = self.template.mounts.iter().any(|mount| settings.is_for(&mount.kind));
+            require(&field, is_mounted, || format!("the service doesn't mount {name}"))?;
+            let is_first = self.volume_settings[..index].iter().all(|other| other.volume != *name);
+            require(&field, is_first, || format!("{name} is listed twice"))?;
+
+            settings.check().map_err(|error| error.within(&field))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,33 @@
+//! Finds a volume's settings in the specs of the services that mount it.
+
+use crate::objects::service::Service;
+use crate::spec::{PAUSE_DEFAULT, VolumeName, VolumeSettings};
+use crate::state::State;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl State {
+    /// The settings of the oldest service that has some. If an app owns the volume, only its own services count, so
+    /// that another can't turn off its backups.
+    #[must_use]
+    pub fn volume_settings(&self, name: &VolumeName) -> VolumeSettings {
+        let owner = self.volume(name).and_then(|volume| volume.app.as_ref());
+        let declared = self
+            .services_with(name)
+            .filter(|service| owner.is_none() || service.app.as_ref() == owner)
+            .find_map(|service| service.spec.settings_of(name));
+        declared.cloned().unwrap_or_else(|| VolumeSettings::new(name.clone()))
+    }
+
+    /// The limit for a pause that these volumes share: the shortest that's set for any of them.
+    pub fn max_pause<'v>(&self, names: impl IntoIterator<Item = &'v VolumeName>) -> Duration {
+        let limits = names.into_iter().map(|name| self.volume_settings(name).max_pause);
+        limits.filter(|limit| *limit != PAUSE_DEFAULT).min().unwrap_or(PAUSE_DEFAULT)
+    }
+
+    /// The services whose specs mount a volume.
+    pub(crate) fn services_with(&self, name: &VolumeName) -> impl Iterator<Item = &Arc<Service>> {
+        self.services()
+            .filter(move |service| !service.deleting && service.spec.template.may_mount(name))
+    }
+}
