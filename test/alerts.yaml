@@ -50,6 +50,18 @@ tests:
     alert_rule_test:
       - {eval_time: 9m, alertname: WarrenJobFailing}
       - {eval_time: 17m, alertname: WarrenJobFailing}
+  - name: WarrenBackupFailing
+    interval: 1m
+    input_series:
+      - {series: warren_raft_leading, values: 1+0x300}
+      - {series: 'warren_backup_failing{repository="cluster"}', values: 0+0x4 1+0x69 0+0x5}
+    promql_expr_test:
+      - expr: count by (alertname, service) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples: [{labels: '{alertname="WarrenBackupFailing"}', value: 1}]
+    alert_rule_test:
+      - {eval_time: 60m, alertname: WarrenBackupFailing}
+      - {eval_time: 77m, alertname: WarrenBackupFailing}
   - name: WarrenDiskNearlyFull
     interval: 1m
     input_series:

@@ -6,7 +6,10 @@ use std::path::PathBuf;
 use tonic_prost_build::Builder;
 
 /// Messages with secret content. They implement `Debug` themselves.
-const SILENT: [&str; 9] = [
+const SILENT: [&str; 12] = [
+    "SetUpBackupsRequest",
+    "SetUpBackupsResponse",
+    "RunRestic",
     "AddSourceRequest",
     "Upload",
     "SetRegistryLoginRequest",

@@ -36,6 +36,14 @@ groups:
           summary: The job {{ $labels.service }} has failed, and hasn't succeeded since
           description: To see why, run `warren job runs {{ $labels.service }}`.
           runbook: operational-runbooks.md#warrenjobfailing
+      - alert: WarrenBackupFailing
+        expr: max by (repository) (warren_backup_failing) > 0
+        for: 1h
+        labels: {severity: warning, sev: sev2}
+        annotations:
+          summary: The backups of {{ $labels.repository }} are failing, overdue or damaged
+          description: To see why, run `warren backup ls`.
+          runbook: operational-runbooks.md#warrenbackupfailing
       - alert: WarrenDiskNearlyFull
         expr: warren_raft_disk_free_bytes < 1e9
         for: 1m

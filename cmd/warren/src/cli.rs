@@ -3,9 +3,9 @@
 use crate::block_on::block_on;
 use crate::client::ClientArgs;
 use crate::commands::{
-    Run, analysis, app, apply, audit, certificate, cluster, completion, config, context, dashboard,
-    data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node, pause,
-    rebalance, reference, registry, rollout, route, run, secret, service, source, status,
+    Run, analysis, app, apply, audit, backup, certificate, cluster, completion, config, context,
+    dashboard, data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node,
+    pause, rebalance, reference, registry, rollout, route, run, secret, service, source, status,
     supervise, token, top, traffic, up, version, volume, why,
 };
 use crate::error::{EXIT_CODES, Error, Result};
@@ -79,6 +79,9 @@ enum Command {
     /// List, snapshot, restore and move the volumes of services
     #[command(subcommand)]
     Volume(volume::Volume),
+    /// Set up, run and check off-site backups
+    #[command(subcommand)]
+    Backup(backup::Backup),
     /// Temporarily block rollouts
     #[command(subcommand)]
     Freeze(freeze::Freeze),
@@ -124,7 +127,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Deploy",
         &[
             "deploy", "app", "source", "service", "apply", "job", "run", "rollout", "analysis",
-            "freeze", "secret", "config", "volume", "image", "registry",
+            "freeze", "secret", "config", "volume", "backup", "image", "registry",
         ],
     ),
     ("Traffic", &["route", "certificate", "traffic"]),
@@ -264,6 +267,7 @@ pub fn run() -> Result {
         Command::Certificate(command) => block_on(command.run(&client)),
         Command::Secret(command) => block_on(command.run(&client)),
         Command::Config(command) => block_on(command.run(&client)),
+        Command::Backup(command) => block_on(command.run(&client)),
         Command::Volume(command) => block_on(command.run(&client)),
         Command::Freeze(command) => block_on(command.run(&client)),
         Command::Cluster(command) => block_on(command.run(&client)),

@@ -13,11 +13,13 @@
 mod attributes;
 mod blocks;
 mod confined;
+mod disk;
 mod error;
 mod protocol;
 mod receiver;
 mod sender;
 
+pub use disk::{check_room, sync};
 pub use error::Error;
 pub use protocol::Sink;
 pub use receiver::{Received, Receiver};

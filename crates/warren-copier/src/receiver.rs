@@ -1,6 +1,7 @@
 //! Applies a sender's batches. Nothing else writes to the copy meanwhile, but the sender isn't trusted.
 
 use crate::confined::{self, proc_path};
+use crate::disk::check_room_at;
 use crate::error::Error;
 use crate::protocol::{BLOCK_BYTES, DEPTH_MAX, Op, next_op};
 use rustix::fs::{self, AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags};
@@ -12,8 +13,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-/// The space that a copy leaves for databases and the Raft log, or a tenth of a smaller disk.
-const RESERVE_BYTES: u64 = 2 << 30;
 /// How many operations are applied between two checks of the free space. Each may take a block and an inode.
 const OPS_PER_CHECK: usize = 256;
 
@@ -168,14 +167,7 @@ impl Receiver {
 
     fn check_space(&self) -> Result<(), Error> {
         for root in &self.roots {
-            let disk = fs::fstatvfs(root)?;
-            let reserve = RESERVE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
-            if disk.f_bavail.saturating_mul(disk.f_frsize) < reserve {
-                return Err(Error::DiskFull { reserve_mib: reserve >> 20 });
-            }
-            if disk.f_favail < disk.f_files / 50 {
-                return Err(Error::TooLarge("more files than the disk has inodes for"));
-            }
+            check_room_at(root, 0)?;
         }
         Ok(())
     }

@@ -106,4 +106,4 @@ pub mod traffic;
 pub mod units;
 mod variants;
 
-pub use state::{Changes, Cluster, ClusterId, EPOCH_GAP, State, next_epoch_start};
+pub use state::{BackupStatus, Changes, Cluster, ClusterId, EPOCH_GAP, State, next_epoch_start};

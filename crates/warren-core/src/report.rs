@@ -320,7 +320,7 @@ fn at_volume(name: &VolumeName, node: &str, obstacle: &Obstacle) -> String {
     let empty = format!("`warren volume forget {name}` to start with an empty volume");
     if *obstacle == Obstacle::Down {
         format!(
-            ", which is down. Wait for {node}, run `warren volume restore {name}` if another node has a snapshot, or \
+            ", which is down. Wait for {node}, run `warren volume restore {name}` if it has a backup or a snapshot, or \
              run {empty}"
         )
     } else if *obstacle == Obstacle::Draining {
@@ -330,7 +330,7 @@ fn at_volume(name: &VolumeName, node: &str, obstacle: &Obstacle) -> String {
     } else if *obstacle == Obstacle::Removed {
         format!(
             ", which was removed from the cluster. If its machine has joined again, run `warren volume create {name} \
-             --node NODE`. If the data is lost, run `warren volume restore {name}` for a snapshot, or {empty}"
+             --node NODE`. If the data is lost, run `warren volume restore {name}` for a backup, or {empty}"
         )
     } else {
         format!(

@@ -86,6 +86,14 @@ pub fn millis(span: Duration) -> u64 {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
+impl WallTime {
+    /// The time `span` later.
+    #[must_use]
+    pub fn after(self, span: Duration) -> Self {
+        Self(self.0.saturating_add(millis(span)))
+    }
+}
+
 impl fmt::Display for WallTime {
     /// RFC 3339 in UTC, in whole seconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

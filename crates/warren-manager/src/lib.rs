@@ -27,6 +27,7 @@ mod options;
 mod relay;
 mod secrets;
 mod sources;
+mod state_backup;
 mod wall_clock;
 
 pub use crate::dispatcher::metric_client::MetricClient;

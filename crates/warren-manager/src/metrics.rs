@@ -33,6 +33,12 @@ warren_core::metrics! {
     gauge warren_autoscale_limited(service);
     /// Seconds since the last poll of a source that had no error, or else since this leader's first one.
     gauge warren_source_poll_age_seconds(source);
+    /// When the data of the latest backup was copied, in seconds since the Unix epoch, by repository (`cluster` or
+    /// `volumes/NAME`). Absent if there is none.
+    gauge warren_backup_last_success_timestamp_seconds(repository);
+    /// 1 if a backup has failed, is overdue or has become empty, a check or a cleanup has failed, or earlier backups
+    /// are gone. Otherwise 0.
+    gauge warren_backup_failing(repository);
     /// When a job last succeeded, in seconds since the Unix epoch. Absent if it never has.
     gauge warren_job_last_success_timestamp_seconds(service);
     /// 1 if a job has had a failed, timed-out, lost or missed run since its last success, and 0 otherwise.

@@ -4,9 +4,11 @@ use crate::access::Principal;
 use std::sync::{Arc, OnceLock};
 use warren_core::State;
 use warren_core::id::{NodeId, TaskId};
+use warren_core::objects::backup::BackupTarget;
 use warren_core::objects::registry::{RegistryLogin, RegistryPrefix};
 use warren_core::objects::secret::{StoredContent, StoredFile};
 use warren_core::spec::{FileKind, FileName, FileVersion};
+use warren_wire::backup::{BucketAccess, BucketSecrets};
 use warren_wire::convert::{file, text};
 use warren_wire::internal;
 use warren_wire::pki::SealKeys;
@@ -79,6 +81,15 @@ impl Secrets {
     ) -> Result<Zeroizing<Vec<u8>>, ApiError> {
         let opened = self.keys()?.open(purpose, &sealed.0);
         opened.map_err(|error| ApiError::new(Code::DataLoss, format!("{purpose}: {error}")))
+    }
+
+    /// Decrypts the key and the credentials of the cluster's bucket.
+    pub(crate) fn bucket_access(&self, state: &State) -> Result<BucketAccess, ApiError> {
+        let Some(target) = state.backup_target() else {
+            return Err(ApiError::new(Code::FailedPrecondition, "backups aren't set up"));
+        };
+        let secrets = BucketSecrets::decode(&self.unseal(BackupTarget::PURPOSE, &target.secrets)?)?;
+        Ok(BucketAccess { bucket: target.bucket.clone(), image: target.image.clone(), secrets })
     }
 
     /// Decrypts a registry login.

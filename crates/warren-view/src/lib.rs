@@ -4,6 +4,7 @@
 //! HTML, terminals, and anything that isn't in the public API.
 
 pub mod attention;
+pub mod backups;
 pub mod comparison;
 pub mod diff;
 pub mod format;

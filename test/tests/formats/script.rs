@@ -16,6 +16,7 @@ use warren_core::id::{
 };
 use warren_core::leader::transfers;
 use warren_core::objects::app::{self, AppChange, Condition, Member, Progress};
+use warren_core::objects::backup::BackupChange;
 use warren_core::objects::baseline::BaselineChange;
 use warren_core::objects::certificate::{AcmeAccount, CertificateChange};
 use warren_core::objects::credentials::{AccessToken, JoinToken, Trust};
@@ -153,6 +154,7 @@ impl Log {
 
         let id = self.state.copies().next().unwrap().id;
         self.ok(ChangeCopy { volume: parse("data"), id, change: CopyChange::Remove, by: ann() });
+        self.refused(ChangeBackups { change: Box::new(BackupChange::Resume), by: ann() });
     }
 
     fn deploy(&mut self, node: NodeId, other: NodeId) -> (ServiceId, TaskId) {

@@ -287,6 +287,8 @@ impl Client {
         files: files_client::FilesClient,
         /// Jobs and runs.
         jobs: jobs_client::JobsClient,
+        /// Backups.
+        backups: backups_client::BackupsClient,
         /// Registry logins.
         registries: registries_client::RegistriesClient,
         /// Sources.

@@ -26,6 +26,7 @@ pub mod app;
 pub mod app_lifecycle;
 pub mod apply;
 pub mod audit;
+pub mod backup;
 pub mod certificate;
 pub mod cluster;
 pub mod completion;

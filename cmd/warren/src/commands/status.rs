@@ -1,7 +1,7 @@
 //! `warren status`
 
 use crate::client::{ClientArgs, StaleArgs, request};
-use crate::commands::Run;
+use crate::commands::{Run, backup};
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
 use clap::Args;
@@ -31,6 +31,7 @@ struct Overview {
     tasks: Vec<v1::Task>,
     waits: Vec<v1::Wait>,
     freezes: Vec<v1::Freeze>,
+    backups: backup::Overview,
 }
 
 impl Run for Status {
@@ -61,6 +62,7 @@ impl Run for Status {
             tasks: tasks.into_inner().tasks,
             waits: waits.into_inner().waits,
             freezes: freezes.into_inner().freezes,
+            backups: backup::Overview::read(&client).await?,
         };
         output::print(self.output.output, &overview, table)
     }
@@ -83,6 +85,7 @@ fn table(overview: &Overview) -> String {
         ("services", overview.services.len().to_string()),
         ("tasks", tasks(&overview.tasks)),
         ("dns", dns(cluster)),
+        ("backups", overview.backups.headline()),
         ("frozen", frozen(&overview.freezes)),
         ("state", output::detail(format!("entry {} in {}", cluster.applied_index, cluster.store))),
         ("version", cluster.version.clone()),
@@ -99,6 +102,7 @@ fn table(overview: &Overview) -> String {
 
     let alerts: String = overview.services.iter().map(super::why::alert).collect();
     let sections = [
+        ("last backups", overview.backups.lines(PROBLEMS_MAX)),
         ("waiting", super::why::lines(&waits)),
         ("releases that got worse", alerts),
         ("draining nodes", drains(&overview.nodes)),

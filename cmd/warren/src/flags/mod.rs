@@ -341,7 +341,8 @@ fn add_port(ports: &mut Vec<Port>, port: &Port) {
     }
 }
 
-fn read_env(path: &Path) -> Result<Vec<(String, String)>> {
+/// Reads the file of an `--env-file`.
+pub fn read_env(path: &Path) -> Result<Vec<(String, String)>> {
     let refuse = |why: String| Error::usage(format!("--env-file {}: {why}", path.display()));
     let text = parse::file(path, env_file::BYTES_MAX).map_err(refuse)?;
     env_file::parse(&text, &|name| std::env::var(name).ok()).map_err(refuse)

@@ -7,6 +7,7 @@
 mod copy;
 mod exec;
 mod logs;
+mod restic;
 
 use crate::metrics;
 use crate::pauses::Pauses;
@@ -25,6 +26,7 @@ use warren_core::analysis::checks::{SourceProblems, TaskMetrics};
 use warren_core::assignment::Assignments;
 use warren_core::id::TaskId;
 use warren_core::leader::transfers::TRANSFERS_PER_NODE;
+use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::{Image, PinnedImage, VolumeName};
 use warren_drivers::runtime::{ContainerRuntime, RuntimeError};
@@ -43,8 +45,9 @@ const EXECS_MAX: usize = 64;
 /// Maximum number of concurrent image lookups, metric reads and volume operations. Each just calls a registry, a task
 /// or the runtime, and needs almost no memory.
 const LOOKUPS_MAX: usize = 64;
-/// Maximum number of concurrent copies: those that the leader runs, and as many that it has just abandoned.
-const COPIES_MAX: usize = 2 * TRANSFERS_PER_NODE;
+/// Maximum number of concurrent copies: the leader's transfers, its backup of the state, and as many that it has just
+/// abandoned.
+const COPIES_MAX: usize = 2 * (TRANSFERS_PER_NODE + 1);
 /// Capacity of a request's reply queue. Each reply is at most 64 KiB, or one batch of a copy.
 const REPLIES_QUEUED: usize = 4;
 /// The timeout for resolving an image: a registry may be slow, but a caller is waiting.
@@ -156,12 +159,15 @@ impl Relays {
             | Request::FindData(_)
             | Request::RemoveVolume(_)
             | Request::MeasureVolume(_)
+            | Request::FindVolume(_)
             | Request::ReadMetrics(_) => {
                 (&self.lookups, LOOKUPS_MAX, "looks up images and volumes")
             }
             Request::Logs(_) => (&self.logs, LOGS_MAX, "reads logs"),
             Request::Exec(_) => (&self.execs, EXECS_MAX, "runs commands in tasks"),
-            Request::CopyVolumes(_) => (&self.copies, COPIES_MAX, "copies volumes"),
+            Request::CopyVolumes(_) | Request::RunRestic(_) => {
+                (&self.copies, COPIES_MAX, "copies volumes")
+            }
         };
         let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| {
             Status::resource_exhausted(format!(
@@ -281,6 +287,11 @@ impl Accepted {
                 let job = copy::Job { order, runtime, pauses };
                 Box::pin(job.run(input, replies.0.clone(), permit)).await
             }
+            Request::FindVolume(request) => {
+                let source = DataSource::Volume(engine_volume(&request.volume)?);
+                runtime.locate_data(&source).await.map(drop).map_err(to_status)
+            }
+            Request::RunRestic(request) => restic::run(&request, &*runtime, replies).await,
             Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,
             Request::Logs(request) => logs::run(request, &runtime, &containers, replies).await,
             Request::Exec(start) => {

@@ -14,3 +14,26 @@ pub struct AuditAction {
     /// Details. They never contain values that may be secret, such as environment variables and files.
     pub detail: String,
 }
+
+impl AuditAction {
+    pub(super) fn new(by: &Actor, action: impl Into<String>, target: impl ToString) -> Self {
+        Self {
+            by: by.clone(),
+            action: action.into(),
+            target: target.to_string(),
+            detail: String::new(),
+        }
+    }
+
+    pub(super) fn with(self, detail: impl ToString) -> Self {
+        Self { detail: detail.to_string().trim_start().to_owned(), ..self }
+    }
+}
+
+/// ` key="text"`, or nothing if there's no text. It doesn't use `{:?}`, whose escapes depend on the Rust version.
+pub(super) fn quoted(key: &str, text: &str) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
+    format!(" {key}=\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}

@@ -5,8 +5,10 @@
 //! might reword. The golden state in `test/tests/formats` pins them.
 
 use super::AuditAction;
+use super::action::quoted;
+use super::volumes::{of_backups, of_copy, of_transfer, of_volume};
 use crate::command::{Command, RolloutAction};
-use crate::id::{CopyId, ServiceId};
+use crate::id::ServiceId;
 use crate::objects::app::{self, AppChange};
 use crate::objects::certificate::CertificateChange;
 use crate::objects::node::Availability;
@@ -17,28 +19,12 @@ use crate::objects::scaling::ScaleChange;
 use crate::objects::secret::NewVersion;
 use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
-use crate::objects::transfer::{TransferChange, TransferRequest};
-use crate::objects::volume::VolumeChange;
-use crate::objects::volume_copy::CopyChange;
 use crate::rollout::{Back, Promotion, Rollout, Transition};
-use crate::spec::{Advance, AppName, FileVersion, ServiceName, ServiceSpec, VolumeName};
+use crate::spec::{Advance, AppName, FileVersion, ServiceName, ServiceSpec};
 use crate::state::State;
 use crate::units::Weight;
 
 impl AuditAction {
-    fn new(by: &Actor, action: impl Into<String>, target: impl ToString) -> Self {
-        Self {
-            by: by.clone(),
-            action: action.into(),
-            target: target.to_string(),
-            detail: String::new(),
-        }
-    }
-
-    fn with(self, detail: impl ToString) -> Self {
-        Self { detail: detail.to_string().trim_start().to_owned(), ..self }
-    }
-
     /// A change of a service's `advance`, which is part of another action.
     pub(crate) fn advance(by: &Actor, service: &ServiceName, to: Advance, cause: &str) -> Self {
         Self::new(by, "advance", service).with(format!("to={to}{}", quoted("reason", cause)))
@@ -221,6 +207,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::UpdateFile { file, version } => of_file_update(file, *version),
         Command::RemoveFile { kind, name, by } => AuditAction::new(by, format!("{kind} rm"), name),
         Command::ChangeVolume { name, change, by } => return of_volume(name, *change, by),
+        Command::ChangeBackups { change, by } => return of_backups(change, by),
         Command::ChangeCopy { volume, id, change, by } => return of_copy(volume, *id, *change, by),
         Command::ChangeTransfer { change, by } => return of_transfer(change, by),
         Command::ChangeCertificate(CertificateChange::Requested { host, by }) => {
@@ -296,14 +283,6 @@ fn name_of(state: &State, id: ServiceId) -> String {
 /// Summarizes a spec, without anything that may be secret.
 fn summary(spec: &ServiceSpec) -> String {
     format!("image={} strategy={}", spec.template.image, spec.update.strategy)
-}
-
-/// ` key="text"`, or nothing if there's no text. It doesn't use `{:?}`, whose escapes depend on the Rust version.
-fn quoted(key: &str, text: &str) -> String {
-    if text.is_empty() {
-        return String::new();
-    }
-    format!(" {key}=\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 fn percent(weight: Weight) -> String {
@@ -448,47 +427,5 @@ fn of_app(name: &AppName, change: &AppChange, by: &Actor) -> Option<AuditAction>
             AuditAction::new(by, action, name).with(format!("services={}", services.len()))
         }
         AppChange::Remove => AuditAction::new(by, "app rm", name),
-    })
-}
-
-fn of_volume(name: &VolumeName, change: VolumeChange, by: &Actor) -> Option<AuditAction> {
-    let is_report = matches!(change, VolumeChange::Measured { .. });
-    (!is_report).then(|| AuditAction::new(by, format!("volume {}", change.verb()), name))
-}
-
-fn of_copy(volume: &VolumeName, id: CopyId, change: CopyChange, by: &Actor) -> Option<AuditAction> {
-    (change != CopyChange::Deleted)
-        .then(|| AuditAction::new(by, "volume rm", format!("{volume}@{id}")))
-}
-
-fn of_transfer(change: &TransferChange, by: &Actor) -> Option<AuditAction> {
-    let request = match change {
-        TransferChange::Start(request) => request,
-        TransferChange::Cancel(volume) => {
-            return Some(AuditAction::new(by, "volume cancel", volume));
-        }
-        TransferChange::Advance { .. } => return None,
-    };
-
-    Some(match request {
-        TransferRequest::Snapshot { volumes, .. } => {
-            let names: Vec<_> = volumes.iter().map(VolumeName::as_str).collect();
-            AuditAction::new(by, "volume snapshot", names.join(", "))
-        }
-        TransferRequest::Restore { copies, new_name, .. } => {
-            let names: Vec<_> = copies.keys().map(VolumeName::as_str).collect();
-            let sources: Vec<_> =
-                copies.iter().map(|(volume, id)| format!("{volume}@{id}")).collect();
-            let target = new_name.as_ref().map_or_else(|| names.join(", "), ToString::to_string);
-            AuditAction::new(by, "volume restore", target)
-                .with(format!("from={}", sources.join(",")))
-        }
-        TransferRequest::Import { volume, from, source, .. } => {
-            AuditAction::new(by, "volume import", volume)
-                .with(format!("node={from}{}", quoted("from", &source.to_string())))
-        }
-        TransferRequest::Move { volume, to, .. } => {
-            AuditAction::new(by, "volume move", volume).with(format!("to={to}"))
-        }
     })
 }

@@ -3,6 +3,7 @@
 
 mod action;
 mod commands;
+mod volumes;
 
 pub use action::AuditAction;
 

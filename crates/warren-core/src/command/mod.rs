@@ -20,6 +20,7 @@ use crate::id::{
     CopyId, Generation, HookCallId, LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId,
 };
 use crate::objects::app::AppChange;
+use crate::objects::backup::BackupChange;
 use crate::objects::baseline::BaselineChange;
 use crate::objects::certificate::CertificateChange;
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
@@ -469,6 +470,13 @@ pub enum Command {
         name: VolumeName,
         /// The change.
         change: VolumeChange,
+        /// Who sent the command.
+        by: Actor,
+    },
+    /// Sets up, pauses or records backups.
+    ChangeBackups {
+        /// The change.
+        change: Box<BackupChange>,
         /// Who sent the command.
         by: Actor,
     },

@@ -142,11 +142,16 @@ pub enum EventKind {
         /// What changed.
         change: VolumeChange,
     },
-    /// A snapshot, a restore, an import or a move has ended.
+    /// The cluster's state couldn't be uploaded to the bucket.
+    StateBackupFailed {
+        /// Why.
+        why: String,
+    },
+    /// A transfer has ended.
     Transfer {
         /// The volume.
         name: VolumeName,
-        /// Which of those it was.
+        /// What it was for.
         kind: TransferKind,
         /// The node for the new copy.
         node: NodeId,
@@ -501,6 +506,9 @@ impl EventKind {
             Self::Volume { name, by, change } => {
                 write!(f, "volume {name} {}", change.text(host))?;
                 if by.is_person() { write!(f, " by {by}") } else { Ok(()) }
+            }
+            Self::StateBackupFailed { why } => {
+                write!(f, "backup of the cluster's state failed: {why}")
             }
             Self::Transfer { name, kind, node, failure } => match failure {
                 Some(why) => write!(f, "{kind} of volume {name} failed: {why}"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod actor;
 pub mod app;
+pub mod backup;
 pub mod baseline;
 pub mod certificate;
 pub mod credentials;
@@ -11,6 +12,7 @@ pub mod image;
 pub mod node;
 pub mod policy;
 pub mod registry;
+pub mod restic;
 pub mod run;
 pub mod scaling;
 pub mod secret;

@@ -3,9 +3,10 @@
 
 use crate::id::{CopyId, NodeId};
 use crate::objects::actor::Actor;
+use crate::objects::backup::{ResticId, Upload};
 use crate::objects::volume_copy::{DataOwner, EngineVolume, Storage};
 use crate::spec::{ServiceName, VolumeName};
-use crate::time::ClusterTime;
+use crate::time::{ClusterTime, WallTime};
 use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ pub const LIVE_PASSES: u32 = 2;
 /// The maximum number of volumes in a transfer, each of which takes file descriptors on its nodes.
 pub const ITEMS_MAX: usize = 64;
 
-/// One snapshot, restore, import or move.
+/// One snapshot, backup, verification, restore, import or move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Transfer {
@@ -28,7 +29,7 @@ pub struct Transfer {
     pub kind: TransferKind,
     /// What it copies. There is at least one item.
     pub items: Vec<TransferItem>,
-    /// The node that has the data.
+    /// The node that has the data, or downloads it.
     pub from: NodeId,
     /// The node that gets the new copies.
     pub to: NodeId,
@@ -46,6 +47,10 @@ pub struct Transfer {
     pub services: BTreeSet<ServiceName>,
     /// What the nodes have reported about the complete copy.
     pub report: CopyReport,
+    /// When that copy was complete.
+    pub copied: Option<WallTime>,
+    /// How many items a backup has tried to upload.
+    pub upload_count: usize,
     /// Why it has failed. Empty otherwise.
     pub failure: String,
     /// The copies with the data that a restore or an import has replaced.
@@ -65,6 +70,10 @@ pub enum TransferKind {
     Import,
     /// Switches volumes to a copy on another node. Their tasks are stopped for the last pass.
     Move,
+    /// Takes a snapshot, uploads it to the bucket, and deletes it.
+    Backup,
+    /// Downloads a backup, and deletes it again.
+    Verification,
 }
 
 /// One volume of a transfer.
@@ -79,9 +88,11 @@ pub struct TransferItem {
     pub owner: DataOwner,
     /// The last known size of the source.
     pub size: Option<Bytes>,
+    /// Whether a backup uploads the source itself, without a copy. Such items come last.
+    pub is_live: bool,
 }
 
-/// Data on a node.
+/// Data on a node, or in the bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DataSource {
     /// A copy of one of the cluster's volumes.
@@ -92,6 +103,8 @@ pub enum DataSource {
     ForeignVolume(String),
     /// A directory, by its absolute path.
     Directory(String),
+    /// A snapshot in the repository of this volume.
+    Backup(VolumeName, ResticId),
 }
 
 impl fmt::Display for DataSource {
@@ -102,6 +115,7 @@ impl fmt::Display for DataSource {
             }
             Self::ForeignVolume(name) => write!(f, "Docker volume {name}"),
             Self::Directory(path) => write!(f, "directory {path}"),
+            Self::Backup(volume, _) => write!(f, "backup of {volume}"),
         }
     }
 }
@@ -113,6 +127,8 @@ pub enum TransferPhase {
     Queued,
     /// The nodes are copying, and tasks run as usual.
     Copying,
+    /// A backup has its copies, and no longer holds up anything else.
+    Uploading,
     /// The tasks that mount the volumes are stopping.
     Stopping,
     /// They've exited, and a move makes its last pass.
@@ -160,7 +176,11 @@ pub enum TransferRequest {
         /// How long tasks may be paused.
         max_pause: Duration,
     },
-    /// A restore of kept copies. Their volumes switch together.
+    /// A backup of a volume, with those that should share its pause.
+    Backup(VolumeName),
+    /// A verification of a volume's latest backup.
+    Verification(VolumeName),
+    /// A restore of kept copies or backups. Their volumes switch together.
     Restore {
         /// A copy of each volume.
         copies: BTreeMap<VolumeName, CopyId>,
@@ -221,8 +241,12 @@ pub enum TransferStep {
     CaughtUp,
     /// The new copies are complete and on disk.
     Copied(CopyReport),
+    /// The upload of a backup's next item has ended.
+    Uploaded(Result<Box<Upload>, String>),
     /// No task mounts the volumes any longer.
     Stopped,
+    /// It fails, because the backup of this volume can't be read although its repository opens.
+    Damaged(VolumeName, String),
     /// It can't go on, for this reason.
     Fail(String),
 }
@@ -236,8 +260,32 @@ impl Transfer {
 
     /// Whether the new copies become current.
     #[must_use]
-    pub fn switches(&self) -> bool {
-        self.kind != TransferKind::Snapshot
+    pub const fn switches(&self) -> bool {
+        matches!(self.kind, TransferKind::Restore | TransferKind::Import | TransferKind::Move)
+    }
+
+    /// Whether it may yet pause or stop the tasks of its volumes. Only one transfer of a volume does at a time.
+    #[must_use]
+    pub fn is_exclusive(&self) -> bool {
+        self.is_active()
+            && self.kind != TransferKind::Verification
+            && self.phase != TransferPhase::Uploading
+    }
+
+    /// The volumes whose repositories it reads or writes.
+    pub fn repositories(&self) -> impl Iterator<Item = &VolumeName> {
+        self.items.iter().filter_map(|item| {
+            if let DataSource::Backup(volume, _) = &item.source {
+                return Some(volume);
+            }
+            (self.kind == TransferKind::Backup).then_some(&item.volume)
+        })
+    }
+
+    /// Whether its data comes from the bucket.
+    #[must_use]
+    pub fn downloads(&self) -> bool {
+        self.items.iter().any(|item| matches!(item.source, DataSource::Backup(..)))
     }
 
     /// Whether the tasks of its volumes are down because of it.
@@ -249,7 +297,7 @@ impl Transfer {
     /// Whether it depends on open requests to its nodes, which end with the leader's term.
     #[must_use]
     pub fn is_streaming(&self) -> bool {
-        self.phase == TransferPhase::Copying
+        matches!(self.phase, TransferPhase::Copying | TransferPhase::Uploading)
             || (self.kind == TransferKind::Move && self.is_in_downtime())
     }
 
@@ -273,7 +321,7 @@ impl Transfer {
             targets: Vec::new(),
             limit: self.limit,
         };
-        for item in &self.items {
+        for item in self.items.iter().filter(|item| !item.is_live) {
             if node == self.from {
                 order.sources.push(item.source.clone());
             }
@@ -290,8 +338,8 @@ impl TransferKind {
     #[must_use]
     pub const fn live_passes(self) -> u32 {
         match self {
-            Self::Snapshot | Self::Move => LIVE_PASSES,
-            Self::Restore | Self::Import => 0,
+            Self::Snapshot | Self::Backup | Self::Move => LIVE_PASSES,
+            Self::Restore | Self::Import | Self::Verification => 0,
         }
     }
 }

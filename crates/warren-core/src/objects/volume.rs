@@ -86,7 +86,7 @@ pub fn missing_message(name: &VolumeName) -> String {
 pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
     let name = &location.volume;
     format!(
-        "volume {name} is missing on {node}. Run `warren volume restore {name}` if it has a snapshot, or `warren \
+        "volume {name} is missing on {node}. Run `warren volume restore {name}` if it has a backup, or `warren \
          volume import {name} --node {node} --from DIRECTORY` with your own backup. If Docker has {location} again, \
          run `warren volume create {name} --node {node}`. To start with an empty volume, run `warren volume forget \
          {name}`"

@@ -111,7 +111,7 @@ pub enum CopyCause {
     Moved,
     /// It was current until somebody gave it up.
     Forgotten,
-    /// A transfer has failed while filling it.
+    /// A transfer has failed while filling it, or only needed it for a while.
     Incomplete,
 }
 

@@ -34,7 +34,7 @@ pub(super) fn awaited_data(state: &State, template: &Template, slot: Slot) -> Op
 
 /// The transfer that a release of `app` has to wait for, since it would be blamed for the pause or the downtime.
 pub(super) fn awaited_by_release(state: &State, app: &AppName) -> Option<WaitReason> {
-    for transfer in state.active_transfers() {
+    for transfer in state.active_transfers().filter(|transfer| transfer.is_exclusive()) {
         for name in transfer.volumes() {
             if state.services_of(app).any(|service| service.spec.template.may_mount(name)) {
                 return Some(WaitReason::Transfer { name: name.clone(), kind: transfer.kind });

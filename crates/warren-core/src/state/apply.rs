@@ -87,6 +87,7 @@ impl State {
             UpdateFile { file, version } => self.update_file(now, file, version),
             RemoveFile { kind, name, by } => self.remove_file(now, kind, name, by),
             ChangeVolume { name, change, by } => self.change_volume(now, name, change, by),
+            ChangeBackups { change, by } => self.change_backups(now, *change, &by),
             ChangeCopy { volume, id, change, by: _ } => self.change_copy(now, &volume, id, change),
             ChangeTransfer { change, by } => self.change_transfer(now, change, by),
             ChangeRuns { service, change } => self.change_runs(now, service, change),
@@ -126,7 +127,8 @@ impl State {
             | ChangeLogin { .. } | ChangePolicy(_) | PushImage(_) | RemoveImage { .. }
             | ChangeRuns { .. } | ChangeApp { .. } | ChangeSource { .. } | ChangeCertificate(_)
             | ChangeAnalysisTemplate { .. } | Autoscale { .. } | ChangeCopy { .. }
-            | ChangeTransfer { .. } | ChangeBaseline { .. } => Ok(Applied::Done),
+            | ChangeTransfer { .. } | ChangeBackups { .. }
+            | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
             UpdateService { service, expect, spec, by, cause, freeze_override } => {
                 self.update_service(now, service, expect, *spec, by, cause, freeze_override)

@@ -41,6 +41,9 @@ impl State {
             let old_key = std::mem::replace(&mut node.key, key.clone());
             self.by_key.remove(&old_key);
             self.by_key.insert(key, manager);
+
+            // This may be a drill, whose backups must not displace those of the real cluster.
+            self.stored.backups.is_paused = self.backup_target().is_some();
         }
 
         self.stored.cluster = Some(Arc::new(new_cluster));

@@ -11,6 +11,7 @@ mod analysis;
 mod analysis_templates;
 mod apply;
 mod apps;
+mod backups;
 mod baselines;
 mod ceiling;
 mod certificates;
@@ -52,6 +53,7 @@ mod transfers;
 mod virtual_addresses;
 mod volumes;
 
+pub use backups::BackupStatus;
 pub use changes::Changes;
 pub use cluster::{Cluster, ClusterId};
 pub use epoch::{EPOCH_GAP, next_epoch_start};

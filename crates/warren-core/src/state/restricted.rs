@@ -1,7 +1,8 @@
 //! The part of the state that a scoped token may see.
 
 use super::State;
-use super::stored::Stored;
+use super::stored::{Backups, Stored};
+use crate::objects::backup::Catalog;
 use crate::objects::credentials::TokenScope;
 use crate::objects::event::{Event, EventKind};
 use crate::spec::AppName;
@@ -32,6 +33,13 @@ impl State {
             transfer.items.iter().all(|item| is_in_scope(item.owner.app.as_ref()))
         });
 
+        let mut backups = Backups { volumes: OrdMap::new(), ..all.backups.clone() };
+        for (name, catalog) in &all.backups.volumes {
+            let mut catalog = Catalog::clone(catalog);
+            catalog.backups.retain(|backup| is_in_scope(backup.owner.app.as_ref()));
+            backups.volumes.insert(name.clone(), Arc::new(catalog));
+        }
+
         Self::from(Stored {
             applied: all.applied,
             time: all.time,
@@ -52,6 +60,7 @@ impl State {
             services,
             copies,
             transfers,
+            backups,
             ..Stored::default()
         })
     }

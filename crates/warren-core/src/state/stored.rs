@@ -6,6 +6,7 @@ use super::request_results::RequestResults;
 use crate::audit::AuditLog;
 use crate::id::{CopyId, HookCallId, LogIndex, NodeId, ServiceId, TaskId};
 use crate::objects::app::App;
+use crate::objects::backup::{BackupTarget, Catalog};
 use crate::objects::certificate::{AcmeAccount, HostCertificate};
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
 use crate::objects::event::Event;
@@ -25,9 +26,10 @@ use crate::spec::{
     AnalysisTemplate, AppName, ClusterName, ClusterProxies, FileKind, FileName, MetricName,
     PinnedImage, RoleName, RouteHost, VolumeName,
 };
-use crate::time::ClusterTime;
+use crate::time::{ClusterTime, WallTime};
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The content of a snapshot: the state without its indexes.
@@ -65,6 +67,7 @@ pub(super) struct Stored {
     pub(super) copies: OrdMap<VolumeName, Vec<VolumeCopy>>,
     /// The active transfers, and the last that have ended.
     pub(super) transfers: OrdMap<CopyId, Arc<Transfer>>,
+    pub(super) backups: Backups,
     /// The certificates of hostnames, and the account at their ACME server.
     pub(super) certificates: Certificates,
     /// The allocator for virtual addresses.
@@ -106,4 +109,22 @@ pub(super) struct Admission {
     pub(super) policy: Option<Arc<ImagePolicy>>,
     pub(super) generation: u64,
     pub(super) results: OrdMap<String, Arc<Verified>>,
+}
+
+/// The bucket, and what's in it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Backups {
+    pub(super) target: Option<Arc<BackupTarget>>,
+    /// When the bucket was set up. Earlier scheduled times don't count as missed.
+    pub(super) since: WallTime,
+    pub(super) is_paused: bool,
+    /// The jobs that a restore of the cluster has paused.
+    pub(super) paused_jobs: BTreeSet<ServiceId>,
+    /// The same for sources.
+    pub(super) paused_sources: BTreeSet<AppName>,
+    pub(super) volumes: OrdMap<VolumeName, Arc<Catalog>>,
+    pub(super) cluster: Arc<Catalog>,
+    /// The last entry that calls for a backup of the state, until the leader has tried to upload it.
+    pub(super) state_request: Option<LogIndex>,
 }

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use warren_core::objects::restic::{ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
@@ -93,5 +94,6 @@ measured! {
     writers(source: &DataSource) -> Vec<Writer>;
     pause(containers: &[ContainerKey], limit: Duration) -> Box<dyn Pause>;
     resume_all() -> ();
+    restic(order: &ResticOrder, progress: &watch::Sender<u64>) -> ResticReport;
     remove_networks() -> ();
 }

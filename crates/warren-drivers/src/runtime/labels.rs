@@ -26,6 +26,8 @@ pub mod label {
     pub const VERSION: &str = "warren.deployment.version";
     /// The health check of the image, as JSON. Empty if it has none. Warren runs it instead of the container engine.
     pub const HEALTH: &str = "warren.health";
+    /// Marks a container that runs restic.
+    pub const RESTIC: &str = "warren.restic";
     /// Marks a volume that services may use.
     pub const VOLUME: &str = "warren.volume";
     /// Marks a volume that a mount with `driver_opts` has created.

@@ -39,6 +39,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use warren_core::objects::restic::{ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
@@ -386,6 +387,18 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
     async fn resume_all(&self) -> Result<(), RuntimeError> {
         Ok(())
+    }
+
+    /// Runs restic, and reports how many bytes it has read or written. Dropping the future stops it.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Refused`] if the bucket is unreachable, the key is wrong, or restic fails otherwise.
+    async fn restic(
+        &self,
+        _: &ResticOrder,
+        _progress: &watch::Sender<u64>,
+    ) -> Result<ResticReport, RuntimeError> {
+        Err(data::unsupported())
     }
 
     /// Deletes the networks of this [`Scope`]. Does nothing if there are none.

@@ -12,11 +12,12 @@ tokio::task_local! {
 }
 
 /// The calls that look up their target in the restricted state, or check the scope themselves.
-const CALLS: [(&str, &str); 10] = [
+const CALLS: [(&str, &str); 11] = [
     (
         "Apps",
         "ApplyRelease DeleteApp GetApp ListApps PlanRelease RollbackApp SetStopped WatchRelease",
     ),
+    ("Backups", "BackUpVolume VerifyBackup"),
     ("Clusters", "GetCaller GetCluster"),
     ("Events", "WatchEvents"),
     ("Files", "GetFile ListFiles"),

@@ -9,10 +9,9 @@ use crate::access::{Permission, Principal};
 use std::borrow::Cow;
 use warren_core::State;
 use warren_core::host_access::{self, HostUse};
-use warren_core::id::RevisionNumber;
+use warren_core::id::{CopyId, RevisionNumber};
 use warren_core::objects::service::Service;
 use warren_core::objects::task::Task;
-use warren_core::objects::volume_copy::VolumeCopy;
 use warren_core::spec::{FileKind, FileName, ServiceSpec, Template, VolumeName};
 use warren_wire::status::{ApiError, Code};
 
@@ -131,13 +130,13 @@ impl Api {
     pub(super) fn may_use_copy(
         &self,
         principal: &Principal,
-        copy: &VolumeCopy,
+        visible: &State,
+        volume: &VolumeName,
+        id: CopyId,
     ) -> Result<(), ApiError> {
-        let volume = &copy.location.volume;
-        if copy.owner.has_host_access && !principal.may(Permission::Host) {
+        if visible.owner_of_copy(volume, id)?.has_host_access && !principal.may(Permission::Host) {
             let message = format!(
-                "{volume}@{} is from a service with access to its node, so it needs the permission `host`",
-                copy.id
+                "{volume}@{id} is from a service with access to its node, so it needs the permission `host`"
             );
             return Err(ApiError::new(Code::PermissionDenied, message).hint(HOST_HINT));
         }

@@ -10,6 +10,7 @@ mod analysis_templates;
 mod app_node;
 mod apps;
 mod backup;
+mod bucket;
 mod caller;
 mod certificates;
 mod cluster;

@@ -12,6 +12,7 @@ use warren_wire::channel::{
 use warren_wire::v1;
 use warren_wire::v1::analysis_templates_server::AnalysisTemplatesServer;
 use warren_wire::v1::apps_server::AppsServer;
+use warren_wire::v1::backups_server::BackupsServer;
 use warren_wire::v1::clusters_server::ClustersServer;
 use warren_wire::v1::events_server::EventsServer;
 use warren_wire::v1::files_server::FilesServer;
@@ -91,6 +92,7 @@ pub fn router(api: &Api) -> Result<Served, tonic_reflection::server::Error> {
         ImagesServer::<Api>::NAME,
         ImagePoliciesServer::<Api>::NAME,
         RegistriesServer::<Api>::NAME,
+        BackupsServer::<Api>::NAME,
         TlsCertificatesServer::<Api>::NAME,
         AnalysisTemplatesServer::<Api>::NAME,
     ];
@@ -108,6 +110,7 @@ pub fn router(api: &Api) -> Result<Served, tonic_reflection::server::Error> {
         .add_service(limited!(JobsServer, api.clone()))
         .add_service(limited!(RegistriesServer, api.clone()))
         .add_service(limited!(AppsServer, api.clone()))
+        .add_service(limited!(BackupsServer, api.clone()))
         .add_service(limited!(ImagesServer, api.clone()))
         .add_service(limited!(ImagePoliciesServer, api.clone()))
         .add_service(limited!(SourcesServer, api.clone()))

@@ -99,6 +99,27 @@ pub(super) fn snapshot(
     Ok(TransferChange::Start(TransferRequest::Snapshot { volumes, to, max_pause }))
 }
 
+pub(super) fn back_up(
+    caller: &Caller<'_>,
+    request: v1::BackUpVolumeRequest,
+) -> Result<TransferChange, ApiError> {
+    let volume = caller.existing_volume(&request.name)?;
+
+    // It pauses the writers of the whole group.
+    let state = caller.api.state();
+    for member in state.volume(&volume).into_iter().flat_map(|first| state.backup_group(first)) {
+        caller.existing_volume(member.name.as_str())?;
+    }
+    Ok(TransferChange::Start(TransferRequest::Backup(volume)))
+}
+
+pub(super) fn verify(
+    caller: &Caller<'_>,
+    request: v1::VerifyBackupRequest,
+) -> Result<TransferChange, ApiError> {
+    Ok(TransferChange::Start(TransferRequest::Verification(caller.existing_volume(&request.name)?)))
+}
+
 pub(super) fn restore(
     caller: &Caller<'_>,
     request: v1::RestoreVolumeRequest,
@@ -188,7 +209,7 @@ pub(super) fn cancel(
     request: v1::CancelTransferRequest,
 ) -> Result<TransferChange, ApiError> {
     let volume = text("name", &request.name)?;
-    let Some(transfer) = caller.visible.transfer_of(&volume) else {
+    let Some(transfer) = caller.visible.any_transfer_of(&volume) else {
         return Err(ApiError::new(
             Code::FailedPrecondition,
             format!("nothing is copying volume {volume}"),
@@ -230,7 +251,7 @@ impl Caller<'_> {
     }
 
     fn may_restore(&self, volume: &VolumeName, id: CopyId) -> Result<(), ApiError> {
-        self.api.may_use_copy(self.principal, self.visible.kept_copy(volume, id)?)?;
+        self.api.may_use_copy(self.principal, self.visible, volume, id)?;
 
         // Another app may have taken over the name since the copy was made.
         if self.is_scoped() {

@@ -4,9 +4,11 @@ use super::transfers;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use crate::access::Permission;
+use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::volumes_server::Volumes;
 use warren_core::command::{Command, Rejection};
+use warren_core::objects::backup::BackupChange;
 use warren_core::objects::volume::VolumeChange;
 use warren_core::objects::volume_copy::CopyChange;
 use warren_core::spec::VolumeName;
@@ -66,7 +68,8 @@ impl Volumes for Api {
     ) -> RpcResult<v1::ListVolumesResponse> {
         self.read("ListVolumes", request, |snapshot, _| {
             let sources = snapshot.sources();
-            let volumes = snapshot.state.volumes().map(|volume| sources.volume(volume)).collect();
+            let volumes =
+                snapshot.state.volumes().map(|volume| sources.volume(volume, wall_now())).collect();
             Ok(v1::ListVolumesResponse { volumes })
         })
         .await
@@ -137,12 +140,16 @@ impl Volumes for Api {
     ) -> RpcResult<v1::ListCopiesResponse> {
         self.read("ListCopies", request, |snapshot, request| {
             let sources = snapshot.sources();
-            let mut copies = Vec::new();
-            for copy in snapshot.state.copies().filter(|copy| copy.is_kept()) {
-                if request.name.is_empty() || copy.location.volume.as_str() == request.name {
-                    copies.push(sources.volume_copy(copy));
-                }
-            }
+            let kept = snapshot.state.copies().filter(|copy| copy.is_kept());
+            let backups = snapshot
+                .state
+                .backups()
+                .map(|(name, backup)| v1::VolumeCopy::of_backup(name, backup));
+
+            let mut copies: Vec<_> =
+                kept.map(|copy| sources.volume_copy(copy)).chain(backups).collect();
+            copies.retain(|copy| request.name.is_empty() || copy.volume == request.name);
+            copies.sort_by_cached_key(|copy| (copy.volume.clone(), copy.taken_unix_ms));
 
             // A mistyped name shouldn't look like a volume without copies.
             if copies.is_empty() && !request.name.is_empty() {
@@ -161,7 +168,17 @@ impl Volumes for Api {
             let volume = text("name", &request.name)?;
             let id = text("copy_id", &request.copy_id)?;
             let state = self.linearizable_read().await?.state;
-            self.may_use_copy(&author.principal, state.kept_copy(&volume, id)?)?;
+            self.may_use_copy(&author.principal, &state, &volume, id)?;
+
+            if state.backup(&volume, id).is_some() {
+                if !author.principal.may(Permission::Admin) {
+                    return Err(ApiError::new(
+                        Code::PermissionDenied,
+                        "removing a backup needs the role `admin`",
+                    ));
+                }
+                return self.change_backups(author, BackupChange::Remove { volume, id }).await;
+            }
 
             let by = author.by.clone();
             self.commit_as(
@@ -239,7 +256,7 @@ impl Snapshot {
     /// Renders one volume.
     pub(super) fn volume(&self, name: &VolumeName) -> Result<v1::Volume, ApiError> {
         let volume = self.state.volume(name).ok_or_else(|| Rejection::NoVolume(name.clone()))?;
-        Ok(self.sources().volume(volume))
+        Ok(self.sources().volume(volume, wall_now()))
     }
 }
 

@@ -63,6 +63,11 @@ impl Blobs {
         Self { directory: directory.into(), space, dialer, known: Arc::default() }
     }
 
+    /// Their directory, which is in the node's data directory.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
     /// Whether there is a file for a blob, without checking it.
     pub(crate) fn has(&self, digest: &Digest) -> bool {
         self.directory.join(digest.hex()).exists()

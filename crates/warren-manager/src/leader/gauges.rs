@@ -5,10 +5,13 @@ use crate::metrics::{
     self, warren_hooks_waiting, warren_nodes, warren_nodes_held, warren_services, warren_tasks,
     warren_tasks_missing, warren_tasks_ready,
 };
+use crate::wall_clock::wall_now;
 use strum::IntoEnumIterator as _;
+use warren_core::objects::backup::Repository;
 use warren_core::objects::service::Service;
 use warren_core::objects::task::TaskPhase;
 use warren_core::spec::Mode;
+use warren_core::{BackupStatus, State};
 
 /// Sets the cluster-wide gauges in the current recorder. Only the leader knows them, and a long-lived recorder would
 /// keep exporting a former leader's values.
@@ -19,6 +22,10 @@ pub(crate) fn set_gauges(published: &Published) {
         warren_tasks(phase.to_string()).set(count as f64);
     }
     warren_tasks_ready().set(report.services.values().map(|service| service.ready).sum::<u32>());
+
+    if state.backup_target().is_some() {
+        set_backup_gauges(state);
+    }
 
     warren_services().set(state.services().len() as f64);
     for service in state.services() {
@@ -70,5 +77,23 @@ fn set_service_gauges(published: &Published, service: &Service) {
     }
     if let Some(memory) = usage.memory {
         metrics::warren_service_memory_bytes(name()).set(memory.0 as f64);
+    }
+}
+
+fn set_backup_gauges(state: &State) {
+    let set = |repository: Repository, status: BackupStatus| {
+        metrics::warren_backup_failing(repository.to_string())
+            .set(f64::from(status.problem.is_some()));
+        if let Some(last) = status.last {
+            let seconds = last.0 / 1000;
+            metrics::warren_backup_last_success_timestamp_seconds(repository.to_string())
+                .set(seconds as f64);
+        }
+    };
+
+    let now = wall_now();
+    set(Repository::Cluster, state.state_backup_status(now));
+    for volume in state.volumes() {
+        set(Repository::Volume(volume.name.clone()), state.backup_status(volume, now));
     }
 }

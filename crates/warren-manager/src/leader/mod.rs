@@ -4,6 +4,7 @@
 //! A watchdog checks the dispatcher and the reconciler. If one of them is stuck, the manager becomes unhealthy and
 //! restarts its loops.
 
+mod backups;
 mod copy_gc;
 pub(crate) mod freeze;
 mod gauges;
@@ -312,6 +313,11 @@ impl Manager {
             pause: self.options.slow,
         };
         loops.spawn(named("volume sizes", until(stop.clone(), sizes.run())));
+
+        let uploads = backups::upload_states(relay.clone(), self.handle.blobs.clone());
+        loops.spawn(named("state backups", until(stop.clone(), uploads)));
+        loops
+            .spawn(named("backup schedule", until(stop.clone(), backups::schedule(relay.clone()))));
 
         let transfers = transfers::run(relay.clone(), self.handle.transfer_progress.clone());
         loops.spawn(named("transfers", until(stop.clone(), transfers)));

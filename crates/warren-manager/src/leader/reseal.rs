@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use warren_core::State;
 use warren_core::command::Command;
+use warren_core::objects::backup::{BackupChange, BackupTarget};
 use warren_core::objects::certificate::{AcmeAccount, CertificateChange, IssuedCertificate};
 use warren_core::objects::registry::LoginChange;
 use warren_core::objects::secret::Resealed;
@@ -78,7 +79,13 @@ impl Reseal {
             let change = SourceChange::Resealed(self.secrets.reseal(&Source::purpose(&name), old)?);
             Ok(Command::ChangeSource { name, change: Box::new(change), by: Actor::warren() })
         });
-        logins.chain(sources).collect()
+        let bucket = state.backup_target_to_reseal().map(|target| {
+            let change = BackupChange::Resealed(
+                self.secrets.reseal(BackupTarget::PURPOSE, &target.secrets)?,
+            );
+            Ok(Command::ChangeBackups { change: Box::new(change), by: Actor::warren() })
+        });
+        logins.chain(sources).chain(bucket).collect()
     }
 
     /// Seals the private keys of certificates and the ACME account with the current key.

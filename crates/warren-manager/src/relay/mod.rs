@@ -6,6 +6,7 @@
 
 mod images;
 mod requests;
+mod restic;
 
 use crate::api::images::{is_valid_resolution, nodes_with_repository};
 use crate::dispatcher::{RequestSender, SessionEvent};
@@ -196,6 +197,27 @@ impl Relay {
             }
             None => Ok(None),
             Some(_) => Err(connection_lost(node)),
+        }
+    }
+
+    /// Whether a node says that it doesn't have a volume.
+    ///
+    /// # Errors
+    /// The node is unreachable, or its runtime doesn't respond.
+    pub(crate) async fn lacks_volume(
+        &self,
+        node: NodeId,
+        volume: &EngineVolume,
+    ) -> Result<bool, ApiError> {
+        let request = Request::FindVolume(internal::MeasureVolume {
+            volume: convert::volume::render(volume),
+        });
+        match self.first_reply(node, request, RESPONSE_TIMEOUT).await {
+            Ok(_) => Ok(false),
+            Err(error) if error.code == Code::NotFound => Ok(true),
+            // It's there, although it couldn't be copied.
+            Err(error) if error.code == Code::FailedPrecondition => Ok(false),
+            Err(error) => Err(error),
         }
     }
 

@@ -97,8 +97,8 @@ fn every_yaml_block_of_the_guides_can_be_applied() {
     for (page, text) in &pages {
         for block in text.split("```yaml\n").skip(1) {
             let (block, _) = block.split_once("```").unwrap();
-            // `apps::deploy` runs this compose file.
-            if block.contains("\nservices:\n") {
+            // `apps::deploy` and `apps::copies` run these compose files.
+            if block.contains("\nservices:\n") || block.starts_with("volumes:") {
                 continue;
             }
             // What shows a part of a manifest is read as a part of one.

@@ -30,6 +30,7 @@ use warren_outbound::acme::{Acme, AcmeOptions, Lookup};
 use warren_outbound::hook::HttpHooks;
 use warren_outbound::metric_server::HttpMetricServers;
 use warren_raft::{Proposer, Raft, SNAPSHOTS, StoreKind, TIMERS, Timers, TransferError};
+use warren_wire::backup::IMAGES_DIRECTORY;
 use warren_wire::channel;
 use warren_wire::pki::IsNode;
 
@@ -110,8 +111,11 @@ impl ManagerPart {
             config.hook_targets.clone(),
             config.prometheus.clone(),
         ));
-        let blobs =
-            Blobs::new(config.data_dir.join("images"), config.image_space, identity.dialer());
+        let blobs = Blobs::new(
+            config.data_dir.join(IMAGES_DIRECTORY),
+            config.image_space,
+            identity.dialer(),
+        );
         let (manager, handle) = Manager::new(options, raft.clone(), hooks, metric_servers, blobs);
         let manager =
             manager.with_freeze_windows(config.freeze_windows.clone()).with_acme(acme(config)?);

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_core::command::{Command, Entry};
 use warren_core::id::{LogIndex, NodeId};
+use warren_core::objects::backup::{BackupChange, BackupTarget};
 use warren_core::objects::node::Role;
 use warren_core::objects::service::Actor;
 use warren_core::time::{WallTime, millis};
@@ -43,6 +44,8 @@ pub struct Restore {
     pub epoch: u32,
     /// The storage engine for the cluster's state: `redb` or `sled`.
     pub store: String,
+    /// The bucket that the backup came from, unless it's a file.
+    pub bucket: Option<BackupTarget>,
 }
 
 /// The result of a restore.
@@ -134,6 +137,12 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     }
     let epoch = epoch_of(&state);
 
+    if let Some(target) = options.bucket {
+        let change = Box::new(BackupChange::Restored(target));
+        let index = LogIndex(state.applied().0 + 1);
+        apply(&mut state, index, Command::ChangeBackups { change, by: Actor::named("restore") })?;
+    }
+
     let new_log = NewLog { state, node, address: String::new(), term: options.term + 1 };
     create_log(path, &store_kind, &new_log).map_err(failed)?;
     identity.store_seal_keys(&dir, &seal_keys)?;
@@ -188,14 +197,19 @@ fn choose_node(state: &State, options: &Restore) -> Result<NodeId> {
 
 /// The state with which `node` continues alone.
 fn next_epoch(mut state: State, node: NodeId, key: Option<String>, by: &str) -> Result<State> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let by = Actor::named(by.to_owned());
     let command = Command::BeginEpoch { expect: epoch_of(&state), manager: node, key, by };
     let index = LogIndex(next_epoch_start(state.applied().0));
+    apply(&mut state, index, command)?;
+    Ok(state)
+}
+
+fn apply(state: &mut State, index: LogIndex, command: Command) -> Result {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let at = state.time();
     let applied = state.apply(Entry { index, at, wall: WallTime(millis(now)), command });
     applied.map_err(|refused| Error::new(Kind::Failed, refused))?;
-    Ok(state)
+    Ok(())
 }
 
 /// A stopped manager that may continue alone.

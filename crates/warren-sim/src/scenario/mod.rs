@@ -387,6 +387,7 @@ fn is_printed(event: &Event) -> bool {
         | EventKind::File { .. }
         | EventKind::Volume { .. }
         | EventKind::Transfer { .. }
+        | EventKind::StateBackupFailed { .. }
         | EventKind::Certificate { .. }
         | EventKind::App { .. }
         | EventKind::AnalysisTemplate { .. } => true,

@@ -1,6 +1,6 @@
 //! Apps, with their releases and Git sources.
 
-use super::services;
+use super::{services, volumes};
 use crate::api::{Api, if_permitted, read};
 use crate::failure::Failure;
 use crate::live;
@@ -72,11 +72,13 @@ async fn app_view(
     members.retain(|service| service.app == name);
     sources.retain(|source| source.name == name);
 
+    let volumes = volumes::table(api, Some(name)).await?;
     let urls = html! {
         @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
     };
     let parts = vec![
         Part::new("services", html! { (urls) (services::table(&members)) }),
+        Part::new("volumes", volumes),
         Part::new("sources", table(visit, &sources)),
         Part::new("releases", releases("Releases", std::slice::from_ref(&app), usize::MAX)),
     ];

@@ -24,6 +24,7 @@ mod service_actions;
 mod services;
 mod share;
 mod version_diff;
+mod volumes;
 
 use crate::failure::Failure;
 use crate::frame;

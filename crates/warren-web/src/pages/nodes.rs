@@ -1,7 +1,7 @@
 //! The node list: health, capacity, and optionally where one service's tasks run.
 
 use super::node::{NodeState, notes, reserved_cpu, reserved_memory, state};
-use super::search;
+use super::{search, volumes};
 use crate::api::{Api, read};
 use crate::failure::Failure;
 use crate::frame;
@@ -52,6 +52,7 @@ impl Page for Nodes {
             parts: vec![
                 Part::new("found", found),
                 Part::new("nodes", table(&nodes, placement.as_ref())),
+                Part::new("volumes", volumes::table(visit.api(), None).await?),
             ],
         })
     }
@@ -165,6 +166,9 @@ mod tests {
                 };
                 let nodes = vec![node("n1", "one"), node("n2", "two")];
                 return Ok(vec![v1::ListNodesResponse { nodes }.encode_to_vec()]);
+            }
+            if call == "ListVolumes" {
+                return Ok(vec![v1::ListVolumesResponse::default().encode_to_vec()]);
             }
             if v1::ListTasksRequest::decode(request).unwrap().service_id != "web" {
                 return Err(Status::not_found("there is no service wbe; did you mean web?"));

@@ -7,7 +7,12 @@
 //! authenticates the header. The sealed part contains the cluster's seal key as 64 hex digits, the manager's key, and
 //! the state.
 
+mod bucket;
+
+pub use bucket::{BucketAccess, BucketSecrets, IMAGES_DIRECTORY, STATE_FILE};
+
 use crate::pki::{SealKey, TrustError, hex, random, sha256, unhex};
+use crate::v1;
 use argon2::{Algorithm, Argon2, Params, Version};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -200,6 +205,33 @@ pub fn check_passphrase(passphrase: &[u8]) -> Result<(), BackupError> {
         PASSPHRASE_BYTES_MIN..=PASSPHRASE_BYTES_MAX => Ok(()),
         other => Err(BackupError::PassphraseLength(other)),
     }
+}
+
+/// Sorts what a manager provides into the two parts of a file.
+///
+/// # Errors
+/// The seal key is invalid, or the OS random number generator failed.
+pub fn assemble(
+    head: v1::BackupHead,
+    state: Zeroizing<Vec<u8>>,
+    made_unix_ms: u64,
+) -> Result<(Header, Contents), BackupError> {
+    let seal_key = SealKey::parse(&Zeroizing::new(head.seal_key));
+    let seal_key =
+        seal_key.ok_or_else(|| BackupError::Header("the seal key is invalid".to_owned()))?;
+
+    let header = Header {
+        cluster: head.cluster_id,
+        epoch: head.epoch,
+        index: head.index,
+        term: head.term,
+        node: head.node_id,
+        made_unix_ms,
+        version: head.version,
+        kdf: Kdf::generate()?,
+        sealed_bytes: 0,
+    };
+    Ok((header, Contents { seal_key, node_key: Zeroizing::new(head.node_key), state }))
 }
 
 /// Creates the bytes of a backup file, and sets `sealed_bytes` in the header.

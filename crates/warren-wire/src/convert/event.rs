@@ -39,6 +39,9 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
         EventKind::Volume { name, change, .. } => {
             ("volume", name.to_string(), volume_action(*change).to_owned())
         }
+        EventKind::StateBackupFailed { .. } => {
+            ("cluster", String::new(), "backup-failed".to_owned())
+        }
         EventKind::Transfer { name, kind, failure, .. } => {
             let outcome = if failure.is_some() { "failed" } else { "succeeded" };
             ("volume", name.to_string(), format!("{kind}-{outcome}"))
@@ -78,6 +81,7 @@ fn service_name(kind: &EventKind) -> String {
         | EventKind::File { .. }
         | EventKind::Volume { .. }
         | EventKind::Transfer { .. }
+        | EventKind::StateBackupFailed { .. }
         | EventKind::Certificate { .. }
         | EventKind::App { .. }
         | EventKind::AnalysisTemplate { .. } => String::new(),

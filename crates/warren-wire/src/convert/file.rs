@@ -80,6 +80,24 @@ impl fmt::Debug for v1::SetRegistryLoginRequest {
     }
 }
 
+impl fmt::Debug for v1::SetUpBackupsRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SetUpBackupsRequest").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for v1::SetUpBackupsResponse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SetUpBackupsResponse").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for internal::RunRestic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunRestic").finish_non_exhaustive()
+    }
+}
+
 impl fmt::Debug for v1::AddSourceRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AddSourceRequest").field("name", &self.name).finish_non_exhaustive()

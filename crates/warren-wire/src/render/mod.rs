@@ -4,6 +4,7 @@ mod app;
 mod rollout;
 mod thresholds;
 mod transfer;
+mod volume;
 
 pub use rollout::freeze;
 
@@ -20,7 +21,6 @@ use warren_core::objects::event::Event;
 use warren_core::objects::node::Node;
 use warren_core::objects::service::{Revision, Service};
 use warren_core::objects::task::{Desired, Task, TaskPhase};
-use warren_core::objects::volume::{self, Volume};
 use warren_core::observed::Observed;
 use warren_core::report::{Report, ServiceReport, ServiceStatus, Wait, WaitReason};
 use warren_core::spec::{AddressMode, Image, Mode, PinnedImage, Signal, Template};
@@ -287,38 +287,6 @@ impl Sources<'_> {
             traffic: None,
             usage: Some(report.map(|report| report.usage).unwrap_or_default().into()),
             problems,
-        }
-    }
-
-    /// Renders a volume.
-    #[must_use]
-    pub fn volume(&self, volume: &Volume) -> v1::Volume {
-        let node = volume.node.and_then(|node| self.state.node(node));
-        let tasks = self.state.users(volume).into_iter().filter_map(|task| {
-            let service = self.state.service(task.service)?;
-            Some(format!("{}.{}", service.spec.name, task.slot))
-        });
-        let size = volume.size;
-
-        v1::Volume {
-            name: volume.name.to_string(),
-            node_id: volume.node.map(|node| node.to_string()).unwrap_or_default(),
-            node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
-            service: volume.service.as_ref().map(ToString::to_string).unwrap_or_default(),
-            tasks: tasks.collect(),
-            created_unix_ms: volume.created.0,
-            used_unix_ms: volume.used.map_or(0, |at| at.0),
-            problem: match node {
-                Some(node) if self.state.is_missing(volume) => {
-                    volume::restore_advice(&volume.location(), node.facts.hostname.as_str())
-                }
-                Some(_) | None => String::new(),
-            },
-            size_bytes: size.map(|measured| measured.size.bytes.0),
-            size_partial: size.is_some_and(|measured| measured.size.is_partial),
-            size_unix_ms: size.map_or(0, |measured| measured.at.0),
-            docker_volume: volume.location().to_string(),
-            transfer: self.state.transfer_of(&volume.name).map(|transfer| self.transfer(transfer)),
         }
     }
 

@@ -31,6 +31,7 @@ impl Sources<'_> {
             taken_unix_ms: copy.taken.0,
             size_bytes: copy.size.map(|size| size.0),
             pause_ms: copy.pause.map(millis),
+            restic_snapshot: String::new(),
             expires_unix_ms: match copy.retention {
                 Retention::Until(end) => Some(end.0),
                 Retention::Indefinite | Retention::Deleting => None,
@@ -50,6 +51,7 @@ impl Sources<'_> {
             to_node: self.state.host(transfer.to),
             size_bytes: total_bytes(transfer),
             copied_bytes: None,
+            from_bucket: transfer.downloads(),
             pause_ms: transfer.report.pause.map(millis),
             services: transfer.services.iter().map(ToString::to_string).collect(),
             failure: transfer.failure.clone(),

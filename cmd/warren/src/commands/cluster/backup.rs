@@ -17,7 +17,7 @@ use warren_core::units::counted;
 use warren_drivers::private;
 use warren_manager::open_authority;
 use warren_raft::decode_state;
-use warren_wire::backup::{self, Contents, FILE_BYTES_MAX, Header, Kdf};
+use warren_wire::backup::{self, Contents, FILE_BYTES_MAX, Header};
 use warren_wire::pki::{SealKey, SealKeys};
 use warren_wire::v1;
 use zeroize::Zeroizing;
@@ -100,7 +100,7 @@ impl Backup {
     fn show_existing(&self) -> Result {
         let file = read_file(&self.file)?;
         let state = if self.verify {
-            Some(open_file(&self.file, &file, &self.passphrase)?.state)
+            Some(open_file(&self.file, &file, || self.passphrase.read(Purpose::Decrypt))?.state)
         } else {
             None
         };
@@ -178,23 +178,8 @@ async fn fetch(client: &ClientArgs) -> Result<(Header, Contents)> {
         return Err(invalid(format!("{} of {state_bytes} bytes arrived", state.len())));
     }
 
-    let seal_key = SealKey::parse(&Zeroizing::new(head.seal_key));
-    let seal_key = seal_key.ok_or_else(|| invalid("its key cannot be read".into()))?;
-
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let header = Header {
-        cluster: head.cluster_id,
-        epoch: head.epoch,
-        index: head.index,
-        term: head.term,
-        node: head.node_id,
-        made_unix_ms: millis(now),
-        version: head.version,
-        kdf: Kdf::generate().map_err(|error| Error::new(Exit::Failed, error))?,
-        sealed_bytes: 0,
-    };
-    let node_key = Zeroizing::new(head.node_key);
-    Ok((header, Contents { seal_key, node_key, state }))
+    backup::assemble(head, state, millis(now)).map_err(|error| invalid(error.to_string()))
 }
 
 /// A decrypted backup.
@@ -205,17 +190,21 @@ pub struct Opened {
     pub state: State,
 }
 
-/// Decrypts the backup in `path` with the given passphrase.
+/// Decrypts the backup in `path`. It only asks for the passphrase if the file is intact.
 ///
 /// # Errors
 /// The file is not a backup or is damaged, or the passphrase is wrong.
-pub fn open(path: &Path, passphrase: &PassphraseArgs) -> Result<Opened> {
+pub fn open(path: &Path, passphrase: impl FnOnce() -> Result<Zeroizing<String>>) -> Result<Opened> {
     open_file(path, &read_file(path)?, passphrase)
 }
 
-fn open_file(path: &Path, file: &[u8], passphrase: &PassphraseArgs) -> Result<Opened> {
+fn open_file(
+    path: &Path,
+    file: &[u8],
+    passphrase: impl FnOnce() -> Result<Zeroizing<String>>,
+) -> Result<Opened> {
     let read = backup::Backup::read(file).map_err(|error| unusable(path, &error))?;
-    let opened = read.open(passphrase.read(Purpose::Decrypt)?.as_bytes());
+    let opened = read.open(passphrase()?.as_bytes());
     let contents = opened.map_err(|error| unusable(path, &error))?;
     let state = decode(path, &contents.state)?;
 

@@ -1,6 +1,7 @@
 //! `warren cluster`
 
 pub mod backup;
+mod download;
 pub mod info;
 pub mod leave;
 pub mod raise_level;

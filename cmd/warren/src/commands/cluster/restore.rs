@@ -1,15 +1,18 @@
 //! `warren cluster restore`
 
 use super::backup;
+use super::download::Download;
 use crate::client::{ClientArgs, data_dir_flag};
 use crate::commands::Run;
+use crate::commands::backup::BucketArgs;
 use crate::config::save_store;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::output;
-use crate::passphrase::PassphraseArgs;
+use crate::passphrase::{PassphraseArgs, Purpose};
 use clap::Args;
 use std::path::PathBuf;
 use warren_core::id::NodeId;
+use warren_core::objects::backup::Bucket;
 use warren_node::Restore as RestoreOptions;
 
 /// Restore the cluster from a backup, on a machine without a data directory
@@ -18,10 +21,16 @@ use warren_node::Restore as RestoreOptions;
 /// up`. All other managers of the old cluster must stay off, because they no longer belong to it. Workers keep their
 /// tasks running once they find the new manager; see docs/guides/disaster-recovery.md.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren cluster restore /backups/monday"))]
+#[command(after_help = examples!(
+    "warren cluster restore s3:https://s3.example.com/acme --env-file s3.env --key-file backup.key",
+    "warren cluster restore /backups/monday"
+))]
 pub struct Restore {
-    /// Backup file
+    /// The bucket or directory of `warren backup setup`, or a file of `warren cluster backup`
+    #[arg(value_name = "BACKUP")]
     file: PathBuf,
+    #[command(flatten)]
+    access: BucketArgs,
     #[command(flatten)]
     passphrase: PassphraseArgs,
     /// Manager of the old cluster that this machine becomes [default: the one that wrote the backup]
@@ -40,9 +49,19 @@ impl Run for Restore {
     async fn run(self, client: &ClientArgs) -> Result {
         let dir = client.data_dir();
         warren_node::check_empty(&dir)?;
-        let backup = backup::open(&self.file, &self.passphrase)?;
+
+        let download = match self.bucket()? {
+            Some(bucket) => Some(Box::pin(Download::fetch(client, bucket, &self.access)).await?),
+            None => None,
+        };
+        let backup = match &download {
+            Some(download) => download.open()?,
+            None => backup::open(&self.file, || self.passphrase.read(Purpose::Decrypt))?,
+        };
+        let has_bucket = backup.state.backup_target().is_some();
 
         let options = RestoreOptions {
+            bucket: download.as_ref().map(|download| download.target(&backup)).transpose()?,
             seal_key: backup.seal_key,
             node_key: backup.node_key,
             term: backup.header.term,
@@ -53,6 +72,9 @@ impl Run for Restore {
         };
         let restored = warren_node::restore(&dir, backup.state, options).await?;
         save_store(&dir, &self.store)?;
+        if let Some(download) = download {
+            download.install_images(&dir)?;
+        }
 
         let flag = data_dir_flag(&dir);
         output::say(format_args!(
@@ -63,6 +85,28 @@ impl Run for Restore {
              back; join tokens are invalid, so create new ones",
             restored.cluster, restored.epoch, restored.node, backup.header.index
         ));
+        if has_bucket {
+            output::say(format_args!(
+                "the state is from {} ago, and has no volumes in it: once the node is up, run `warren volume restore \
+                 --all{flag}`\nthen, unless this is a drill, run `warren backup resume{flag}`, which also resumes any \
+                 paused jobs and Git sources",
+                warren_view::backups::age(backup.header.made_unix_ms)
+            ));
+        }
         Ok(())
+    }
+}
+
+impl Restore {
+    /// `None` if the backup is a file.
+    fn bucket(&self) -> Result<Option<Bucket>> {
+        let location = if self.file.is_dir() {
+            std::path::absolute(&self.file).map_err(Error::usage)?
+        } else if self.file.to_string_lossy().starts_with("s3:") {
+            self.file.clone()
+        } else {
+            return Ok(None);
+        };
+        location.to_string_lossy().parse().map(Some).map_err(Error::usage)
     }
 }

@@ -44,7 +44,7 @@ fn subject(command: &[&str]) -> Option<Kind> {
         ["events" | "rebalance" | "run"]
         | ["job" | "service" | "rollout" | "freeze" | "traffic", ..] => Kind::Service,
         ["node", ..] => Kind::Node,
-        ["app" | "source", ..] => Kind::App,
+        ["app" | "source", ..] | ["backup", "run" | "verify"] => Kind::App,
         ["image", "rm"] => Kind::Image,
         ["secret", ..] => Kind::Secret,
         ["config", ..] => Kind::Config,

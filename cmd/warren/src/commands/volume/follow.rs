@@ -17,7 +17,7 @@ pub struct FollowArgs {
     #[arg(long, short)]
     detach: bool,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 impl FollowArgs {
@@ -33,20 +33,7 @@ impl FollowArgs {
             });
         }
 
-        let mut display = ProgressLines::new();
-        let ended = tokio::select! {
-            ended = await_end(client, &transfer.id, &mut display) => ended,
-            _ = tokio::signal::ctrl_c() => {
-                Err(Error::new(Exit::Unfinished, "stopped watching").hint(continue_hint(&transfer)))
-            }
-        };
-        display.end();
-
-        let transfer = ended?;
-        if transfer.phase() == TransferPhase::Failed {
-            return Err(failure(&transfer));
-        }
-
+        let transfer = await_success(client, &transfer).await?;
         let printed = output::print(self.output.output, &transfer, |transfer| {
             format!("{}\n", summary(transfer))
         });
@@ -58,6 +45,24 @@ impl FollowArgs {
         }
         await_services(client, &transfer.services).await
     }
+}
+
+/// Shows the progress of a transfer, and returns its final state.
+///
+/// # Errors
+/// It has failed, or the user has stopped watching.
+pub async fn await_success(client: &Client, transfer: &v1::Transfer) -> Result<v1::Transfer> {
+    let mut display = ProgressLines::new();
+    let ended = tokio::select! {
+        ended = await_end(client, &transfer.id, &mut display) => ended,
+        _ = tokio::signal::ctrl_c() => {
+            Err(Error::new(Exit::Unfinished, "stopped watching").hint(continue_hint(transfer)))
+        }
+    };
+    display.end();
+
+    let ended = ended?;
+    if ended.phase() == TransferPhase::Failed { Err(failure(&ended)) } else { Ok(ended) }
 }
 
 async fn await_end(client: &Client, id: &str, display: &mut ProgressLines) -> Result<v1::Transfer> {
@@ -74,7 +79,7 @@ async fn await_end(client: &Client, id: &str, display: &mut ProgressLines) -> Re
     }
 }
 
-async fn await_services(client: &Client, names: &[String]) -> Result {
+pub(super) async fn await_services(client: &Client, names: &[String]) -> Result {
     let wait = WaitArgs {
         detach: false,
         wait: true,
@@ -94,13 +99,11 @@ async fn await_services(client: &Client, names: &[String]) -> Result {
 pub(super) fn progress_line(transfer: &v1::Transfer) -> String {
     let activity = match transfer.phase() {
         TransferPhase::Queued => "waiting for other copies on its nodes".to_owned(),
-        TransferPhase::Copying => match (transfer.copied_bytes, transfer.size_bytes) {
-            (None | Some(0), _) => "copying".to_owned(),
-            (Some(copied), Some(size)) if copied <= size => {
-                format!("copied {} of about {}", output::size(copied), output::size(size))
-            }
-            (Some(copied), _) => format!("copied {}", output::size(copied)),
-        },
+        TransferPhase::Copying if transfer.from_bucket => {
+            format!("downloading{}", amount(transfer))
+        }
+        TransferPhase::Copying => format!("copying{}", amount(transfer)),
+        TransferPhase::Uploading => format!("uploading{}", amount(transfer)),
         TransferPhase::Stopping => "stopping the tasks".to_owned(),
         TransferPhase::Finishing => "copying the last changes".to_owned(),
         phase @ (TransferPhase::Succeeded | TransferPhase::Failed | TransferPhase::Unspecified) => {
@@ -108,6 +111,16 @@ pub(super) fn progress_line(transfer: &v1::Transfer) -> String {
         }
     };
     format!("{}: {activity}", title(transfer))
+}
+
+fn amount(transfer: &v1::Transfer) -> String {
+    match (transfer.copied_bytes, transfer.size_bytes) {
+        (None | Some(0), _) => String::new(),
+        (Some(copied), Some(size)) if copied <= size => {
+            format!(", {} of about {}", output::size(copied), output::size(size))
+        }
+        (Some(copied), _) => format!(", {}", output::size(copied)),
+    }
 }
 
 pub(super) fn title(transfer: &v1::Transfer) -> String {
@@ -131,24 +144,24 @@ fn failure(transfer: &v1::Transfer) -> Error {
     Error::new(Exit::Failed, message).hint(hint)
 }
 
-fn summary(transfer: &v1::Transfer) -> String {
+/// What a transfer has achieved, in one line.
+pub fn summary(transfer: &v1::Transfer) -> String {
     let volumes = transfer.volumes.join(", ");
     let node = &transfer.to_node;
     let size =
         transfer.size_bytes.map(|bytes| format!(" ({})", output::size(bytes))).unwrap_or_default();
 
+    let copies: Vec<_> =
+        transfer.volumes.iter().map(|name| format!("{name}@{}", transfer.id)).collect();
+    let copies = copies.join(", ");
+    let pause = transfer.pause_ms.map(|ms| output::duration(Duration::from_millis(ms)));
+    let pause = pause.map(|length| format!("; tasks were paused for {length}")).unwrap_or_default();
+
     match transfer.kind() {
-        TransferKind::Snapshot => {
-            let copies: Vec<_> =
-                transfer.volumes.iter().map(|name| format!("{name}@{}", transfer.id)).collect();
-            let mut line = format!("saved {} on {node}{size}", copies.join(", "));
-            if let Some(ms) = transfer.pause_ms {
-                line += &format!(
-                    "; tasks were paused for {}",
-                    output::duration(Duration::from_millis(ms))
-                );
-            }
-            line
+        TransferKind::Snapshot => format!("saved {copies} on {node}{size}{pause}"),
+        TransferKind::Backup => format!("backed up {copies}{size}{pause}"),
+        TransferKind::Verification => {
+            format!("the latest backup of {volumes} can be restored{size}")
         }
         TransferKind::Restore => format!("restored {volumes} on {node}{size}"),
         TransferKind::Import => format!("imported {volumes} on {node}{size}"),

@@ -5,14 +5,14 @@ use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use clap::Args;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use warren_wire::v1::{self, CopyCause};
 
-/// List snapshots and other copies of volumes
+/// List snapshots, backups and other copies of volumes
 ///
 /// Besides snapshots, Warren keeps the data that a restore, an import, a move or `warren volume forget` has replaced.
 /// Copies outlive their volumes, and take disk space until you run `warren volume rm NAME@ID`. Only those of a
-/// move expire.
+/// move expire, and backups follow their volume's retention.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume history db-data"))]
 pub struct History {
@@ -36,7 +36,11 @@ impl Run for History {
 }
 
 fn row(copy: &v1::VolumeCopy) -> Vec<String> {
-    let node = if copy.node.is_empty() {
+    let is_backup = copy.cause() == CopyCause::Backup;
+    let lifetime = if is_backup { "by retention" } else { "never" };
+    let node = if is_backup {
+        "(bucket)".to_owned()
+    } else if copy.node.is_empty() {
         format!("{} (removed)", copy.node_id)
     } else if copy.available {
         copy.node.clone()
@@ -51,7 +55,7 @@ fn row(copy: &v1::VolumeCopy) -> Vec<String> {
         age(copy),
         copy.size_bytes.map_or_else(|| "unknown".to_owned(), output::size),
         copy.pause_ms.map(|ms| output::duration(Duration::from_millis(ms))).unwrap_or_default(),
-        copy.expires_unix_ms.map_or_else(|| "never".to_owned(), output::moment),
+        copy.expires_unix_ms.map_or_else(|| lifetime.to_owned(), output::moment),
     ]
 }
 
@@ -61,9 +65,7 @@ pub(super) fn reference(copy: &v1::VolumeCopy) -> String {
 }
 
 pub(super) fn age(copy: &v1::VolumeCopy) -> String {
-    let age =
-        (UNIX_EPOCH + Duration::from_millis(copy.taken_unix_ms)).elapsed().unwrap_or_default();
-    output::duration(Duration::from_secs(age.as_secs()))
+    warren_view::backups::age(copy.taken_unix_ms)
 }
 
 /// The copies of a volume, oldest first.
@@ -72,11 +74,11 @@ async fn list(client: &Client, name: &str) -> Result<Vec<v1::VolumeCopy>> {
     Ok(client.volumes().list_copies(message).await?.into_inner().copies)
 }
 
-/// The copy with this ID, or else the latest snapshot on a node that's up.
+/// The copy with this ID, or else the latest backup or snapshot that's within reach.
 pub(super) async fn find(client: &Client, name: &str, id: Option<&str>) -> Result<v1::VolumeCopy> {
     let is_wanted = |copy: &v1::VolumeCopy| match id {
         Some(id) => copy.id == id,
-        None => copy.cause() == CopyCause::Snapshot && copy.available,
+        None => matches!(copy.cause(), CopyCause::Snapshot | CopyCause::Backup) && copy.available,
     };
     let copies = list(client, name).await?;
     if let Some(copy) = copies.into_iter().rfind(|copy| copy.volume == name && is_wanted(copy)) {
@@ -85,7 +87,7 @@ pub(super) async fn find(client: &Client, name: &str, id: Option<&str>) -> Resul
 
     let message = match id {
         Some(id) => format!("volume {name} has no copy {id}"),
-        None => format!("volume {name} has no snapshot on a node that's up"),
+        None => format!("volume {name} has no backup, and no snapshot on a node that's up"),
     };
     Err(Error::new(Exit::NotFound, message)
         .hint(format!("`warren volume history {name}` lists its copies")))
@@ -98,7 +100,9 @@ pub(super) async fn remove(client: &Client, name: &str, id: &str, yes: bool) -> 
     let message = v1::DeleteCopyRequest { name: name.to_owned(), copy_id: id.to_owned() };
     client.volumes().delete_copy(change(message)?).await?;
 
-    let fate = if copy.node.is_empty() {
+    let fate = if copy.cause() == CopyCause::Backup {
+        format!("later backups of {name} delete its data from the bucket")
+    } else if copy.node.is_empty() {
         "its machine has left the cluster, so the data stays there".to_owned()
     } else if copy.available {
         format!("{} is deleting its data", copy.node)

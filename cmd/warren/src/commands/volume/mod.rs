@@ -2,9 +2,11 @@
 
 mod follow;
 mod history;
+mod lost;
 mod restore;
 mod transfer;
 
+pub use follow::{await_success, summary};
 pub use history::mention_copies;
 pub use transfer::move_anywhere;
 
@@ -14,6 +16,7 @@ use crate::error::Result;
 use crate::output::{self, OutputArgs};
 use clap::{Args, Subcommand};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use warren_view::backups;
 use warren_wire::v1;
 
 /// Manage the volumes of services
@@ -103,15 +106,29 @@ impl Run for Ls {
             let now = SystemTime::now();
             let rows = volumes.iter().map(|volume| {
                 let tasks = volume.tasks.join(", ");
-                vec![volume.name.clone(), home(volume), tasks, size(volume, now), used(volume)]
+                vec![
+                    volume.name.clone(),
+                    home(volume),
+                    tasks,
+                    size(volume, now),
+                    used(volume),
+                    last_backup(volume),
+                ]
             });
 
-            let mut text = output::table(&["NAME", "NODE", "USED BY", "SIZE", "LAST USE"], rows);
+            let mut text = output::table(
+                &["NAME", "NODE", "USED BY", "SIZE", "LAST USE", "LAST BACKUP"],
+                rows,
+            );
             for volume in volumes {
                 if let Some(transfer) = &volume.transfer {
                     text += &format!("\n{}\n", follow::progress_line(transfer));
                 } else if !volume.problem.is_empty() {
                     text += &format!("\n{}\n", volume.problem);
+                } else if let Some(backup) = &volume.backup
+                    && !backup.problem.is_empty()
+                {
+                    text += &format!("\n{}: {}\n", volume.name, backup.problem);
                 }
             }
             text
@@ -144,6 +161,7 @@ impl Run for Inspect {
                 ("created", output::moment(volume.created_unix_ms)),
                 ("last use", used(volume)),
                 ("size", size(volume, SystemTime::now())),
+                ("last backup", last_backup(volume)),
                 ("problem", volume.problem.clone()),
             ])
         })
@@ -236,6 +254,10 @@ fn size(volume: &v1::Volume, now: SystemTime) -> String {
     let age = output::duration(Duration::from_secs(age.as_secs()));
     let least = if volume.size_partial { "more than " } else { "" };
     format!("{least}{}, {age} ago", output::size(bytes))
+}
+
+fn last_backup(volume: &v1::Volume) -> String {
+    volume.backup.as_ref().map(backups::last).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! `warren volume restore` and `import`, which replace a volume's data.
 
 use super::follow::FollowArgs;
-use super::history;
+use super::{history, lost};
 use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::{Run, confirm};
 use crate::error::Result;
@@ -11,23 +11,27 @@ use std::collections::BTreeMap;
 use warren_core::spec::VolumeName;
 use warren_wire::v1;
 
-/// Bring back the data of a snapshot or another copy
+/// Bring back the data of a backup, a snapshot or another copy
 ///
 /// Warren fills a new copy while the tasks keep running, then restarts them on it. The snapshot stays, and so does the
 /// replaced data, so you can undo this. It needs the snapshot's size in free space.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren volume restore db-data",
-    "warren volume restore db-data@5f3a91c2 --as db-yesterday"
+    "warren volume restore db-data@5f3a91c2 --as db-yesterday",
+    "warren volume restore --all"
 ))]
 pub struct Restore {
-    /// NAME@ID from `warren volume history`, or a volume's name for its latest snapshot
-    #[arg(required = true, value_name = "NAME")]
+    /// NAME@ID from `warren volume history`, or a volume's name for its latest backup or snapshot
+    #[arg(required_unless_present = "all", value_name = "NAME")]
     names: Vec<String>,
+    /// Restore the latest backup of every volume that's missing or whose node is down, and leave the others alone
+    #[arg(long, conflicts_with_all = ["names", "new_name", "detach"])]
+    all: bool,
     /// Create a volume of this name, and leave the existing one alone
     #[arg(long = "as", value_name = "NEW", value_parser = VolumeName::parse)]
     new_name: Option<VolumeName>,
-    /// Node for the volume [default: its own if that's up, or else that of the copy]
+    /// Node for the volume [default: its own if that's up, or else that of the copy, or one with room]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]
@@ -39,6 +43,16 @@ pub struct Restore {
 impl Run for Restore {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        if self.all {
+            let ReplaceArgs { accept_loss, yes } = self.replace;
+            let options = lost::Options {
+                node: self.node,
+                accept_loss,
+                yes,
+                format: self.follow.output.output,
+            };
+            return lost::restore(&client, &options).await;
+        }
 
         let mut copy_ids = BTreeMap::new();
         for reference in &self.names {

@@ -86,7 +86,7 @@ impl Job {
             next_input(&mut input).await?;
         }
 
-        let pause = if self.order.kind == TransferKind::Snapshot {
+        let pause = if matches!(self.order.kind, TransferKind::Snapshot | TransferKind::Backup) {
             self.last_pass_with_pause(copier).await?
         } else {
             self.last_pass_without_writers(copier).await?;
@@ -161,8 +161,11 @@ impl Job {
     }
 
     fn too_slow(&self) -> Status {
-        let flag =
-            if self.order.kind == TransferKind::Move { "--max-downtime" } else { "--max-pause" };
+        let flag = match self.order.kind {
+            TransferKind::Move => "--max-downtime",
+            TransferKind::Snapshot => "--max-pause or the volume's `max_pause`",
+            _ => "the volume's `max_pause`",
+        };
         failed(format!(
             "copying the files that keep changing takes more than {}: raise {flag}, or try at a quieter time",
             Span(self.order.limit)

@@ -112,7 +112,8 @@ fn a_task_waits_for_the_node_of_its_volume_and_says_what_to_do() {
             Op::Down(home),
             Op::Up(home),
             format!(
-                "down. Wait for {node}, run `warren volume restore data` if another node has a snapshot, or run \
+                "down. Wait for {node}, run `warren volume restore data` if it has a backup \
+             or a snapshot, or run \
                  `warren volume forget data` to start with an empty volume"
             ),
         ),

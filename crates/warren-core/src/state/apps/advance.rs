@@ -97,6 +97,7 @@ impl State {
         release.end = Some((outcome, now.wall));
         let event = AppEvent::Ended(release.number, outcome);
         self.record_app(now, name, Actor::warren(), event);
+        self.request_state_backup(now);
     }
 
     pub(in crate::state) fn last_release_mut(&mut self, name: &AppName) -> Option<&mut Release> {

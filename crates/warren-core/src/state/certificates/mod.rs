@@ -105,6 +105,7 @@ impl State {
             + account
             + self.logins_to_reseal().count()
             + self.sources_to_reseal().count()
+            + usize::from(self.backup_target_to_reseal().is_some())
     }
 
     /// Whether `body` is sealed with the current seal key. A cluster without a CA has none.

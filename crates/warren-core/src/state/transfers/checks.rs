@@ -17,9 +17,12 @@ impl State {
     /// The services that mount a volume of the transfer.
     #[must_use]
     pub fn services_mounting(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
+        self.services_mounting_any(&transfer.volumes().collect::<Vec<_>>())
+    }
+
+    fn services_mounting_any(&self, volumes: &[&VolumeName]) -> Vec<Arc<Service>> {
         let mounts_any = |service: &&Arc<Service>| {
-            !service.deleting
-                && transfer.volumes().any(|name| service.spec.template.may_mount(name))
+            !service.deleting && volumes.iter().any(|name| service.spec.template.may_mount(name))
         };
         self.services().filter(mounts_any).cloned().collect()
     }
@@ -158,7 +161,7 @@ impl State {
         }
 
         if changes_node {
-            self.check_arrival(transfer, &services)?;
+            self.check_arrival(&transfer.volumes().collect::<Vec<_>>(), transfer.to)?;
         }
         Ok(())
     }
@@ -197,30 +200,33 @@ impl State {
         Ok(())
     }
 
-    fn check_arrival(&self, transfer: &Transfer, services: &[Arc<Service>]) -> Result<(), String> {
+    pub(super) fn check_arrival(
+        &self,
+        volumes: &[&VolumeName],
+        node: NodeId,
+    ) -> Result<(), String> {
+        let services = self.services_mounting_any(volumes);
         let mut arriving = Vec::new();
-        for service in services {
+        for service in &services {
             let spec = &service.spec;
             if spec.mode == Mode::Global {
                 return Err(format!("{} is global, so its volumes stay on their nodes", spec.name));
             }
 
             let slots: BTreeSet<_> =
-                transfer.volumes().flat_map(|name| slots_with(spec, name)).collect();
+                volumes.iter().flat_map(|name| slots_with(spec, name)).collect();
             arriving.extend(std::iter::repeat_n(&**service, slots.len()));
         }
 
-        match first_misfit(self, transfer.to, &arriving) {
-            Some((service, obstacle)) => Err(format!(
-                "{} can't run on {}: {obstacle}",
-                service.spec.name,
-                self.host(transfer.to)
-            )),
+        match first_misfit(self, node, &arriving) {
+            Some((service, obstacle)) => {
+                Err(format!("{} can't run on {}: {obstacle}", service.spec.name, self.host(node)))
+            }
             None => Ok(()),
         }
     }
 
-    fn check_can_copy(&self, id: NodeId) -> Result<(), String> {
+    pub(super) fn check_can_copy(&self, id: NodeId) -> Result<(), String> {
         let host = self.host(id);
         match self.node(id) {
             None => Err(format!("{host} was removed from the cluster")),

@@ -42,6 +42,7 @@ impl State {
             volume: volume.name.clone(),
             owner: self.data_owner(&volume.name),
             size: volume.size.map(|recorded| recorded.size.bytes),
+            is_live: false,
         }
     }
 }

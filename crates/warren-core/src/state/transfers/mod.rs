@@ -1,5 +1,6 @@
 //! Moves transfers through their phases. One entry switches a volume, and only while no task mounts it.
 
+mod backup;
 mod checks;
 mod draft;
 mod restore;
@@ -8,6 +9,7 @@ mod start;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{CopyId, Slot};
+use crate::objects::backup::Repository;
 use crate::objects::event::EventKind;
 use crate::objects::service::Actor;
 use crate::objects::task::{StopReason, Task};
@@ -17,7 +19,7 @@ use crate::objects::transfer::{
 use crate::objects::volume::{RecordedSize, VolumeSize};
 use crate::objects::volume_copy::{CopyCause, Retention, Storage, VolumeCopy};
 use crate::spec::VolumeName;
-use crate::time::{WallTime, millis};
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,10 +42,21 @@ impl State {
         self.stored.transfers.values().filter(|transfer| transfer.is_active())
     }
 
-    /// The active transfer of a volume. There is at most one.
+    /// The [exclusive](Transfer::is_exclusive) transfer of a volume. There is at most one.
     #[must_use]
     pub fn transfer_of(&self, volume: &VolumeName) -> Option<&Arc<Transfer>> {
-        self.active_transfers().find(|transfer| transfer.volumes().any(|name| name == volume))
+        self.active_transfers().find(|transfer| {
+            transfer.is_exclusive() && transfer.volumes().any(|name| name == volume)
+        })
+    }
+
+    /// That transfer, or else the one that's using the volume's repository.
+    #[must_use]
+    pub fn any_transfer_of(&self, volume: &VolumeName) -> Option<&Arc<Transfer>> {
+        self.transfer_of(volume).or_else(|| {
+            self.active_transfers()
+                .find(|transfer| transfer.repositories().any(|name| name == volume))
+        })
     }
 
     /// The transfer that a new task in `slot` has to wait for before it mounts `volume`.
@@ -64,11 +77,10 @@ impl State {
     }
 
     pub(super) fn check_no_transfer(&self, volume: &VolumeName) -> Result<(), Rejection> {
-        let Some(transfer) = self.transfer_of(volume) else { return Ok(()) };
-        Err(Rejection::NotNow(format!(
-            "the {} of volume {volume} is in progress: wait for it, or run `warren volume cancel {volume}`",
-            transfer.kind
-        )))
+        match self.transfer_of(volume) {
+            Some(transfer) => Err(in_progress(transfer, volume)),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn change_transfer(
@@ -80,7 +92,7 @@ impl State {
         let transfer = match change {
             TransferChange::Start(request) => self.draft_transfer(now, request, by)?,
             TransferChange::Cancel(volume) => {
-                let Some(active) = self.transfer_of(&volume) else {
+                let Some(active) = self.any_transfer_of(&volume) else {
                     return Err(Rejection::NotNow(format!("nothing is copying volume {volume}")));
                 };
                 let mut transfer = Transfer::clone(active);
@@ -114,20 +126,36 @@ impl State {
         transfer: &mut Transfer,
         step: TransferStep,
     ) -> Result<(), String> {
-        use TransferKind::{Import, Move, Restore, Snapshot};
-        use TransferPhase::{Copying, Finishing, Queued, Stopping};
+        use TransferKind::{Backup, Import, Move, Restore, Snapshot, Verification};
+        use TransferPhase::{Copying, Finishing, Queued, Stopping, Uploading};
 
         if let TransferStep::Copied(report) = &step {
             transfer.report = report.clone();
+            transfer.copied = Some(now.wall);
         }
 
         match (transfer.kind, transfer.phase, step) {
             (_, _, TransferStep::Fail(why)) => return Err(why),
+            (_, _, TransferStep::Damaged(volume, why)) => {
+                self.catalog_mut(&Repository::Volume(volume.clone())).damage = Some(why.clone());
+                return Err(format!("the backup of {volume} may be damaged: {why}"));
+            }
             (_, Queued, TransferStep::Begin) => transfer.phase = Copying,
 
             (Snapshot, Copying, TransferStep::Copied(_)) => {
                 self.record_new_copies(now, transfer, CopyCause::Snapshot, Retention::Indefinite);
                 self.end_transfer(now, transfer, TransferPhase::Succeeded);
+            }
+
+            (Backup, Copying, TransferStep::Copied(_)) => transfer.phase = Uploading,
+            (Backup, Uploading, TransferStep::Uploaded(result)) => {
+                self.record_upload(now, transfer, result);
+                if transfer.upload_count == transfer.items.len() {
+                    self.end_without_copies(now, transfer);
+                }
+            }
+            (Verification, Copying, TransferStep::Copied(_)) => {
+                self.end_without_copies(now, transfer)
             }
 
             (Restore | Import, Copying, TransferStep::Copied(_)) => {
@@ -192,12 +220,15 @@ impl State {
                     now,
                     name,
                     CopyCause::Moved,
-                    Retention::Until(WallTime(now.wall.0 + millis(KEPT_AFTER_MOVE))),
+                    Retention::Until(now.wall.after(KEPT_AFTER_MOVE)),
                 );
             } else {
-                let had_data = self
-                    .volume(name)
-                    .is_some_and(|volume| volume.used.is_some() && !self.is_missing(volume));
+                // What's on a node that's down can't be brought back now.
+                let had_data = self.volume(name).is_some_and(|volume| {
+                    volume.used.is_some()
+                        && volume.node.is_some_and(|node| self.is_up(node))
+                        && !self.is_missing(volume)
+                });
                 self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
                 if had_data && let Some(copy) = self.copies_of(name).last() {
                     transfer.replaced.insert(name.clone(), copy.id);
@@ -230,6 +261,17 @@ impl State {
         Ok(())
     }
 
+    /// Ends a transfer that has done all of its work, and whose copies were only temporary.
+    fn end_without_copies(&mut self, now: Now, transfer: &mut Transfer) {
+        self.record_new_copies(now, transfer, CopyCause::Incomplete, Retention::Deleting);
+        let phase = if transfer.failure.is_empty() {
+            TransferPhase::Succeeded
+        } else {
+            TransferPhase::Failed
+        };
+        self.end_transfer(now, transfer, phase);
+    }
+
     fn fail_transfer(&mut self, now: Now, transfer: &mut Transfer, mut why: String) {
         if transfer.phase != TransferPhase::Queued {
             self.record_new_copies(now, transfer, CopyCause::Incomplete, Retention::Deleting);
@@ -240,6 +282,10 @@ impl State {
         }
 
         why.truncate(why.floor_char_boundary(FAILURE_BYTES_MAX));
+        if transfer.kind == TransferKind::Backup {
+            self.record_backup_failure(now, transfer, &why);
+        }
+
         transfer.failure = why;
         self.end_transfer(now, transfer, TransferPhase::Failed);
     }
@@ -297,7 +343,9 @@ impl State {
         transfer.since = now.at;
 
         for name in transfer.volumes() {
-            let failure = (phase == TransferPhase::Failed).then(|| transfer.failure.clone());
+            let has_failed =
+                phase == TransferPhase::Failed && self.backup(name, transfer.id).is_none();
+            let failure = has_failed.then(|| transfer.failure.clone());
             self.record(
                 now,
                 EventKind::Transfer {
@@ -309,6 +357,11 @@ impl State {
             );
         }
 
+        let has_switched = transfer.switches() && phase == TransferPhase::Succeeded;
+        if has_switched || transfer.upload_count > 0 {
+            self.request_state_backup(now);
+        }
+
         let ended = self.stored.transfers.values().filter(|other| !other.is_active());
         let ended: Vec<_> = ended.map(|other| (other.since, other.id)).collect();
         if ended.len() >= ENDED_KEPT
@@ -317,6 +370,13 @@ impl State {
             self.stored.transfers.remove(oldest);
         }
     }
+}
+
+fn in_progress(transfer: &Transfer, volume: &VolumeName) -> Rejection {
+    Rejection::NotNow(format!(
+        "the {} of volume {volume} is in progress: wait for it, or run `warren volume cancel {volume}`",
+        transfer.kind
+    ))
 }
 
 #[cfg(test)]

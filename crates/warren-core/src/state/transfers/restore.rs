@@ -1,5 +1,6 @@
 //! Drafts restores.
 
+use super::backup::download_item;
 use super::draft::{Draft, STOP_TIMEOUT};
 use crate::command::Rejection;
 use crate::id::{CopyId, NodeId};
@@ -16,15 +17,23 @@ impl State {
         to: Option<NodeId>,
     ) -> Result<Draft, Rejection> {
         let mut items = Vec::new();
+        // `None` stands for the bucket.
         let mut source_nodes = BTreeSet::new();
         for (volume, id) in copies {
+            if let Some(backup) = self.backup(volume, *id) {
+                source_nodes.insert(None);
+                items.push(download_item(volume, backup));
+                continue;
+            }
+
             let copy = self.kept_copy(volume, *id)?;
-            source_nodes.insert(copy.node);
+            source_nodes.insert(Some(copy.node));
             items.push(TransferItem {
                 source: DataSource::Volume(copy.location.clone()),
                 volume: volume.clone(),
                 owner: copy.owner.clone(),
                 size: copy.size,
+                is_live: false,
             });
         }
 
@@ -50,7 +59,11 @@ impl State {
             return Err(Rejection::Unfit("name a volume".to_owned()));
         };
 
-        let to = to.or(homes.pop_first()).unwrap_or(from);
+        let to = match to.or_else(|| homes.pop_first()).or(from) {
+            Some(node) => node,
+            None => self.node_for_download(&items)?,
+        };
+        let from = from.unwrap_or(to);
         Ok(Draft { kind: TransferKind::Restore, items, from, to, limit: STOP_TIMEOUT })
     }
 
@@ -80,7 +93,7 @@ impl State {
     ) -> Result<(), Rejection> {
         let Some(id) = copies.get(name) else { return Ok(()) };
         let mut taken_together = self.linked_volumes(name);
-        taken_together.retain(|volume| self.kept_copy(&volume.name, *id).is_ok());
+        taken_together.retain(|volume| self.owner_of_copy(&volume.name, *id).is_ok());
 
         for service in self.services().filter(|service| service.spec.template.may_mount(name)) {
             let spec = &service.spec;

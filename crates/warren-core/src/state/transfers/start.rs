@@ -21,7 +21,7 @@ const TRANSFERS_MAX: usize = 64;
 const TRANSFERS_OF_USER_MAX: usize = 8;
 
 impl State {
-    pub(super) fn draft_transfer(
+    pub(in crate::state) fn draft_transfer(
         &self,
         now: Now,
         request: TransferRequest,
@@ -36,6 +36,8 @@ impl State {
             TransferRequest::Snapshot { volumes, to, max_pause } => {
                 self.draft_snapshot(&volumes, to, max_pause)?
             }
+            TransferRequest::Backup(volume) => self.draft_backup(&volume)?,
+            TransferRequest::Verification(volume) => self.draft_verification(&volume)?,
             TransferRequest::Restore { copies, new_name, to, .. } => {
                 self.draft_restore(&copies, new_name, to)?
             }
@@ -60,6 +62,8 @@ impl State {
             since: now.at,
             services: BTreeSet::new(),
             report: CopyReport::default(),
+            copied: None,
+            upload_count: 0,
             failure: String::new(),
             replaced: BTreeMap::new(),
         };
@@ -108,7 +112,13 @@ impl State {
             }
         }
 
-        let item = TransferItem { source, owner: self.data_owner(&volume), volume, size: None };
+        let item = TransferItem {
+            source,
+            owner: self.data_owner(&volume),
+            volume,
+            size: None,
+            is_live: false,
+        };
         Ok(Draft { kind: TransferKind::Import, items: vec![item], from, to, limit: STOP_TIMEOUT })
     }
 
@@ -137,10 +147,17 @@ impl State {
         Rejection::limit("transfers", self.active_transfers().count() + 1, TRANSFERS_MAX)?;
         Rejection::limit("volumes in a transfer", transfer.items.len(), ITEMS_MAX)?;
 
+        for name in transfer.repositories() {
+            self.check_repository_idle(name)?;
+        }
+
+        let keeps_copy = transfer.switches() || transfer.kind == TransferKind::Snapshot;
         let copies_max = if transfer.switches() { COPIES_MAX } else { SNAPSHOTS_MAX };
         for name in transfer.volumes() {
             self.check_no_transfer(name)?;
-            self.check_copy_count(name, copies_max)?;
+            if keeps_copy {
+                self.check_copy_count(name, copies_max)?;
+            }
             if self.volume(name).is_none() {
                 Rejection::limit("volumes", self.volumes().len() + 1, VOLUMES_MAX)?;
             }

@@ -11,6 +11,7 @@ use crate::objects::volume::VolumeChange;
 use crate::objects::volume_copy::CopyChange;
 use crate::spec::{Mount, MountKind};
 use crate::state::tests::Feed;
+use crate::time::WallTime;
 
 fn data() -> VolumeName {
     VolumeName::parse("data").unwrap()

@@ -46,6 +46,17 @@ impl State {
         })
     }
 
+    /// Whose data a kept copy or a backup is.
+    ///
+    /// # Errors
+    /// There is neither.
+    pub fn owner_of_copy(&self, volume: &VolumeName, id: CopyId) -> Result<&DataOwner, Rejection> {
+        match self.backup(volume, id) {
+            Some(backup) => Ok(&backup.owner),
+            None => Ok(&self.kept_copy(volume, id)?.owner),
+        }
+    }
+
     /// Whether a copy's retention has ended. It's extended for as long as the current copy may be lost or unusable.
     #[must_use]
     pub fn has_expired(&self, copy: &VolumeCopy, now: WallTime) -> bool {
@@ -201,6 +212,7 @@ impl State {
             let id = CopyId((generator.draw() >> 32) as u32);
             let is_taken = self.stored.transfers.contains_key(&id)
                 || self.copies().any(|copy| copy.id == id)
+                || self.backups().any(|(_, backup)| backup.id == id)
                 || self.volumes().any(|volume| volume.current.id() == Some(id));
             if !is_taken {
                 return id;

@@ -304,6 +304,7 @@ impl State {
                 self.forget_missing(&name);
                 self.stored.volumes.remove(&name);
                 self.record(now, EventKind::Volume { name, by, change });
+                self.request_state_backup(now);
             }
             VolumeChange::Measured { node, size } => {
                 let existing = self.stored.volumes.get_mut(&name);

@@ -1,6 +1,7 @@
 //! Finds a volume's settings in the specs of the services that mount it.
 
 use crate::objects::service::Service;
+use crate::objects::volume::Volume;
 use crate::spec::{PAUSE_DEFAULT, VolumeName, VolumeSettings};
 use crate::state::State;
 use std::sync::Arc;
@@ -25,8 +26,26 @@ impl State {
         limits.filter(|limit| *limit != PAUSE_DEFAULT).min().unwrap_or(PAUSE_DEFAULT)
     }
 
+    /// An error says why Warren doesn't copy a volume on its own.
+    pub(in crate::state) fn check_copyable(&self, volume: &Volume) -> Result<(), &'static str> {
+        let name = &volume.name;
+        let mut mounts = self.services_with(name).flat_map(|service| &service.spec.template.mounts);
+        let has_driver_opts =
+            mounts.any(|mount| mount.kind.may_be(name) && !mount.driver_opts.is_empty());
+
+        if volume.node.is_none() || has_driver_opts {
+            Err("it isn't a plain local volume")
+        } else if volume.used.is_none() {
+            Err("no task has used it yet")
+        } else if self.services_with(name).next().is_none() {
+            Err("no service mounts it")
+        } else {
+            Ok(())
+        }
+    }
+
     /// The services whose specs mount a volume.
-    pub(crate) fn services_with(&self, name: &VolumeName) -> impl Iterator<Item = &Arc<Service>> {
+    pub fn services_with(&self, name: &VolumeName) -> impl Iterator<Item = &Arc<Service>> {
         self.services()
             .filter(move |service| !service.deleting && service.spec.template.may_mount(name))
     }

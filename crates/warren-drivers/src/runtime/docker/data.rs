@@ -21,6 +21,7 @@ pub(super) async fn locate(client: &Client, source: &DataSource) -> Result<PathB
         }
         DataSource::UnusedVolume(volume) => create(client, volume).await,
         DataSource::ForeignVolume(name) => mountpoint(client, name).await,
+        DataSource::Backup(..) => Err(RuntimeError::NotFound { what: format!("local {source}") }),
         DataSource::Directory(path) => {
             // A container may have replaced a directory below its mount with a link to the node's keys.
             let resolved = canonical(Path::new(path)).await?;
@@ -138,7 +139,7 @@ async fn mountpoint(client: &Client, name: &str) -> Result<PathBuf, RuntimeError
 }
 
 /// Resolves a path's symlinks. It may be on an NFS server that hangs.
-async fn canonical(path: &Path) -> Result<PathBuf, RuntimeError> {
+pub(super) async fn canonical(path: &Path) -> Result<PathBuf, RuntimeError> {
     let what = format!("directory {}", path.display());
     match tokio::time::timeout(READ_TIMEOUT, tokio::fs::canonicalize(path)).await {
         Ok(Ok(path)) => Ok(path),

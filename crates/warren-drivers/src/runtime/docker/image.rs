@@ -311,6 +311,33 @@ pub(super) async fn fetch(
     credentials: Option<bollard::auth::DockerCredentials>,
     progress: &watch::Sender<PullProgress>,
 ) -> Result<(), RuntimeError> {
+    pull_unmarked(client, name, credentials, progress).await?;
+    tag(client, name, &repository_of(PULLED, scope), hex_of(name)).await
+}
+
+/// Pulls an image that Warren itself runs, unless this machine has it. It's never cleaned up, so that a restore doesn't
+/// depend on a registry.
+pub(super) async fn ensure(
+    client: &Client,
+    options: &DockerOptions,
+    name: &str,
+) -> Result<(), RuntimeError> {
+    if find(client, name).await?.is_some() {
+        return Ok(());
+    }
+
+    // Without a tag, the engine would pull all of them.
+    let name = if repository(name) == name { format!("{name}:latest") } else { name.to_owned() };
+    let credentials = auth::credentials(&name, options).await?;
+    pull_unmarked(client, &name, credentials, &watch::Sender::default()).await
+}
+
+async fn pull_unmarked(
+    client: &Client,
+    name: &str,
+    credentials: Option<bollard::auth::DockerCredentials>,
+    progress: &watch::Sender<PullProgress>,
+) -> Result<(), RuntimeError> {
     let user = credentials.as_ref().map(|login| login.username.clone().unwrap_or_default());
     let query = CreateImageOptionsBuilder::new().from_image(name).build();
     let mut steps = client.docker.create_image(Some(query), None, credentials);
@@ -327,8 +354,7 @@ pub(super) async fn fetch(
         record_step(&mut layers, step);
         progress.send_replace(total_progress(&layers));
     }
-
-    tag(client, name, &repository_of(PULLED, scope), hex_of(name)).await
+    Ok(())
 }
 
 /// Translates an error that the engine forwards from a registry. The cause only shows in its text, not its status code.

@@ -19,6 +19,7 @@ mod options;
 mod pause;
 mod progress;
 mod read;
+mod restic;
 mod store;
 mod stream;
 mod support;
@@ -39,6 +40,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
+use warren_core::objects::restic::{ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
@@ -322,6 +324,16 @@ impl ContainerRuntime for Docker {
 
     async fn resume_all(&self) -> Result<(), RuntimeError> {
         pause::resume_all(&self.client, &self.options.scope).await
+    }
+
+    async fn restic(
+        &self,
+        order: &ResticOrder,
+        progress: &watch::Sender<u64>,
+    ) -> Result<ResticReport, RuntimeError> {
+        self.check_local()?;
+        image::ensure(&self.client, &self.options, order.image.as_str()).await?;
+        Box::pin(restic::run(&self.client, order, progress)).await
     }
 
     async fn remove_networks(&self) -> Result<(), RuntimeError> {

@@ -6,6 +6,7 @@ use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT, scope
 use crate::runtime::docker::container;
 use crate::runtime::{ContainerKey, Fingerprint, RuntimeError, Scope, label};
 use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOptions};
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,14 +53,17 @@ async fn try_remove(
     }
 
     // Docker counts exited containers as using a volume too. Warren only keeps them for their logs.
-    let mut filters = scope_filter(scope);
-    let stopped = ["created", "exited", "dead"].map(str::to_owned);
-    filters.insert("status".to_owned(), stopped.to_vec());
-    filters.insert("volume".to_owned(), vec![name.clone()]);
-    let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-    let listing = client.docker.list_containers(Some(query));
-    for container in client.call("listing containers", READ_TIMEOUT, listing).await? {
-        container::remove(client, &ContainerKey(container.id.unwrap_or_default())).await?;
+    // One of restic stays behind if it's cancelled before it starts.
+    let of_restic = HashMap::from([("label".to_owned(), vec![label::RESTIC.to_owned()])]);
+    for mut filters in [scope_filter(scope), of_restic] {
+        let stopped = ["created", "exited", "dead"].map(str::to_owned);
+        filters.insert("status".to_owned(), stopped.to_vec());
+        filters.insert("volume".to_owned(), vec![name.clone()]);
+        let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
+        let listing = client.docker.list_containers(Some(query));
+        for container in client.call("listing containers", READ_TIMEOUT, listing).await? {
+            container::remove(client, &ContainerKey(container.id.unwrap_or_default())).await?;
+        }
     }
 
     let call = client.docker.remove_volume(name.as_str(), None::<RemoveVolumeOptions>);
@@ -85,7 +89,7 @@ pub(super) async fn find_data(
     }
 
     let label = format!("com.docker.compose.project={project}");
-    let filters = std::collections::HashMap::from([("label".to_owned(), vec![label])]);
+    let filters = HashMap::from([("label".to_owned(), vec![label])]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
     let listing = client.docker.list_containers(Some(query));
     for container in client.call("listing containers", READ_TIMEOUT, listing).await? {

@@ -11,9 +11,12 @@ use tokio::time::timeout;
 use warren_core::State;
 use warren_core::id::{CopyId, NodeId};
 use warren_core::leader::transfers::advance;
+use warren_core::objects::backup::Repository;
+use warren_core::objects::restic::{ResticAction, ResticReport};
 use warren_core::objects::transfer::{
-    CopyReport, LIVE_PASSES, Transfer, TransferKind, TransferPhase, TransferStep,
+    CopyReport, DataSource, LIVE_PASSES, Transfer, TransferKind, TransferPhase, TransferStep,
 };
+use warren_core::spec::VolumeName;
 use warren_core::units::{Bytes, Span};
 use warren_wire::internal::copy_reply::Reply;
 use warren_wire::internal::{self, relay_reply};
@@ -46,7 +49,7 @@ impl Runner {
     pub(super) async fn run(self) -> CopyId {
         let id = self.transfer.id;
         let result = tokio::select! {
-            result = Box::pin(self.copy()) => result,
+            result = Box::pin(self.perform()) => result,
             // A user or the planner has ended it. Dropping the requests stops the nodes.
             () = self.wait_for(TransferPhase::Failed) => return id,
         };
@@ -60,8 +63,82 @@ impl Runner {
         id
     }
 
-    async fn copy(&self) -> Result<(), String> {
+    async fn perform(&self) -> Result<(), String> {
         self.advance(TransferPhase::Queued, TransferStep::Begin).await?;
+        if self.transfer.kind == TransferKind::Backup {
+            self.back_up().await
+        } else if self.transfer.downloads() {
+            self.download().await
+        } else {
+            self.copy().await
+        }
+    }
+
+    async fn back_up(&self) -> Result<(), String> {
+        let Transfer { items, from: node, .. } = &*self.transfer;
+
+        // Don't pause a database for a bucket that's unreachable.
+        if let Some(first) = items.first().filter(|first| !first.is_live) {
+            self.restic(&first.volume, ResticAction::Prepare).await?;
+            self.copy().await?;
+        } else {
+            self.advance(TransferPhase::Copying, TransferStep::Copied(CopyReport::default()))
+                .await?;
+        }
+
+        self.copied_bytes.send_replace(0);
+        for item in items {
+            let source = if item.is_live {
+                item.source.clone()
+            } else {
+                DataSource::Volume(self.transfer.target(item))
+            };
+            let repository = Repository::Volume(item.volume.clone());
+            let upload = self.relay.upload(*node, repository, source, &self.copied_bytes).await;
+
+            let result = upload.map(Box::new).map_err(|error| self.blame(*node, &error));
+            self.advance(TransferPhase::Uploading, TransferStep::Uploaded(result)).await?;
+        }
+        Ok(())
+    }
+
+    async fn download(&self) -> Result<(), String> {
+        let mut report = CopyReport::default();
+        for item in &self.transfer.items {
+            let DataSource::Backup(volume, snapshot) = &item.source else {
+                return Err(format!("{} isn't in the bucket", item.source));
+            };
+            let size = item.size.unwrap_or_default();
+            let target = DataSource::UnusedVolume(self.transfer.target(item));
+            let action = ResticAction::Download { snapshot: Some(snapshot.clone()), target, size };
+
+            if let ResticReport::Damaged(why) = self.restic(volume, action).await? {
+                return self
+                    .advance(TransferPhase::Copying, TransferStep::Damaged(volume.clone(), why))
+                    .await;
+            }
+            report.sizes.push(size);
+        }
+        self.advance(TransferPhase::Copying, TransferStep::Copied(report)).await
+    }
+
+    async fn restic(
+        &self,
+        volume: &VolumeName,
+        action: ResticAction,
+    ) -> Result<ResticReport, String> {
+        let access =
+            self.relay.secrets.bucket_access(&self.state()).map_err(|error| error.message)?;
+        let order = access.order(Repository::Volume(volume.clone()), action);
+
+        let node = self.transfer.to;
+        self.relay
+            .restic(node, &order, &self.copied_bytes)
+            .await
+            .map_err(|error| self.blame(node, &error))
+    }
+
+    async fn copy(&self) -> Result<(), String> {
         self.pull_images().await?;
 
         let report = tokio::select! {

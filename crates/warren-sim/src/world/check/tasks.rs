@@ -60,6 +60,7 @@ impl World {
             | Command::RemoveFile { .. }
             | Command::ChangeVolume { .. }
             | Command::ChangeCopy { .. }
+            | Command::ChangeBackups { .. }
             | Command::ChangeTransfer { .. }
             | Command::ChangeRuns { .. }
             | Command::ChangeApp { .. }

@@ -1,0 +1,109 @@
+//! `warren volume restore --all`
+
+use super::follow::{await_services, await_success, summary};
+use super::history;
+use crate::client::{Client, change, failover_request};
+use crate::commands::confirm;
+use crate::error::{Error, Exit, Result};
+use crate::output::{self, Format};
+use warren_wire::v1;
+
+pub(super) struct Options {
+    pub(super) node: Option<String>,
+    pub(super) accept_loss: bool,
+    pub(super) yes: bool,
+    pub(super) format: Format,
+}
+
+/// Restores as many of the lost volumes as it can.
+pub(super) async fn restore(client: &Client, options: &Options) -> Result {
+    let found =
+        client.backups().find_lost_volumes(failover_request(v1::FindLostVolumesRequest {})).await?;
+    let mut groups = found.into_inner().groups;
+    if groups.is_empty() {
+        output::say("every volume has its data, so there is nothing to restore");
+    }
+
+    let mut still_lost: Vec<_> = groups.iter().flat_map(|group| group.names.clone()).collect();
+    for group in &groups {
+        describe(group);
+    }
+    groups.retain(|group| !group.backups.is_empty());
+    if !groups.is_empty() {
+        confirm_loss(&groups, options)?;
+    }
+
+    let mut restored = Vec::new();
+    for group in groups {
+        match restore_group(client, group, options).await {
+            Ok(transfer) => {
+                output::say(summary(&transfer));
+                still_lost.retain(|name| !transfer.volumes.contains(name));
+                restored.push(transfer);
+            }
+            Err(error) if error.exit == Exit::Unfinished as u8 => return Err(error),
+            Err(error) => output::say(format_args!("error: {}", error.message)),
+        }
+    }
+    output::print(options.format, &restored, |_| String::new())?;
+
+    if !still_lost.is_empty() {
+        let hint = "`warren volume history` lists other copies, and `warren volume forget NAME` starts without the data";
+        return Err(
+            Error::new(Exit::Failed, format!("not restored: {}", still_lost.join(", "))).hint(hint)
+        );
+    }
+
+    // A service may need another's volume to start, so wait for none until all are back.
+    for transfer in &restored {
+        await_services(client, &transfer.services).await?;
+    }
+    Ok(())
+}
+
+fn describe(group: &v1::LostVolumes) {
+    let node = &group.node;
+    let state = if group.node_up {
+        format!("is missing on {node}")
+    } else {
+        format!("is on {node}, which is down")
+    };
+
+    for name in &group.names {
+        let prospect = match group.backups.iter().find(|backup| backup.volume == *name) {
+            Some(backup) => format!(
+                "its backup is from {} ago, and you lose every write since",
+                history::age(backup)
+            ),
+            None => "it has no backup".to_owned(),
+        };
+        output::say(format_args!("{name} {state}; {prospect}"));
+    }
+}
+
+fn confirm_loss(groups: &[v1::LostVolumes], options: &Options) -> Result {
+    if !options.accept_loss
+        && let Some(down) = groups.iter().find(|group| !group.node_up)
+    {
+        let hint = "if it's only cut off, it still accepts writes. Reconnect it, or power it off and add --accept-loss";
+        return Err(
+            Error::new(Exit::Failed, format!("{} may still have newer data", down.node)).hint(hint)
+        );
+    }
+    confirm(options.yes, "Restore these backups?")
+}
+
+async fn restore_group(
+    client: &Client,
+    group: v1::LostVolumes,
+    options: &Options,
+) -> Result<v1::Transfer> {
+    let message = v1::RestoreVolumeRequest {
+        copy_ids: group.backups.into_iter().map(|backup| (backup.volume, backup.id)).collect(),
+        new_name: String::new(),
+        node_id: options.node.clone().unwrap_or_default(),
+        accept_loss: options.accept_loss,
+    };
+    let started = client.volumes().restore_volume(change(message)?).await?;
+    await_success(client, &started.into_inner().transfer.unwrap_or_default()).await
+}

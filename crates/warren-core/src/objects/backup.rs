@@ -1,0 +1,218 @@
+//! Off-site backups (ADR-049). The bucket has a restic repository for each volume, and one for the cluster's state.
+
+use crate::id::{CopyId, LogIndex};
+use crate::objects::secret::StoredContent;
+use crate::objects::volume_copy::DataOwner;
+use crate::spec::{Image, VolumeName};
+use crate::time::WallTime;
+use crate::units::Bytes;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// The default image. Another needs `sh`, and restic 0.18 or later.
+pub const RESTIC_IMAGE: &str = "restic/restic:0.18.1";
+/// The maximum length of a [`Bucket`], which leaves room for restic's paths in an S3 key.
+const BUCKET_BYTES_MAX: usize = 512;
+
+/// Where backups go: `s3:URL`, or a directory that every node has mounted. It has no credentials or trailing slash.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Bucket(String);
+
+/// One of the restic repositories in a bucket. It prints as its path there.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Repository {
+    /// The cluster's state, and its pushed images.
+    Cluster,
+    /// The data of a volume.
+    Volume(VolumeName),
+}
+
+/// The ID of a restic repository or snapshot: 64 hex digits. Nodes report them, and they become arguments on others.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct ResticId(String);
+
+/// What `warren backup setup` stores.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupTarget {
+    /// The bucket.
+    pub bucket: Bucket,
+    /// The ID of its [`Repository::Cluster`], by which it's recognized at another address.
+    pub id: ResticId,
+    /// The image that runs restic.
+    pub image: Image,
+    /// The key and the bucket's credentials, sealed.
+    pub secrets: StoredContent,
+}
+
+/// What's known about one repository.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Catalog {
+    /// The repository that has these backups. Absent before the first.
+    pub repository_id: Option<ResticId>,
+    /// The backups that users can restore, oldest first.
+    pub backups: Vec<Backup>,
+    /// The snapshots that the next successful backup forgets.
+    pub expired: Vec<ResticId>,
+    /// The last attempt, if it has failed.
+    pub failure: Option<BackupFailure>,
+    /// When the repository last passed a check.
+    pub checked: Option<WallTime>,
+    /// Why it may be damaged. New backups share data with old ones, so only a full check clears this.
+    pub damage: Option<String>,
+    /// Why the last backup couldn't delete the expired ones, if it couldn't.
+    pub cleanup_failure: Option<String>,
+}
+
+/// One complete backup.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backup {
+    /// Its ID, which the backups from the same pause share.
+    pub id: CopyId,
+    /// Its ID in restic.
+    pub snapshot: ResticId,
+    /// When its data was copied, by the leader's wall clock.
+    pub taken: WallTime,
+    /// The size of its files, before compression and deduplication.
+    pub size: Bytes,
+    /// How long tasks were paused for it, if any were.
+    pub pause: Option<Duration>,
+    /// Whose data it is.
+    pub owner: DataOwner,
+}
+
+/// A backup that has failed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupFailure {
+    /// When.
+    pub at: WallTime,
+    /// Why.
+    pub why: String,
+}
+
+/// What a node reports about a successful upload.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Upload {
+    /// The repository.
+    pub repository_id: ResticId,
+    /// The new snapshot.
+    pub snapshot: ResticId,
+    /// The size of its files.
+    pub size: Bytes,
+    /// The result of the check that followed, if there was one.
+    pub check: Option<Result<(), String>>,
+    /// How many of [`Catalog::expired`] it has forgotten, from the first on.
+    pub cleanup: Result<usize, String>,
+}
+
+/// A change of the cluster's backups. Those of volumes are made by transfers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub enum BackupChange {
+    /// Sets the bucket. If it's another one, the backups in the old one are no longer listed.
+    SetUp(BackupTarget),
+    /// The cluster was restored from this bucket. Scheduled jobs and sources pause, in case that's only a drill.
+    Restored(BackupTarget),
+    /// Stops starting backups.
+    Pause,
+    /// Resumes backups, and whatever [`Self::Restored`] has paused.
+    Resume,
+    /// The target's secrets, sealed with the current key.
+    Resealed(StoredContent),
+    /// A user asks for a backup of the cluster's state.
+    RequestState,
+    /// The leader has tried to upload the cluster's state.
+    StateUploaded {
+        /// The last entry in that state.
+        index: LogIndex,
+        /// How that went.
+        result: Result<Upload, String>,
+    },
+    /// A user gives up a backup.
+    Remove {
+        /// Its volume.
+        volume: VolumeName,
+        /// Its ID.
+        id: CopyId,
+    },
+}
+
+impl BackupTarget {
+    /// What [`Self::secrets`] is bound to.
+    pub const PURPOSE: &str = "backup target";
+}
+
+impl Bucket {
+    /// Its absolute path, if it's a directory.
+    #[must_use]
+    pub fn directory(&self) -> Option<&str> {
+        self.0.starts_with('/').then_some(self.0.as_str())
+    }
+}
+
+impl FromStr for Bucket {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const FORMS: &str =
+            "write s3:https://HOST/BUCKET, or the absolute path of a mounted directory";
+
+        let text = text.trim_end_matches('/');
+        if text.len() > BUCKET_BYTES_MAX || text.contains(char::is_control) {
+            return Err(FORMS);
+        }
+        if text.starts_with('/') {
+            return Ok(Self(text.to_owned()));
+        }
+
+        let url = text.strip_prefix("s3:").ok_or(FORMS)?;
+        if url.contains(['@', '?', '#']) {
+            return Err("viewers can read this address, so put credentials into --env-file");
+        }
+        let address =
+            url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or(url);
+        match address.split_once('/') {
+            Some((host, _)) if !host.is_empty() => Ok(Self(text.to_owned())),
+            Some(_) | None => Err(FORMS),
+        }
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl fmt::Display for Repository {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster => f.write_str("cluster"),
+            Self::Volume(name) => write!(f, "volumes/{name}"),
+        }
+    }
+}
+
+impl ResticId {
+    /// Its digits.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for ResticId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let is_valid = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_valid { Ok(Self(text)) } else { Err("an ID of restic has 64 hex digits") }
+    }
+}

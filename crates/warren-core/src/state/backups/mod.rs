@@ -1,0 +1,268 @@
+//! Records the bucket and the backups in it. The state decides which backups expire, and restic is only told their IDs.
+
+mod retention;
+mod schedule;
+
+pub use schedule::BackupStatus;
+
+use super::{Now, State};
+use crate::command::{Applied, Rejection};
+use crate::id::{CopyId, LogIndex};
+use crate::objects::backup::{
+    Backup, BackupChange, BackupFailure, BackupTarget, Catalog, Repository, Upload,
+};
+use crate::objects::event::EventKind;
+use crate::objects::restic::{CheckDepth, ResticAction};
+use crate::objects::run::RunChange;
+use crate::objects::service::Actor;
+use crate::objects::source::SourceChange;
+use crate::objects::transfer::DataSource;
+use crate::objects::volume_copy::DataOwner;
+use crate::spec::{Keep, VolumeName};
+use crate::time::WallTime;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a repository is checked and pruned. Both download data, which many providers charge for.
+const CHECK_INTERVAL: Duration = Duration::from_hours(7 * 24);
+
+impl State {
+    /// Where backups go, once that's set up.
+    #[must_use]
+    pub fn backup_target(&self) -> Option<&BackupTarget> {
+        self.stored.backups.target.as_deref()
+    }
+
+    /// The same, if its secrets are sealed with a key other than the current one.
+    #[must_use]
+    pub fn backup_target_to_reseal(&self) -> Option<&BackupTarget> {
+        self.backup_target().filter(|target| !self.has_current_seal(&target.secrets))
+    }
+
+    /// Whether a user or a restore of the cluster has paused the backups.
+    #[must_use]
+    pub const fn are_backups_paused(&self) -> bool {
+        self.stored.backups.is_paused
+    }
+
+    /// The backups of all volumes, including deleted ones, by volume and then oldest first.
+    pub fn backups(&self) -> impl Iterator<Item = (&VolumeName, &Backup)> {
+        let catalogs = self.stored.backups.volumes.iter();
+        catalogs
+            .flat_map(|(name, catalog)| catalog.backups.iter().map(move |backup| (name, backup)))
+    }
+
+    /// The same for one name.
+    #[must_use]
+    pub fn backups_of(&self, volume: &VolumeName) -> &[Backup] {
+        self.stored.backups.volumes.get(volume).map_or(&[], |catalog| catalog.backups.as_slice())
+    }
+
+    /// One backup.
+    #[must_use]
+    pub fn backup(&self, volume: &VolumeName, id: CopyId) -> Option<&Backup> {
+        self.backups_of(volume).iter().find(|backup| backup.id == id)
+    }
+
+    /// The upload of `source`, with whatever check and cleanup are due.
+    #[must_use]
+    pub fn upload_action(
+        &self,
+        repository: &Repository,
+        source: DataSource,
+        now: WallTime,
+    ) -> ResticAction {
+        let catalog = self.catalog(repository);
+        let check = if catalog.damage.is_some() {
+            Some(CheckDepth::Full)
+        } else if catalog.checked.is_none_or(|checked| checked.after(CHECK_INTERVAL) <= now) {
+            Some(CheckDepth::Sample)
+        } else {
+            None
+        };
+
+        // While the state in the bucket is outdated, a restored cluster would ask for the expired backups.
+        let is_state_current = self.stored.backups.cluster.failure.is_none();
+        let expired = if is_state_current { catalog.expired.clone() } else { Vec::new() };
+
+        let cluster = self.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
+        ResticAction::Upload { cluster, source, check, expired }
+    }
+
+    pub(super) fn change_backups(
+        &mut self,
+        now: Now,
+        change: BackupChange,
+        by: &Actor,
+    ) -> Result<Applied, Rejection> {
+        match change {
+            BackupChange::SetUp(target) => self.set_backup_target(now, target)?,
+            BackupChange::Restored(target) => {
+                self.set_backup_target(now, target)?;
+                self.pause_automation(now, by)?;
+            }
+            BackupChange::Pause => {
+                self.check_has_bucket()?;
+                self.stored.backups.is_paused = true;
+            }
+            BackupChange::Resume => {
+                self.check_has_bucket()?;
+                self.resume_automation(now, by);
+            }
+            BackupChange::Resealed(secrets) => {
+                self.check_sealed(&secrets)?;
+
+                // Don't overwrite what an administrator has set in the meantime.
+                if let Some(old) = self.backup_target_to_reseal() {
+                    self.stored.backups.target =
+                        Some(Arc::new(BackupTarget { secrets, ..old.clone() }));
+                }
+            }
+            BackupChange::RequestState => {
+                self.check_backups_enabled()?;
+                self.request_state_backup(now);
+            }
+            BackupChange::StateUploaded { index, result } => {
+                self.record_state_upload(now, index, result)
+            }
+            BackupChange::Remove { volume, id } => {
+                let Some(backup) = self.backup(&volume, id).cloned() else {
+                    return Err(Rejection::NotNow(format!("volume {volume} has no backup {id}")));
+                };
+
+                let catalog = self.catalog_mut(&Repository::Volume(volume));
+                catalog.backups.retain(|other| other.id != id);
+                catalog.expired.push(backup.snapshot);
+                self.request_state_backup(now);
+            }
+        }
+        Ok(Applied::Done)
+    }
+
+    /// Has the leader upload the state soon, because a restored cluster shouldn't miss the current entry.
+    pub(super) fn request_state_backup(&mut self, now: Now) {
+        if self.backup_target().is_some() {
+            self.stored.backups.state_request = Some(now.index);
+        }
+    }
+
+    pub(super) fn check_backups_enabled(&self) -> Result<(), Rejection> {
+        self.check_has_bucket()?;
+        if self.are_backups_paused() {
+            return Err(Rejection::NotNow(
+                "backups are paused: see `warren backup resume --help`".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn catalog_mut(&mut self, repository: &Repository) -> &mut Catalog {
+        let backups = &mut self.stored.backups;
+        Arc::make_mut(match repository {
+            Repository::Cluster => &mut backups.cluster,
+            Repository::Volume(name) => backups.volumes.entry(name.clone()).or_default(),
+        })
+    }
+
+    fn catalog(&self, repository: &Repository) -> Arc<Catalog> {
+        let backups = &self.stored.backups;
+        match repository {
+            Repository::Cluster => Arc::clone(&backups.cluster),
+            Repository::Volume(name) => backups.volumes.get(name).cloned().unwrap_or_default(),
+        }
+    }
+
+    fn check_has_bucket(&self) -> Result<(), Rejection> {
+        if self.backup_target().is_none() {
+            return Err(Rejection::NotNow(
+                "backups aren't set up: see `warren backup setup --help`".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    fn set_backup_target(&mut self, now: Now, target: BackupTarget) -> Result<(), Rejection> {
+        self.check_sealed(&target.secrets)?;
+
+        if self.backup_target().is_none_or(|old| old.id != target.id) {
+            for volume in self.active_transfers().flat_map(|transfer| transfer.repositories()) {
+                self.check_repository_idle(volume)?;
+            }
+
+            let backups = &mut self.stored.backups;
+            backups.since = now.wall;
+            backups.volumes.clear();
+            backups.cluster = Arc::default();
+        }
+
+        self.stored.backups.target = Some(Arc::new(target));
+        self.request_state_backup(now);
+        Ok(())
+    }
+
+    fn pause_automation(&mut self, now: Now, by: &Actor) -> Result<(), Rejection> {
+        let scheduled = self.services().filter(|service| {
+            service.spec.job.schedule.is_some()
+                && service.runs.paused_by.is_none()
+                && !service.deleting
+        });
+        let jobs: Vec<_> = scheduled.map(|service| service.id).collect();
+        for id in jobs {
+            self.change_runs(now, id, RunChange::Pause { paused: true, by: by.clone() })?;
+            self.stored.backups.paused_jobs.insert(id);
+        }
+
+        let polled = self.sources().filter(|source| !source.is_paused);
+        let sources: Vec<_> = polled.map(|source| source.name.clone()).collect();
+        for name in sources {
+            self.change_source(now, &name, SourceChange::Pause(true), by.clone())?;
+            self.stored.backups.paused_sources.insert(name);
+        }
+
+        self.stored.backups.is_paused = true;
+        Ok(())
+    }
+
+    fn resume_automation(&mut self, now: Now, by: &Actor) {
+        // These only fail for a schedule or a source that was removed in the meantime.
+        for id in std::mem::take(&mut self.stored.backups.paused_jobs) {
+            let _ = self.change_runs(now, id, RunChange::Pause { paused: false, by: by.clone() });
+        }
+        for name in std::mem::take(&mut self.stored.backups.paused_sources) {
+            let _ = self.change_source(now, &name, SourceChange::Pause(false), by.clone());
+        }
+
+        self.stored.backups.is_paused = false;
+        self.request_state_backup(now);
+    }
+
+    fn record_state_upload(&mut self, now: Now, index: LogIndex, result: Result<Upload, String>) {
+        self.stored.backups.state_request.take_if(|requested| *requested <= index);
+
+        let why = match result {
+            Ok(upload)
+                if self.backup_target().is_some_and(|target| target.id == upload.repository_id) =>
+            {
+                let backup = Backup {
+                    id: self.new_copy_id(now),
+                    snapshot: upload.snapshot.clone(),
+                    taken: now.wall,
+                    size: upload.size,
+                    pause: None,
+                    owner: DataOwner::default(),
+                };
+                return self.catalog_mut(&Repository::Cluster).add(backup, upload, Keep::default());
+            }
+            Ok(_) => {
+                "the bucket isn't the one that was set up: run `warren backup setup`".to_owned()
+            }
+            Err(why) => why,
+        };
+
+        // It's retried often, so only the first failure is an event.
+        let failure = BackupFailure { at: now.wall, why: why.clone() };
+        if self.catalog_mut(&Repository::Cluster).failure.replace(failure).is_none() {
+            self.record(now, EventKind::StateBackupFailed { why });
+        }
+    }
+}

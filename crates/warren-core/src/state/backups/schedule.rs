@@ -1,0 +1,205 @@
+//! Decides when backups are due, and says how well each volume is protected.
+
+use crate::objects::backup::{Backup, Catalog, Repository};
+use crate::objects::service::Actor;
+use crate::objects::transfer::{Transfer, TransferKind, TransferRequest};
+use crate::objects::volume::Volume;
+use crate::spec::{BackupSettings, VolumeName};
+use crate::state::{Now, State};
+use crate::time::WallTime;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The delay after a volume's backup has failed. By then, restic regards the locks of a killed run as stale.
+const RETRY_DELAY: Duration = Duration::from_mins(35);
+/// The same for the cluster's state, whose backup pauses nothing.
+const STATE_RETRY_DELAY: Duration = Duration::from_mins(5);
+/// How often the state is uploaded even if nothing calls for it.
+const STATE_INTERVAL: Duration = Duration::from_hours(24);
+/// How long a backup waits for the end of a rollout, which could be blamed for its pause.
+const ROLLOUT_WAIT_MAX: Duration = Duration::from_hours(1);
+/// How late a backup may start before that's reported.
+const OVERDUE_AFTER: Duration = Duration::from_hours(2);
+
+/// How well a volume, or the cluster's state, is backed up.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BackupStatus {
+    /// When the data of the latest backup was copied.
+    pub last: Option<WallTime>,
+    /// When the next one is due, which may be in the past.
+    pub next: Option<WallTime>,
+    /// Why it gets no backups, if it doesn't.
+    pub exclusion: Option<&'static str>,
+    /// What needs a user's attention.
+    pub problem: Option<String>,
+}
+
+impl State {
+    /// The volume whose backup should start at `now`, the leader's wall clock. Each node makes one at a time.
+    #[must_use]
+    pub fn next_backup(&self, now: WallTime) -> Option<&VolumeName> {
+        self.check_backups_enabled().ok()?;
+        let running =
+            self.active_transfers().filter(|transfer| transfer.kind == TransferKind::Backup);
+        let busy_nodes: BTreeSet<_> = running.map(|transfer| transfer.from).collect();
+
+        let mut queue = Vec::new();
+        for volume in self.volumes() {
+            if volume.node.is_some_and(|node| !busy_nodes.contains(&node))
+                && let Some(due) = self.backup_due(volume)
+                && due <= now
+            {
+                queue.push((due, &volume.name));
+            }
+        }
+        queue.sort();
+
+        for (due, name) in queue {
+            let Ok(transfer) = self.try_backup(name, now) else { continue };
+            if !self.is_rolling_out(&transfer) || due.after(ROLLOUT_WAIT_MAX) <= now {
+                return Some(name);
+            }
+        }
+        None
+    }
+
+    /// How well a volume is backed up.
+    #[must_use]
+    pub fn backup_status(&self, volume: &Volume, now: WallTime) -> BackupStatus {
+        let last = self.last_backup(volume).map(|backup| backup.taken);
+        if let Err(exclusion) = self.backup_settings(volume) {
+            return BackupStatus { last, exclusion: Some(exclusion), ..BackupStatus::default() };
+        }
+
+        let name = &volume.name;
+        let next = self.backup_due(volume);
+        let mut problem = self.catalog(&Repository::Volume(name.clone())).problem();
+
+        let is_running = self.check_repository_idle(name).is_err();
+        if !is_running && next.is_some_and(|due| due.after(OVERDUE_AFTER) <= now) {
+            let obstacle = self.try_backup(name, now).err();
+            let why = obstacle.unwrap_or_else(|| "its node is busy with other backups".to_owned());
+            problem = Some(format!("its backup is overdue, because {why}"));
+        }
+        BackupStatus { last, next, exclusion: None, problem }
+    }
+
+    /// How well the cluster's state is backed up.
+    #[must_use]
+    pub fn state_backup_status(&self, now: WallTime) -> BackupStatus {
+        let catalog = &self.stored.backups.cluster;
+        let last = catalog.backups.last().map(|backup| backup.taken);
+
+        let next = if self.check_backups_enabled().is_err() {
+            None
+        } else if self.is_state_backup_requested() {
+            Some(now)
+        } else if let Some(failure) = &catalog.failure {
+            Some(failure.at.after(STATE_RETRY_DELAY))
+        } else {
+            Some(last.map_or(now, |last| last.after(STATE_INTERVAL)))
+        };
+        BackupStatus { last, next, exclusion: None, problem: catalog.problem() }
+    }
+
+    /// Whether the leader has yet to finish an upload of the state that something has called for.
+    #[must_use]
+    pub const fn is_state_backup_requested(&self) -> bool {
+        self.stored.backups.state_request.is_some()
+    }
+
+    /// A volume's latest backup. Those of an earlier volume of the same name don't count.
+    #[must_use]
+    pub fn last_backup(&self, volume: &Volume) -> Option<&Backup> {
+        self.backups_of(&volume.name).last().filter(|backup| backup.taken >= volume.created)
+    }
+
+    /// An error says why the volume gets no backups.
+    pub(in crate::state) fn backup_settings(
+        &self,
+        volume: &Volume,
+    ) -> Result<BackupSettings, &'static str> {
+        if self.backup_target().is_none() {
+            return Err("backups aren't set up");
+        }
+        self.check_copyable(volume)?;
+
+        let settings = self.volume_settings(&volume.name).backup;
+        if settings.disable { Err("it has opted out") } else { Ok(settings) }
+    }
+
+    /// The volumes that a backup of `first` includes: those that tasks mount together with it and, so that a database
+    /// matches its uploads, the rest of its app on that node. After a failure, only the former stay together, or one
+    /// huge volume would leave all others without backups.
+    #[must_use]
+    pub fn backup_group<'s>(&'s self, first: &'s Volume) -> Vec<&'s Volume> {
+        let has_failed = |volume: &Volume| {
+            self.catalog(&Repository::Volume(volume.name.clone())).failure.is_some()
+        };
+        let schedule =
+            |volume: &Volume| self.backup_settings(volume).map(|settings| settings.schedule);
+
+        let mut group = self.linked_volumes(&first.name);
+        if first.app.is_some() && !has_failed(first) {
+            for other in self.volumes() {
+                let is_sibling = other.app == first.app && other.node == first.node;
+                if is_sibling && !has_failed(other) && schedule(other) == schedule(first) {
+                    group.extend(self.linked_volumes(&other.name));
+                }
+            }
+        }
+
+        group.sort_by_key(|volume| &volume.name);
+        group.dedup_by_key(|volume| &volume.name);
+        group.retain(|volume| self.backup_settings(volume).is_ok());
+        group
+    }
+
+    /// The first scheduled time since the last backup, so that a missed one is made up for.
+    fn backup_due(&self, volume: &Volume) -> Option<WallTime> {
+        let calendar = self.backup_settings(volume).ok()?.calendar().ok()?;
+
+        if let Some(failure) = &self.catalog(&Repository::Volume(volume.name.clone())).failure {
+            let retry = failure.at.after(RETRY_DELAY);
+            return Some(calendar.next(failure.at).map_or(retry, |scheduled| scheduled.min(retry)));
+        }
+
+        let first_chance = volume.created.max(self.stored.backups.since);
+        calendar.next(self.last_backup(volume).map_or(first_chance, |backup| backup.taken))
+    }
+
+    fn try_backup(&self, name: &VolumeName, wall: WallTime) -> Result<Transfer, String> {
+        let now = Now { index: self.applied(), at: self.time(), wall };
+        let request = TransferRequest::Backup(name.clone());
+        self.draft_transfer(now, request, Actor::warren())
+            .map_err(|rejection| rejection.to_string())
+    }
+
+    fn is_rolling_out(&self, transfer: &Transfer) -> bool {
+        self.services_affected_by(transfer).iter().any(|service| {
+            let is_releasing =
+                self.last_release_of(service).is_some_and(|release| release.end.is_none());
+            is_releasing || service.rollout.is_some()
+        })
+    }
+}
+
+impl Catalog {
+    fn problem(&self) -> Option<String> {
+        if let Some(failure) = &self.failure {
+            return Some(format!("its last backup failed: {}", failure.why));
+        }
+        if let Some(why) = &self.damage {
+            return Some(format!("its backups failed a check, and may be damaged: {why}"));
+        }
+        if let Some(why) = &self.cleanup_failure {
+            return Some(format!("its expired backups can't be deleted: {why}"));
+        }
+
+        let (latest, earlier) = self.backups.split_last()?;
+        let has_emptied = latest.size.0 == 0 && earlier.iter().any(|backup| backup.size.0 > 0);
+        has_emptied.then(|| {
+            "its last backup is empty, so the earlier ones with data don't expire".to_owned()
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! The transfers that use the bucket.
+
+use super::draft::{Draft, STOP_TIMEOUT};
+use crate::command::Rejection;
+use crate::id::NodeId;
+use crate::objects::backup::{Backup, BackupFailure, Repository, Upload};
+use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
+use crate::scheduler::rank_new_homes;
+use crate::spec::VolumeName;
+use crate::state::{Now, State};
+
+/// Backups outlive their volumes, so the limit for those doesn't bound them.
+const REPOSITORIES_MAX: usize = 10_000;
+
+impl State {
+    pub(super) fn draft_backup(&self, name: &VolumeName) -> Result<Draft, Rejection> {
+        self.check_backups_enabled()?;
+        let (first, node) = self.local_volume(name)?;
+        if let Err(why) = self.backup_settings(first) {
+            return Err(Rejection::NotNow(format!("volume {name} gets no backups, because {why}")));
+        }
+
+        let catalogs = &self.stored.backups.volumes;
+        if !catalogs.contains_key(name) {
+            Rejection::limit("volumes with backups", catalogs.len() + 1, REPOSITORIES_MAX)?;
+        }
+
+        let mut items = Vec::new();
+        for volume in self.backup_group(first) {
+            let is_live = self.volume_settings(&volume.name).backup.live;
+            items.push(TransferItem { is_live, ..self.item_of(volume) });
+        }
+        items.sort_by_key(|item| item.is_live);
+
+        let limit = self.max_pause(items.iter().map(|item| &item.volume));
+        Ok(Draft { kind: TransferKind::Backup, items, from: node, to: node, limit })
+    }
+
+    pub(super) fn draft_verification(&self, name: &VolumeName) -> Result<Draft, Rejection> {
+        // It uses the volume's node, because another may be less trusted with the data.
+        let (volume, node) = self.local_volume(name)?;
+        let Some(backup) = self.last_backup(volume) else {
+            return Err(Rejection::NotNow(format!("volume {name} has no backup")));
+        };
+
+        let items = vec![download_item(name, backup)];
+        Ok(Draft {
+            kind: TransferKind::Verification,
+            items,
+            from: node,
+            to: node,
+            limit: STOP_TIMEOUT,
+        })
+    }
+
+    /// The best node for volumes that have none that's up: the first with room for their tasks.
+    pub(super) fn node_for_download(&self, items: &[TransferItem]) -> Result<NodeId, Rejection> {
+        let names: Vec<_> = items.iter().map(|item| &item.volume).collect();
+        let mut nodes = names.first().map(|name| rank_new_homes(self, name)).unwrap_or_default();
+        if nodes.is_empty() {
+            nodes.extend(self.nodes().filter(|node| node.is_open()).map(|node| node.id));
+        }
+        nodes.retain(|node| self.check_can_copy(*node).is_ok());
+
+        // If none has room, checking the transfer says why.
+        let with_room = nodes.iter().find(|node| self.check_arrival(&names, **node).is_ok());
+        let none = "no node with Docker is up and active: see `warren node ls`";
+        with_room
+            .or_else(|| nodes.first())
+            .copied()
+            .ok_or_else(|| Rejection::NotNow(none.to_owned()))
+    }
+
+    /// A repository has one user at a time, so that no prune deletes what a restore is reading.
+    pub(in crate::state) fn check_repository_idle(
+        &self,
+        volume: &VolumeName,
+    ) -> Result<(), Rejection> {
+        let mut active = self.active_transfers();
+        match active.find(|transfer| transfer.repositories().any(|name| name == volume)) {
+            Some(transfer) => Err(super::in_progress(transfer, volume)),
+            None => Ok(()),
+        }
+    }
+
+    /// Records the result for a backup's next item. Each counts on its own, whatever happens to the others.
+    pub(super) fn record_upload(
+        &mut self,
+        now: Now,
+        transfer: &mut Transfer,
+        result: Result<Box<Upload>, String>,
+    ) {
+        let index = transfer.upload_count;
+        let Some(item) = transfer.items.get(index) else { return };
+        let repository = Repository::Volume(item.volume.clone());
+        transfer.upload_count += 1;
+
+        let upload = match result {
+            Ok(upload) => *upload,
+            Err(why) => {
+                transfer.failure = if transfer.items.len() == 1 {
+                    why.clone()
+                } else {
+                    format!("{}: {why}", item.volume)
+                };
+                self.catalog_mut(&repository).failure = Some(BackupFailure { at: now.wall, why });
+                return;
+            }
+        };
+
+        // Unlike the copier, restic counts the holes of sparse files.
+        let copied_size = transfer.report.sizes.get(index).copied();
+        if transfer.report.sizes.len() == index {
+            transfer.report.sizes.push(upload.size);
+        }
+
+        let backup = Backup {
+            id: transfer.id,
+            snapshot: upload.snapshot.clone(),
+            taken: transfer.copied.unwrap_or(now.wall),
+            size: copied_size.map_or(upload.size, |copied| copied.min(upload.size)),
+            pause: if item.is_live { None } else { transfer.report.pause },
+            owner: item.owner.clone(),
+        };
+        let keep = self.volume_settings(&item.volume).backup.keep;
+        self.catalog_mut(&repository).add(backup, upload, keep);
+    }
+
+    /// Records a backup's failure for the volumes that it hasn't got to.
+    pub(super) fn record_backup_failure(&mut self, now: Now, transfer: &Transfer, why: &str) {
+        for name in transfer.volumes().skip(transfer.upload_count) {
+            let failure = BackupFailure { at: now.wall, why: why.to_owned() };
+            self.catalog_mut(&Repository::Volume(name.clone())).failure = Some(failure);
+        }
+    }
+}
+
+pub(super) fn download_item(volume: &VolumeName, backup: &Backup) -> TransferItem {
+    TransferItem {
+        source: DataSource::Backup(volume.clone(), backup.snapshot.clone()),
+        volume: volume.clone(),
+        owner: backup.owner.clone(),
+        size: Some(backup.size),
+        is_live: false,
+    }
+}

@@ -1,0 +1,197 @@
+//! Carries out an order with a sequence of restic commands (ADR-049).
+
+mod container;
+mod output;
+
+use self::container::{Access, DATA, RESTORE_ROOT, Restic};
+use self::output::Exit;
+use crate::runtime::RuntimeError;
+use crate::runtime::docker::client::Client;
+use crate::runtime::docker::data;
+use serde::Deserialize;
+use std::path::Path;
+use std::time::Duration;
+use tokio::sync::watch;
+use warren_core::objects::backup::{Repository, ResticId, Upload};
+use warren_core::objects::restic::{CheckDepth, ResticAction, ResticOrder, ResticReport};
+use warren_core::objects::transfer::DataSource;
+use warren_core::units::Bytes;
+
+/// The timeout for a command that reads a few small files. On its own, restic retries even a wrong password for the
+/// bucket for 15 minutes.
+const SHORT: Duration = Duration::from_secs(60);
+/// The timeout for one that moves data: 100 GB at 10 Mbit/s.
+const LONG: Duration = Duration::from_hours(24);
+
+#[derive(Deserialize)]
+struct Config {
+    id: ResticId,
+}
+
+#[derive(Deserialize)]
+struct Snapshot {
+    hostname: String,
+}
+
+#[derive(Deserialize)]
+struct BackupSummary {
+    snapshot_id: ResticId,
+    total_bytes_processed: u64,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    order: &ResticOrder,
+    progress: &watch::Sender<u64>,
+) -> Result<ResticReport, RuntimeError> {
+    let restic = Restic { client, order, progress };
+    restic.check_mounted().await?;
+
+    match &order.action {
+        ResticAction::Claim { cluster } => restic.claim(cluster).await.map(ResticReport::Done),
+        ResticAction::Prepare => restic.open().await.map(ResticReport::Done),
+        ResticAction::Upload { cluster, source, check, expired } => {
+            let mut upload = restic.upload(cluster, source).await?;
+            restic.maintain(&mut upload, *check, expired).await;
+            Ok(ResticReport::Uploaded(upload))
+        }
+        ResticAction::Download { snapshot, target, .. } => {
+            restic.download(snapshot.as_ref(), target).await
+        }
+    }
+}
+
+impl Restic<'_> {
+    /// On a node that hasn't mounted the directory, backups would silently go to its own disk.
+    async fn check_mounted(&self) -> Result<(), RuntimeError> {
+        let Some(directory) = self.order.bucket.directory().map(Path::new) else { return Ok(()) };
+        data::canonical(directory).await?;
+        if matches!(self.order.action, ResticAction::Claim { .. }) {
+            return Ok(());
+        }
+
+        match data::canonical(&directory.join(format!("{}/config", Repository::Cluster))).await {
+            Err(RuntimeError::NotFound { .. }) => {
+                Err(self.refused("it has no backups of a cluster: is it mounted on this machine?"))
+            }
+            found => found.map(drop),
+        }
+    }
+
+    async fn claim(&self, cluster: &str) -> Result<ResticId, RuntimeError> {
+        // This comes first because it creates a missing bucket, and is the only command that doesn't retry.
+        let init = self.command(&["init"], Access::None, SHORT).await?;
+        if !init.problem().contains("already") {
+            self.check(init)?;
+        }
+        let id = self.open().await?;
+
+        // Its lock shows that the credentials may write.
+        let listed = self.command(&["snapshots", "--latest=1"], Access::None, SHORT).await?;
+        let snapshots: Vec<Snapshot> = self.parse(listed)?;
+        if snapshots.iter().any(|snapshot| snapshot.hostname != cluster) {
+            return Err(self.refused(
+                "it has the backups of another cluster: choose another path, or see `warren cluster restore --help`",
+            ));
+        }
+        Ok(id)
+    }
+
+    /// Returns the repository's ID. That of a volume is created for its first backup.
+    async fn open(&self) -> Result<ResticId, RuntimeError> {
+        let may_create = self.order.repository != Repository::Cluster
+            && !matches!(self.order.action, ResticAction::Download { .. });
+
+        let mut output = self.command(&["cat", "config", "--no-lock"], Access::None, SHORT).await?;
+        if output.exit == Exit::NoRepository && may_create {
+            output = self.command(&["init"], Access::None, SHORT).await?;
+        }
+        Ok(self.parse::<Config>(output)?.id)
+    }
+
+    async fn upload(&self, cluster: &str, source: &DataSource) -> Result<Upload, RuntimeError> {
+        let repository_id = self.open().await?;
+        // This only removes stale locks, such as those of a node that has lost power.
+        self.check(self.command(&["unlock"], Access::None, SHORT).await?)?;
+
+        let mut arguments = vec!["backup", DATA, "--host", cluster];
+        if self.order.repository == Repository::Cluster {
+            // Layers never change, but each backup links them anew.
+            arguments.push("--ignore-ctime");
+        }
+        let output = self.command(&arguments, Access::Read(source), LONG).await?;
+
+        // Nobody should find a snapshot with missing files, even by using restic directly.
+        if output.exit == Exit::Incomplete
+            && let Ok(summary) = output.json::<BackupSummary>()
+        {
+            self.command(&["forget", summary.snapshot_id.as_str()], Access::None, SHORT).await?;
+        }
+
+        let summary: BackupSummary = self.parse(output)?;
+        Ok(Upload {
+            repository_id,
+            snapshot: summary.snapshot_id,
+            size: Bytes(summary.total_bytes_processed),
+            check: None,
+            cleanup: Ok(0),
+        })
+    }
+
+    /// Checks the repository and cleans it up. The upload counts however that goes.
+    async fn maintain(&self, upload: &mut Upload, depth: Option<CheckDepth>, expired: &[ResticId]) {
+        if let Some(depth) = depth {
+            let amount = match depth {
+                CheckDepth::Sample => "--read-data-subset=5%",
+                CheckDepth::Full => "--read-data",
+            };
+            upload.check = self.exclusively(&["check", amount]).await;
+            if upload.check != Some(Ok(())) {
+                return;
+            }
+        }
+
+        if !expired.is_empty() {
+            let mut arguments = vec!["forget"];
+            arguments.extend(expired.iter().map(ResticId::as_str));
+            let Some(result) = self.exclusively(&arguments).await else { return };
+            upload.cleanup = result.map(|()| expired.len());
+        }
+
+        if depth.is_some()
+            && let Some(Err(why)) = self.exclusively(&["prune"]).await
+        {
+            upload.cleanup = Err(why);
+        }
+    }
+
+    /// `None` if the repository is locked, which leaves the work to the next backup.
+    async fn exclusively(&self, arguments: &[&str]) -> Option<Result<(), String>> {
+        match self.command(arguments, Access::None, LONG).await {
+            Ok(output) if output.exit == Exit::Locked => None,
+            Ok(output) if output.exit == Exit::Success => Some(Ok(())),
+            Ok(output) => Some(Err(output.problem())),
+            Err(error) => Some(Err(error.to_string())),
+        }
+    }
+
+    async fn download(
+        &self,
+        snapshot: Option<&ResticId>,
+        target: &DataSource,
+    ) -> Result<ResticReport, RuntimeError> {
+        let id = self.open().await?;
+
+        // Without a lock, neither a stale one nor read-only credentials prevent a restore.
+        let snapshot = snapshot.map_or("latest", ResticId::as_str);
+        let mut arguments = vec!["restore", snapshot, "--target", RESTORE_ROOT, "--no-lock"];
+        arguments.extend(["--sparse", "--verify", "--exclude-xattr=security.selinux"]);
+        let output = self.command(&arguments, Access::Write(target), LONG).await?;
+
+        if output.exit == Exit::Failure && !output.problem().contains("no space left") {
+            return Ok(ResticReport::Damaged(output.problem()));
+        }
+        self.check(output)?;
+        Ok(ResticReport::Done(id))
+    }
+}
