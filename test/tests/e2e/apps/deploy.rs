@@ -1,5 +1,6 @@
 //! Follows `docs/guides/compose.md` on three machines, and then makes its releases fail.
 
+use super::bucket::{Bucket, RESTIC};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -68,6 +69,48 @@ async fn compose_guide_works_and_updates_without_a_failed_request() {
     testbed::or_skip(test, Box::pin(run).await);
 }
 
+#[tokio::test]
+async fn shop_comes_back_from_its_bucket_after_every_node_is_lost() {
+    let test =
+        concat!(module_path!(), "::shop_comes_back_from_its_bucket_after_every_node_is_lost");
+    let run = async {
+        Image::build(RESTIC).await?;
+        let mut shop = Shop::follow_guide(1).await?;
+        let _bucket = Bucket::start(&shop.fleet, &shop.project).await?;
+        Bucket::set_up(&shop.project).await?;
+        let page = shop.front_page().await?;
+        shop.wipe().await?;
+
+        let restore = Bucket::localize(
+            "export WARREN_DOCKER_SOCKET=${DOCKER_HOST#unix://}; \
+             warren cluster restore s3:https://s3.example.com/acme --env-file s3.env",
+        );
+        shop.project.write("wrong.key", &"k".repeat(64))?;
+        shop.project.says(1, &format!("{restore} --key-file wrong.key"), "another key").await?;
+        shop.project.expect(0, &format!("{restore} --key-file backup.key")).await?;
+        shop.fleet.resume(&[0]).await?;
+
+        shop.project.expect(0, "warren volume restore --all --accept-loss --yes").await?;
+        let restored = shop.front_page().await?;
+        ensure!(
+            restored["order"] == page["order"] && page["order"].is_number(),
+            "{restored} instead of {page}"
+        );
+        shop.check_out("v1").await?;
+
+        shop.project.says(1, "warren backup run", "backups are paused").await?;
+        shop.project.expect(0, "warren backup resume --yes").await?;
+        shop.project.expect(0, "warren backup run").await?;
+
+        let without_warren =
+            Bucket::localize(&example("backups.md", "sh")?).replace("shop_db", "shop_data");
+        shop.project.expect(0, &format!("export RESTIC_CACHE_DIR=cache; {without_warren}")).await?;
+        ensure!(shop.project.path("restored/data/PG_VERSION").exists());
+        Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
 impl Shop {
     /// The images are those of `test/images` under the guide's names, and the route has no certificate.
     async fn follow_guide(managers: usize) -> anyhow::Result<Self> {
@@ -95,6 +138,32 @@ impl Shop {
         }
         shop.check_out("v1").await?;
         Ok(shop)
+    }
+
+    /// Loses two machines, and leaves the first with nothing but public images.
+    async fn wipe(&mut self) -> anyhow::Result<()> {
+        self.fleet.node_mut(0).crash()?;
+        for machine in [1, 2] {
+            self.fleet.lose(machine).await?;
+        }
+
+        for line in [
+            "docker ps -aq | xargs -r docker rm --force",
+            "docker volume ls -q | xargs -r docker volume rm",
+            "docker images -q | uniq | while read id; do \
+             ! docker inspect $id | grep -qE 'VERSION=(v1|base)' || docker rmi --force $id; done",
+            "findmnt -rno TARGET | grep \"^$WARREN_DATA_DIR\" | xargs -r umount --lazy",
+        ] {
+            self.project.expect(0, line).await?;
+        }
+        Ok(std::fs::remove_dir_all(self.fleet.node(0).data_dir())?)
+    }
+
+    async fn front_page(&self) -> anyhow::Result<Value> {
+        wait::until("the shop responds", SOON, async || {
+            Ok(serde_json::from_str(&self.sites()[0].get("/").await?.1)?)
+        })
+        .await
     }
 
     fn write_code(&self, version: &str) -> anyhow::Result<()> {

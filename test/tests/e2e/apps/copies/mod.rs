@@ -1,5 +1,9 @@
 //! Snapshots, restores, imports and moves of a real PostgreSQL.
 
+mod attributes;
+mod backups;
+mod stores;
+
 use anyhow::{Context as _, ensure};
 use std::path::PathBuf;
 use warren_test::fleet::{Fleet, SOON};

@@ -1,0 +1,179 @@
+//! Backups with the real restic, to SeaweedFS and to a directory.
+
+use super::{COMPOSE, PAUSED, Shop, VOLUMES, WRITER};
+use crate::apps::bucket::{Bucket, RESTIC, load_restic};
+use crate::apps::{docker, example};
+use anyhow::{Context as _, ensure};
+use std::time::Duration;
+use warren_test::images::Image;
+use warren_test::testbed::disk::Disk;
+use warren_test::{testbed, wait};
+
+const RESTICS: &[&str] = &["ps", "--all", "--quiet", "--filter=label=warren.restic"];
+const UPLOADING: &[&str] =
+    &["ps", "--quiet", "--filter=label=warren.restic=volumes/shop_db", "--filter=volume=/data"];
+
+impl Shop {
+    /// Its backups go to the directory `bucket`.
+    async fn with_directory() -> anyhow::Result<Self> {
+        Image::build(RESTIC).await?;
+        let shop = Self::start(1).await?;
+        load_restic(&shop.fleet).await?;
+        std::fs::create_dir(shop.project.path("bucket"))?;
+        Ok(shop)
+    }
+
+    async fn backup_count(&self) -> anyhow::Result<usize> {
+        Ok(self.run("warren volume history shop_db").await?.matches("(bucket)").count())
+    }
+
+    /// Adds data that neither compresses nor is in the bucket yet.
+    async fn add_ballast(&self, mebibytes: u32) -> anyhow::Result<()> {
+        let file = self.directory(0).await?.join("ballast");
+        self.run(&format!("head -c {mebibytes}M /dev/urandom >{}", file.display())).await.map(drop)
+    }
+}
+
+#[tokio::test]
+async fn scheduled_backup_brings_back_the_volume_of_a_lost_node() {
+    let test = concat!(module_path!(), "::scheduled_backup_brings_back_the_volume_of_a_lost_node");
+    let run = async {
+        Image::build(RESTIC).await?;
+        let mut shop = Shop::start(2).await?;
+        let _bucket = Bucket::start(&shop.fleet, &shop.project).await?;
+        shop.project.says(0, "warren status", "warren backup setup").await?;
+
+        shop.run("sed s/change-me/wrong/ s3.env >wrong.env").await?;
+        for (arguments, complaint) in [
+            ("s3:https://s3.example.com/acme --env-file wrong.env", "signature"),
+            ("s3:http://127.0.0.1:1/acme --env-file s3.env", "connection refused"),
+            ("/not/mounted", "there is no directory"),
+        ] {
+            shop.project
+                .says(1, &Bucket::localize(&format!("warren backup setup {arguments}")), complaint)
+                .await?;
+        }
+        shop.project.says(0, "warren backup ls", "backups: none").await?;
+        Bucket::set_up(&shop.project).await?;
+
+        let _writer = shop.project.command(WRITER)?.spawn()?;
+        let committed = shop.next_commit().await?;
+        let volumes = example("backups.md", "yaml")?.replace("0 3 * * *", "* * * * *");
+        shop.project.write("compose.yaml", &COMPOSE.replace("volumes:\n  db: {}\n", &volumes))?;
+        shop.run("warren deploy").await?;
+
+        wait::until("the schedule makes a backup", Duration::from_secs(240), async || {
+            let copies = shop.project.json("warren volume history shop_db").await?;
+            ensure!(copies[1]["cause"] == "backup", "{copies}");
+            Ok(())
+        })
+        .await?;
+        shop.next_commit().await.context("neither the setting nor the pause ends a connection")?;
+        shop.run("warren backup pause").await?;
+
+        shop.fleet.lose(1).await?;
+        shop.fleet.is(0, 1, "down").await?;
+        shop.project.says(1, "warren volume restore --all --yes", "power it off").await?;
+        shop.project
+            .says(0, "warren volume restore --all --yes --accept-loss", "restored shop_db on m1")
+            .await?;
+        ensure!(shop.order_count().await? >= committed);
+
+        shop.fleet.power_up(1).await?;
+        shop.fleet.is(0, 1, "up").await?;
+        shop.project.says(0, "warren volume restore --all", "nothing to restore").await?;
+        ensure!(
+            docker(&shop.fleet, 1, VOLUMES)?.lines().any(|name| name == "shop_db"),
+            "its newer data is kept"
+        );
+        Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn failures_of_the_bucket_are_reported_and_change_nothing() {
+    let test = concat!(module_path!(), "::failures_of_the_bucket_are_reported_and_change_nothing");
+    let run = async {
+        let shop = Shop::with_directory().await?;
+        let project = &shop.project;
+        let disk = Disk::mount(&project.path("bucket")).context("a small disk")?;
+        shop.run("warren backup setup $PWD/bucket").await?;
+        project.write("other.key", &"k".repeat(64))?;
+        project
+            .says(1, "warren backup setup $PWD/bucket --key-file other.key", "another key")
+            .await?;
+
+        shop.run("mv bucket/cluster bucket/away").await?;
+        project.says(1, "warren backup run shop", "is it mounted").await?;
+        project.says(0, "warren status", "its last backup failed").await?;
+        shop.run("mv bucket/away bucket/cluster").await?;
+
+        let ballast = disk.fill()?;
+        project.says(1, "warren backup run shop", "no space left").await?;
+        std::fs::remove_file(ballast)?;
+        ensure!(shop.backup_count().await? == 1);
+
+        // The fourth expires the first, and the fifth forgets it.
+        for _ in 0..4 {
+            shop.run("warren backup run").await?;
+        }
+        let stored = std::fs::read_dir(project.path("bucket/volumes/shop_db/snapshots"))?.count();
+        ensure!(stored <= shop.backup_count().await? + 1, "{stored} snapshots");
+
+        shop.sql("insert into orders default values").await?;
+        shop.run("dd if=/dev/zero of=$(ls -S bucket/volumes/shop_db/data/*/* | head -1) bs=1M count=1 conv=notrunc").await?;
+        for command in ["warren backup verify", "warren volume restore shop_db --yes"] {
+            project.says(1, command, "may be damaged").await?;
+        }
+        project.says(0, "warren backup run shop", "may be damaged").await?;
+        ensure!(shop.order_count().await? == 1);
+
+        shop.run("mv bucket/volumes/shop_db bucket/damaged").await?;
+        ensure!(!shop.run("warren backup run shop").await?.contains("damaged"));
+        ensure!(shop.backup_count().await? == 1);
+        shop.run("warren backup verify").await?;
+        shop.lists(0, VOLUMES, 1).await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn next_backup_succeeds_whatever_interrupts_an_upload() {
+    let test = concat!(module_path!(), "::next_backup_succeeds_whatever_interrupts_an_upload");
+    let run = async {
+        let mut shop = Shop::with_directory().await?;
+        shop.run("warren backup setup $PWD/bucket").await?;
+
+        for interruption in ["cancel", "restic", "node"] {
+            shop.add_ballast(200).await?;
+            let backup = shop.project.command("warren backup run shop")?.spawn()?;
+            shop.lists(0, UPLOADING, 1).await?;
+            let restic = docker(&shop.fleet, 0, UPLOADING)?.trim().to_owned();
+            ensure!(!docker(&shop.fleet, 0, &["inspect", &restic])?.contains("PASSWORD"));
+
+            match interruption {
+                "cancel" => drop(shop.run("warren volume cancel shop_db").await?),
+                "restic" => drop(docker(&shop.fleet, 0, &["kill", &restic])?),
+                _ => {
+                    shop.fleet.node_mut(0).crash()?;
+                    shop.lists(0, RESTICS, 0).await?;
+                    shop.fleet.resume(&[0]).await?;
+                }
+            }
+            drop(backup);
+
+            shop.lists(0, VOLUMES, 1).await.context(interruption)?;
+            shop.lists(0, RESTICS, 0).await?;
+            shop.lists(0, PAUSED, 0).await?;
+            ensure!(shop.backup_count().await? == 1, "{interruption}");
+        }
+
+        // The bucket's secrets have to survive this too.
+        shop.run("warren cluster rotate-ca --yes").await?;
+        shop.add_ballast(1).await?;
+        shop.run("warren backup run shop").await?;
+        shop.run("warren backup verify").await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
