@@ -42,6 +42,7 @@ volume_settings:
       live: true
       keep: {last: 5, daily: 14, weekly: 8, monthly: 12}
     max_pause: 10s
+    before_release: never
 secrets:
   - {name: session-key, target: /run/secrets/session-key}
 configs:

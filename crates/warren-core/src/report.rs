@@ -126,6 +126,8 @@ pub enum WaitReason {
         /// The name of the node that had its data.
         node: String,
     },
+    /// The task is of a version that a rollback with data is leaving.
+    DataRollback,
     /// The task's volume is about to switch to another copy.
     Transfer {
         /// The volume.
@@ -251,6 +253,7 @@ impl fmt::Display for WaitReason {
                 write!(f, "volume {name} is on {node}{}", at_volume(name, node, obstacle))
             }
             Self::MissingVolume { location, node } => f.write_str(&restore_advice(location, node)),
+            Self::DataRollback => f.write_str("it's stopped while its app's data is rolled back"),
             Self::Transfer { name, kind } => write!(f, "waiting for the {kind} of volume {name}"),
             Self::BackOff { failures, last } => {
                 let times = counted(*failures, "time");

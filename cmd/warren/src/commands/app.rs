@@ -197,16 +197,20 @@ fn release_row(release: &v1::Release) -> Vec<String> {
 
 /// Return an app to an earlier release
 ///
-/// This starts a new release with the services of the earlier one. It runs no migrations, and data never goes back.
+/// This starts a new release with the services of the earlier one. It runs no migrations, and data only goes back
+/// with --with-data.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren app rollback shop", "warren app rollback shop --to 17"))]
+#[command(after_help = examples!("warren app rollback shop", "warren app rollback shop --to 17 --with-data"))]
 pub struct Rollback {
     #[command(flatten)]
     app: AppArg,
     /// Release to return to [default: the one that succeeded before the current one]
     #[arg(long, value_name = "RELEASE")]
     to: Option<u32>,
-    /// Don't ask before a service with data gets an older image, or a migration is interrupted
+    /// Also restore the snapshots that Warren took before the later releases; the replaced data is kept
+    #[arg(long)]
+    with_data: bool,
+    /// Don't ask before data is replaced or gets an older image, or a migration is interrupted
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -221,8 +225,16 @@ impl Run for Rollback {
             confirm_interruption(&client, &service, self.yes).await?;
         }
 
-        let mut message =
-            v1::RollbackAppRequest { app: name.clone(), to: self.to, force: self.yes };
+        let mut message = v1::RollbackAppRequest {
+            app: name.clone(),
+            to: self.to,
+            force: self.yes,
+            with_data: self.with_data,
+        };
+        if self.with_data {
+            confirm(self.yes, &release::preview_restore(&client, &message).await?)?;
+        }
+
         let response = match client.apps().rollback_app(change(message.clone())?).await {
             Err(status) if ApiError::from(status.clone()).reason == DOWNGRADE => {
                 output::say(Error::from(status).message);

@@ -1,8 +1,10 @@
 //! Follows a release until it ends, with one line for each change of a service. A terminal also gets a live line
 //! for each service that's in progress.
 
+mod data;
 mod outcome;
 
+pub use data::preview_restore;
 pub use outcome::warn_of_nodes;
 
 use crate::client::{Client, Update, failover_request, request};
@@ -103,6 +105,7 @@ struct ReleaseWatcher<'a> {
     /// The steps as they were last printed, by service.
     previous_steps: BTreeMap<String, v1::ReleaseStep>,
     printed_stages: BTreeSet<ServiceStage>,
+    printed_volumes: BTreeSet<String>,
     has_failed: bool,
     /// When progress was last reported, or the lack of it explained.
     last_report: Instant,
@@ -139,6 +142,7 @@ impl<'a> ReleaseWatcher<'a> {
             name_width: 0,
             previous_steps: BTreeMap::new(),
             printed_stages: BTreeSet::new(),
+            printed_volumes: BTreeSet::new(),
             has_failed: false,
             last_report: Instant::now(),
             last_explanation: String::new(),
@@ -185,7 +189,12 @@ impl<'a> ReleaseWatcher<'a> {
             self.print_step_changes(&release).await;
 
             if last_rollout_poll.elapsed() > ROLLOUT_POLL_INTERVAL {
-                let stages = poll_rollouts(client, &release, &mut self.migration_log).await?;
+                let stages = match poll_rollouts(client, &release, &mut self.migration_log).await {
+                    Ok(stages) => stages,
+                    Err(error) => {
+                        return Err(data::with_way_back(client, self.app, &release, error).await);
+                    }
+                };
                 if self.display.is_none() {
                     self.print_new_stages(stages);
                 }
@@ -206,6 +215,14 @@ impl<'a> ReleaseWatcher<'a> {
             && let Some(old) = release.restores
         {
             output::say(format_args!("  returning to release {old}, so no migration runs"));
+        }
+
+        for volume in &release.volumes {
+            if let Some(line) = data::describe(release, volume)
+                && self.printed_volumes.insert(volume.name.clone())
+            {
+                output::say(line);
+            }
         }
 
         let is_new_failure = !self.has_failed && !release.failure.is_empty();

@@ -1,5 +1,6 @@
 //! Turns the end of a release into the command's last line, or its error.
 
+use super::data::with_way_back;
 use crate::client::{Client, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{WaitArgs, all_faults, check_working};
@@ -33,7 +34,11 @@ pub(super) async fn conclude(
     let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
     match report_outcome(app, release, &rollout::explain::probation(probations)) {
         Ok(()) => Ok(()),
-        Err(error) => Err(with_advice(client, release, error).await),
+        Err(error) if release.failure.is_empty() => Err(error),
+        Err(error) => {
+            let error = with_advice(client, release, error).await;
+            Err(with_way_back(client, &app.name, release, error).await)
+        }
     }
 }
 
@@ -126,6 +131,7 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
 
 fn print_success(app: &v1::App, release: &v1::Release, probation: &str) {
     let is_unchanged = release.removed.is_empty()
+        && release.volumes.is_empty()
         && release.steps.iter().all(|step| step.progress() == StepProgress::Unchanged);
     if is_unchanged && release.restores.is_some() {
         let name = &app.name;

@@ -413,9 +413,10 @@ fn of_app(name: &AppName, change: &AppChange, by: &Actor) -> Option<AuditAction>
     Some(match change {
         AppChange::Release { members, reason, .. } => AuditAction::new(by, "deploy", name)
             .with(format!("services={}{}", members.len(), quoted("reason", reason))),
-        AppChange::Rollback { to, .. } => {
+        AppChange::Rollback { to, with_data, .. } => {
             let to = to.map_or_else(|| "previous".to_owned(), |to| to.to_string());
-            AuditAction::new(by, "app rollback", name).with(format!("to={to}"))
+            let data = if *with_data { " data=true" } else { "" };
+            AuditAction::new(by, "app rollback", name).with(format!("to={to}{data}"))
         }
         AppChange::Advance { release, to: app::Transition::End(outcome), .. } => {
             AuditAction::new(by, "release", name)

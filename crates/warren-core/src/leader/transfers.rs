@@ -26,7 +26,7 @@ pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Tran
             transfer.phase == TransferPhase::Queued && !running.contains(&transfer.id)
         })
         .collect();
-    queue.sort_by_key(|transfer| (transfer.kind != TransferKind::Restore, transfer.since));
+    queue.sort_by_key(|transfer| (!is_urgent(transfer), transfer.since));
 
     let mut due = Vec::new();
     for transfer in queue {
@@ -34,10 +34,10 @@ pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Tran
             let on_node: Vec<_> =
                 busy.iter().filter(|other| other.from == node || other.to == node).collect();
 
-            // A task can drag out the copy of its volume, so a user gets one transfer per node, except for restores.
+            // A task can drag out the copy of its volume, so a user gets one transfer per node, unless something
+            // is waiting for the second.
             let is_second = on_node.iter().any(|other| other.by.name == transfer.by.name);
-            on_node.len() < TRANSFERS_PER_NODE
-                && (!is_second || transfer.kind == TransferKind::Restore)
+            on_node.len() < TRANSFERS_PER_NODE && (!is_second || is_urgent(transfer))
         };
         if has_room(transfer.from) && has_room(transfer.to) {
             busy.push(transfer);
@@ -45,6 +45,10 @@ pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Tran
         }
     }
     due
+}
+
+fn is_urgent(transfer: &Transfer) -> bool {
+    transfer.kind == TransferKind::Restore || transfer.parent.is_some()
 }
 
 /// The commands that fail the transfers that nobody is running. They can't be resumed, because the sender's hashes were

@@ -1,6 +1,6 @@
 //! Apps: services that are released and rolled back together (ADR-034).
 
-use crate::id::{NodeId, RevisionNumber, RolloutId};
+use crate::id::{CopyId, NodeId, RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
 use crate::spec::{
     AppName, HostName, IngressRoute, Mode, Mount, MountKind, PublishedPort, SafetyChecks,
@@ -9,6 +9,7 @@ use crate::spec::{
 use crate::time::{ClusterTime, WallTime};
 use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use strum::{Display, EnumString, VariantNames};
@@ -93,6 +94,9 @@ pub struct Release {
     /// The published ports that it gives to another service. They return if it fails.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moved_ports: Vec<MovedPort>,
+    /// The volumes that it saves before any step or, if it's a rollback, restores.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub data: BTreeMap<VolumeName, DataStep>,
     /// The member that failed, and why.
     pub failure: Option<(ServiceName, String)>,
     /// Counts its transitions, so that a stale one is refused.
@@ -103,6 +107,31 @@ pub struct Release {
     pub started: WallTime,
     /// How and when it ended.
     pub end: Option<(Outcome, WallTime)>,
+}
+
+/// What a release does with one volume.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataStep {
+    /// The snapshot that it has taken, or that it restores.
+    pub snapshot: Option<CopyId>,
+    /// Whether the release fails if this does.
+    pub is_required: bool,
+    /// How far it is.
+    pub progress: DataProgress,
+}
+
+/// The progress of a [`DataStep`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DataProgress {
+    /// It hasn't begun.
+    Pending,
+    /// This transfer is working on it.
+    Copying(CopyId),
+    /// It has succeeded.
+    Done,
+    /// It has failed or was never possible, for this reason.
+    Skipped(String),
 }
 
 /// A published port, as it was before a release gave it to another service.
@@ -209,6 +238,8 @@ pub enum AppChange {
         to: Option<u32>,
         /// Whether services with data may get an older image.
         force: bool,
+        /// Whether volumes return to the snapshots that later releases have taken.
+        with_data: bool,
     },
     /// Moves the release in progress on, as planned.
     Advance {
@@ -233,6 +264,8 @@ pub enum AppChange {
 /// A transition of a release. Members are named by the index of their step.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Transition {
+    /// Starts the transfers of its [`DataStep`]s.
+    CopyData,
     /// Does what it takes for a step to have this progress.
     Step(usize, Progress),
     /// Leaves a service as it is during a rollback, for this reason.
@@ -292,6 +325,21 @@ impl Release {
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         self.end.map(|(outcome, _)| outcome)
+    }
+
+    /// Whether it's a rollback that includes data.
+    #[must_use]
+    pub fn restores_data(&self) -> bool {
+        self.restores.is_some() && !self.data.is_empty()
+    }
+
+    /// Whether it's such a rollback, and some of the data isn't back.
+    pub(crate) fn lacks_restored_data(&self) -> bool {
+        self.restores.is_some()
+            && self
+                .data
+                .values()
+                .any(|step| step.is_required && step.progress != DataProgress::Done)
     }
 
     /// Whether it has failed, and wasn't completely rolled back.

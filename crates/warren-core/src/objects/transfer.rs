@@ -5,7 +5,7 @@ use crate::id::{CopyId, NodeId};
 use crate::objects::actor::Actor;
 use crate::objects::backup::{ResticId, Upload};
 use crate::objects::volume_copy::{DataOwner, EngineVolume, Storage};
-use crate::spec::{ServiceName, VolumeName};
+use crate::spec::{AppName, ServiceName, VolumeName};
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,8 @@ pub struct Transfer {
     pub accepts_loss: bool,
     /// Who started it.
     pub by: Actor,
+    /// What it's a part of, if anything.
+    pub parent: Option<Parent>,
     /// How far it is.
     pub phase: TransferPhase,
     /// When it was queued, when it began to stop tasks, or when it ended.
@@ -55,6 +57,13 @@ pub struct Transfer {
     pub failure: String,
     /// The copies with the data that a restore or an import has replaced.
     pub replaced: BTreeMap<VolumeName, CopyId>,
+}
+
+/// What a transfer is a part of. It fails if that ends first.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Parent {
+    /// The release of an app with this number.
+    Release(AppName, u32),
 }
 
 /// What a transfer is for.
@@ -129,6 +138,8 @@ pub enum TransferPhase {
     Copying,
     /// A backup has its copies, and no longer holds up anything else.
     Uploading,
+    /// A rollback's restore has its copies, and waits until those on other nodes do too.
+    Prepared,
     /// The tasks that mount the volumes are stopping.
     Stopping,
     /// They've exited, and a move makes its last pass.
@@ -239,6 +250,8 @@ pub enum TransferStep {
     Begin,
     /// A move only lacks its last pass.
     CaughtUp,
+    /// All restores of a rollback have their copies.
+    AllPrepared,
     /// The new copies are complete and on disk.
     Copied(CopyReport),
     /// The upload of a backup's next item has ended.

@@ -105,6 +105,8 @@ pub struct DataOwner {
 pub enum CopyCause {
     /// Somebody has asked for it.
     Snapshot,
+    /// Warren took it before a release, and deletes it after a few more.
+    Release,
     /// It was current until a restore or an import.
     Replaced,
     /// It was current until the volume moved to another node.

@@ -79,7 +79,7 @@ fn choose_node<'a>(
     let revision = run.revision;
     let template = &run.template(&service.revisions.get(&revision)?.template);
 
-    if let Some(reason) = super::transfers::awaited_data(state, template, Slot::RUN) {
+    if let Some(reason) = super::transfers::awaited_data(state, service, revision, Slot::RUN) {
         return Some(Err(reason));
     }
 

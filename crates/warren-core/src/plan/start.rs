@@ -124,7 +124,7 @@ impl SlotPlanner<'_, '_> {
         let tasks = self.tasks.iter().map(|view| view.task);
         let mut presence = Presence::of(&group, tasks, node).beside(self.nodes_beside());
         let placing = |slot, node| Placing { slot, revision: revision.number, node };
-        let slots = self.without_missing_volumes(group.template);
+        let slots = self.without_missing_volumes();
 
         let mut choices = match self.service.spec.mode {
             Mode::Replicated { .. } | Mode::Job => {
@@ -174,11 +174,13 @@ impl<'a> SlotPlanner<'_, 'a> {
     }
 
     /// The slots that need a new task and have all their volumes. The others wait for a transfer or an operator.
-    fn without_missing_volumes(&mut self, template: &Template) -> Vec<Slot> {
+    fn without_missing_volumes(&mut self) -> Vec<Slot> {
         let state = self.planner.state;
         let mut slots = Vec::new();
         for slot in std::mem::take(&mut self.place) {
-            if let Some(reason) = super::transfers::awaited_data(state, template, slot) {
+            if let Some(reason) =
+                super::transfers::awaited_data(state, self.service, self.goal.revision, slot)
+            {
                 self.wait(Some(slot), reason, None, None);
             } else {
                 slots.push(slot);

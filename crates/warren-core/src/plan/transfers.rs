@@ -1,13 +1,18 @@
 //! Ends the waits of transfers. [`crate::leader::transfers`] decides about the copying.
 
 use super::Planner;
-use crate::id::Slot;
+use crate::id::{RevisionNumber, Slot};
 use crate::leader::transfers::advance;
+use crate::objects::service::Service;
 use crate::objects::transfer::{Transfer, TransferKind, TransferPhase, TransferStep};
 use crate::report::WaitReason;
-use crate::spec::{AppName, Template};
+use crate::spec::AppName;
 use crate::state::State;
 use crate::units::Span;
+use std::time::Duration;
+
+/// How long a release waits for a snapshot that it can do without. The volume may have grown since it was measured.
+const OPTIONAL_SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(super) fn plan(planner: &mut Planner<'_>) {
     let state = planner.state;
@@ -19,8 +24,17 @@ pub(super) fn plan(planner: &mut Planner<'_>) {
 }
 
 /// What a new task in `slot` has to wait for before its volumes have their data.
-pub(super) fn awaited_data(state: &State, template: &Template, slot: Slot) -> Option<WaitReason> {
-    for name in template.volumes(slot) {
+pub(super) fn awaited_data(
+    state: &State,
+    service: &Service,
+    revision: RevisionNumber,
+    slot: Slot,
+) -> Option<WaitReason> {
+    if state.is_barred_by_rollback(service, revision) {
+        return Some(WaitReason::DataRollback);
+    }
+
+    for name in service.revisions.get(&revision)?.template.volumes(slot) {
         if let Some(transfer) = state.transfer_blocking(&name, slot) {
             return Some(WaitReason::Transfer { name, kind: transfer.kind });
         }
@@ -51,8 +65,18 @@ fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferS
             return Some(TransferStep::Fail(format!("{} went down", state.host(node))));
         }
     }
+    if let Err(why) = state.check_parent(transfer) {
+        return Some(TransferStep::Fail(why));
+    }
+
+    if transfer.phase == TransferPhase::Prepared {
+        let mut parts = state.active_transfers().filter(|other| other.parent == transfer.parent);
+        let is_any_copying =
+            parts.any(|part| matches!(part.phase, TransferPhase::Queued | TransferPhase::Copying));
+        return (!is_any_copying).then_some(TransferStep::AllPrepared);
+    }
     if !transfer.is_in_downtime() {
-        return None;
+        return time_out_optional(planner, transfer);
     }
 
     let deadline = transfer.since.after(transfer.limit);
@@ -71,4 +95,20 @@ fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferS
     let has_stopped =
         transfer.phase == TransferPhase::Stopping && state.tasks_in_transfer(transfer).is_empty();
     has_stopped.then_some(TransferStep::Stopped)
+}
+
+fn time_out_optional(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferStep> {
+    let release = planner.state.parent_release(transfer)?;
+    if transfer.volumes().any(|name| release.data.get(name).is_some_and(|step| step.is_required)) {
+        return None;
+    }
+
+    let deadline = transfer.since.after(OPTIONAL_SNAPSHOT_TIMEOUT);
+    planner.wake(deadline);
+    (deadline <= planner.now).then(|| {
+        TransferStep::Fail(format!(
+            "the copy took more than {}: set the volume's `before_release` to `always` or `never`",
+            Span(OPTIONAL_SNAPSHOT_TIMEOUT)
+        ))
+    })
 }

@@ -117,7 +117,9 @@ pub use traffic_rule::{RuleSource, RuleValue, STICKY_COOKIE, Sticky, TrafficRule
 pub use update::{
     OnChangedData, OnUpdate, Order, ROLLBACK_WINDOW_MAX, SafetyChecks, Strategy, UpdateSettings,
 };
-pub use volume_settings::{BackupSettings, Keep, PAUSE_DEFAULT, PAUSE_MAX, VolumeSettings};
+pub use volume_settings::{
+    BackupSettings, BeforeRelease, Keep, PAUSE_DEFAULT, PAUSE_MAX, VolumeSettings,
+};
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,11 +4,11 @@ use super::form::{Address, FileMode, Network, Percent, Ratio};
 use super::ingress::RoutePath;
 use super::port_range::{PortRange, TargetRange};
 use super::{
-    AddressMode, Advance, Amount, Analysis, AppProtocol, Baseline, Bound, Condition, Confidence,
-    Constraint, FailureAction, FileName, HookFormat, HookPoint, HookUrl, Image, LabelKey,
-    MetricName, MetricSource, OnDisconnect, OnUpdate, Order, PortName, ProfileName, Protocol,
-    ProxyProtocol, PullPolicy, Quantity, RestartCondition, RetryPolicy, RoleName, RouteHost,
-    RouteTls, RuleValue, SPAN_MAX, ServiceName, Signal, Sticky, Strategy, TargetPort,
+    AddressMode, Advance, Amount, Analysis, AppProtocol, Baseline, BeforeRelease, Bound, Condition,
+    Confidence, Constraint, FailureAction, FileName, HookFormat, HookPoint, HookUrl, Image,
+    LabelKey, MetricName, MetricSource, OnDisconnect, OnUpdate, Order, PortName, ProfileName,
+    Protocol, ProxyProtocol, PullPolicy, Quantity, RestartCondition, RetryPolicy, RoleName,
+    RouteHost, RouteTls, RuleValue, SPAN_MAX, ServiceName, Signal, Sticky, Strategy, TargetPort,
     TriggerAction, VolumeName,
 };
 use super::{
@@ -67,7 +67,7 @@ text! {
     words: AddressMode, Analysis, AppProtocol, Baseline, Bound, Confidence, FailureAction,
         HookFormat, HookPoint, ModeName, OnUpdate, Order, Overlap, Namespace, Protocol,
         PullPolicy, RestartCondition, RetryPolicy, Strategy, TriggerAction, OnChangedData,
-        ProxyProtocol, Propagation;
+        ProxyProtocol, Propagation, BeforeRelease;
     others: Address, Advance, Amount, Bytes, Condition, Constraint, FileMode, FileName, HookUrl,
         Image, LabelKey, MetricName, MetricSource, MilliCpu, Network, OnDisconnect, Percent,
         PortName, PortRange, ProfileName, Quantity, Ratio, RoleName, RouteHost, RoutePath, RouteTls,

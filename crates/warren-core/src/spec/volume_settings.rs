@@ -5,9 +5,11 @@ use super::require::{Checked, at_least, at_most, require};
 use super::{FieldError, MOUNTS_MAX, MountKind, ServiceSpec, VolumeName};
 use crate::calendar::Calendar;
 use crate::units::Span;
+use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use strum::{Display, EnumString, VariantNames};
 
 /// Enough for tens of GiB of changing files, and shorter than the timeouts of most clients.
 pub const PAUSE_DEFAULT: Duration = seconds::<30>();
@@ -30,6 +32,23 @@ pub struct VolumeSettings {
     /// How long its writers may be paused for a snapshot or a backup, at most `10m`.
     #[serde(with = "As::<Span>", default = "pause_default")]
     pub max_pause: Duration,
+    /// When a release of its app takes a snapshot of it first: `auto`, `always` or `never`. By default `auto`.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub before_release: BeforeRelease,
+}
+
+/// When a release takes a snapshot of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Display, EnumString, VariantNames)]
+#[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
+pub enum BeforeRelease {
+    /// If a migration or a writer's new image puts it at risk, and it's small. A failure is only a warning.
+    #[default]
+    Auto,
+    /// If the release has any migration or new image. A failure stops the release.
+    Always,
+    /// It doesn't.
+    Never,
 }
 
 const fn pause_default() -> Duration {
@@ -90,7 +109,17 @@ impl VolumeSettings {
     /// The defaults.
     #[must_use]
     pub fn new(volume: VolumeName) -> Self {
-        Self { volume, backup: BackupSettings::default(), max_pause: PAUSE_DEFAULT }
+        Self {
+            volume,
+            backup: BackupSettings::default(),
+            max_pause: PAUSE_DEFAULT,
+            before_release: BeforeRelease::Auto,
+        }
+    }
+
+    /// The limit for a pause that volumes share: the shortest that's set for any of them.
+    pub(crate) fn shared_pause(limits: impl Iterator<Item = Duration>) -> Duration {
+        limits.filter(|limit| *limit != PAUSE_DEFAULT).min().unwrap_or(PAUSE_DEFAULT)
     }
 
     fn is_for(&self, mount: &MountKind) -> bool {

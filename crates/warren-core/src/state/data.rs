@@ -76,9 +76,7 @@ impl State {
             sibling.id != service.id && other.writes_data() && !other.has_image_of(template)
         });
 
-        let mut words = template.env.keys().flat_map(|name| name.split('_'));
-        has_store
-            || words.any(|word| DATABASE_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+        has_store || names_database(template)
     }
 
     pub(super) fn note_changed_mounts(&mut self, id: ServiceId) {
@@ -130,7 +128,9 @@ impl State {
 
     /// Whether a job has converted the mounts for an image that the service hasn't accepted yet.
     pub(super) fn is_converted_by_job(&self, service: &Service) -> bool {
-        let release = self.last_release_of(service).filter(|release| release.restores.is_none());
+        let release = self
+            .last_release_of(service)
+            .filter(|release| release.restores.is_none() || release.lacks_restored_data());
         let step = release.and_then(|release| release.step(&service.spec.name));
         step.is_some_and(|(_, step)| step.is_stranded())
     }
@@ -265,4 +265,10 @@ impl Service {
     fn stable_template(&self) -> Option<&Template> {
         Some(&self.revisions.get(&self.stable?)?.template)
     }
+}
+
+/// Whether the name of an environment variable suggests a database.
+pub(super) fn names_database(template: &Template) -> bool {
+    let mut words = template.env.keys().flat_map(|name| name.split('_'));
+    words.any(|word| DATABASE_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
 }

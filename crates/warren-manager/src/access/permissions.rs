@@ -91,6 +91,7 @@ const TABLE: &[(&str, Permission, ServedBy)] = &[
     ("/warren.v1.Apps/GetApp", View, Read),
     ("/warren.v1.Apps/ListApps", View, Read),
     ("/warren.v1.Apps/PlanRelease", Deploy, Leader),
+    ("/warren.v1.Apps/PlanRollback", Rollback, Leader),
     ("/warren.v1.Apps/RollbackApp", Rollback, Leader),
     ("/warren.v1.Apps/SetStopped", Deploy, Leader),
     ("/warren.v1.Apps/WatchRelease", View, Leader),
@@ -251,7 +252,7 @@ mod tests {
             let looks = ["Get", "List", "Watch", "Explain", "Plan", "Logs", "RecordShare"];
             // Previewing an update requires permission to update.
             let looks = looks.iter().any(|start| call.starts_with(start))
-                && !["PlanUpdate", "PlanRelease", "PlanSource"].contains(&call);
+                && !["PlanUpdate", "PlanRelease", "PlanRollback", "PlanSource"].contains(&call);
             // Clients discover the managers before they authenticate.
             assert_eq!(*need == View || call == "GetManagers", looks, "{path}");
             let internal = matches!(need, Manager | Node);

@@ -15,7 +15,7 @@ tokio::task_local! {
 const CALLS: [(&str, &str); 11] = [
     (
         "Apps",
-        "ApplyRelease DeleteApp GetApp ListApps PlanRelease RollbackApp SetStopped WatchRelease",
+        "ApplyRelease DeleteApp GetApp ListApps PlanRelease PlanRollback RollbackApp SetStopped WatchRelease",
     ),
     ("Backups", "BackUpVolume VerifyBackup"),
     ("Clusters", "GetCaller GetCluster"),

@@ -8,7 +8,8 @@ use futures::stream::BoxStream;
 use tonic::{Request, Status};
 use v1::apps_server::Apps;
 use warren_core::command::Command;
-use warren_core::objects::app::{AppChange, MEMBERS_MAX, Progress, Step};
+use warren_core::objects::app::{AppChange, DataProgress, MEMBERS_MAX, Progress, Step};
+use warren_core::objects::service::Actor;
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{spec, text};
 use warren_wire::status::{ApiError, Code};
@@ -48,14 +49,33 @@ impl Apps for Api {
     ) -> RpcResult<v1::ReleaseResponse> {
         let apply = |request: v1::RollbackAppRequest, author: Author| async move {
             let name = self.app_named(&request.app).await?;
-            let by = author.by.clone();
-            let change = AppChange::Rollback { to: request.to, force: request.force };
-            let command = Command::ChangeApp { name: name.clone(), change, by };
+            let command = rollback_command(&name, &request, author.by.clone());
             self.check_rollback(&author.principal, &name, &command)?;
             self.commit_as(&author, command).await
         };
         let respond = |written: &Written| Ok(response(&written.applied));
         self.write("RollbackApp", CALL_TIMEOUT, request, apply, respond).await
+    }
+
+    async fn plan_rollback(
+        &self,
+        request: Request<v1::RollbackAppRequest>,
+    ) -> RpcResult<v1::PlanRollbackResponse> {
+        let principal = principal(&request);
+        let request = request.into_inner();
+        let work = Box::pin(async move {
+            let snapshot = self.linearizable_read().await?;
+            let name = &snapshot.state.app(&text("app", &request.app)?)?.name;
+            let release = self.check_rollback(
+                &principal,
+                name,
+                &rollback_command(name, &request, principal.actor()),
+            )?;
+            Ok(v1::PlanRollbackResponse {
+                release: release.map(|release| snapshot.sources().release(&release)),
+            })
+        });
+        self.call("PlanRollback", CALL_TIMEOUT, work).await
     }
 
     async fn set_stopped(
@@ -149,6 +169,15 @@ impl Api {
     }
 }
 
+fn rollback_command(app: &AppName, request: &v1::RollbackAppRequest, by: Actor) -> Command {
+    let v1::RollbackAppRequest { to, force, with_data, .. } = *request;
+    Command::ChangeApp {
+        name: app.clone(),
+        change: AppChange::Rollback { to, force, with_data },
+        by,
+    }
+}
+
 /// Compares a release with the services as they are. Starting it has changed nothing but their `advance`.
 pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiError> {
     let Prepared { app, before, state, result, mut warnings, .. } = prepared;
@@ -164,9 +193,13 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         };
 
     let mut services = Vec::new();
+    let mut snapshots = Vec::new();
     if let Some(release) = state.app(&app)?.releases.last()
         && result.changed
     {
+        let saved = release.data.iter().filter(|(_, step)| step.progress == DataProgress::Pending);
+        snapshots.extend(saved.map(|(name, _)| name.to_string()));
+
         for step in &release.steps {
             let name = &step.member.spec.name;
             let has_begun = step.progress != Progress::Pending;
@@ -199,6 +232,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
 
     Ok(v1::PlanReleaseResponse {
         new_volumes: new_volumes.collect(),
+        snapshots,
         number: result.number,
         changed: result.changed,
         services,

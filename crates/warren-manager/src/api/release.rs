@@ -16,7 +16,7 @@ use std::sync::Arc;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Entry, Rejection};
 use warren_core::id::Slot;
-use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress};
+use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress, Release};
 use warren_core::objects::secret::NewVersion;
 use warren_core::objects::source::SourceChange;
 use warren_core::scheduler::{check_constraints, choose_homes};
@@ -189,17 +189,20 @@ impl Api {
     }
 
     /// Refuses a rollback that does what the caller couldn't do with a release. The old specs may have access to nodes,
-    /// and the caller may have changed their volumes since.
+    /// and the caller may have changed their volumes since. Returns the release that it would start.
     pub(super) fn check_rollback(
         &self,
         principal: &Principal,
         app: &AppName,
         rollback: &Command,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Option<Arc<Release>>, ApiError> {
         let before = self.state();
         let mut after = State::clone(&before);
         try_on(&mut after, rollback.clone())?;
-        let Some(release) = after.app(app)?.active_release() else { return Ok(()) };
+        let Some(release) = after.app(app)?.active_release() else { return Ok(None) };
+        if release.restores_data() {
+            self.may_restore_data(principal, &before, release)?;
+        }
 
         let current_service = |name| {
             before.service_named(name).filter(|service| !service.deleting).map(AsRef::as_ref)
@@ -214,7 +217,7 @@ impl Api {
         for removed in release.removed.iter().filter_map(current_service) {
             self.may_change(principal, removed)?;
         }
-        Ok(())
+        Ok(Some(Arc::clone(release)))
     }
 
     /// Finds the version of a file that has this content, or returns the command that creates it.

@@ -4,13 +4,15 @@ use super::host::HOST_HINT;
 use super::release::try_on;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup, scoped};
-use crate::access::{Permission, Principal};
+use crate::access::{Permission, Principal, scope};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::Request;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::{CopyId, NodeId};
+use warren_core::objects::app::Release;
 use warren_core::objects::transfer::{DataSource, ITEMS_MAX, TransferChange, TransferRequest};
 use warren_core::scheduler::rank_new_homes;
 use warren_core::spec::{PAUSE_DEFAULT, PAUSE_MAX, VolumeName};
@@ -37,6 +39,30 @@ pub(super) struct Caller<'a> {
 }
 
 impl Api {
+    /// Refuses a rollback with data that the caller couldn't restore by hand.
+    pub(super) fn may_restore_data(
+        &self,
+        principal: &Principal,
+        state: &Arc<State>,
+        rollback: &Release,
+    ) -> Result<(), ApiError> {
+        if !principal.may(Permission::Deploy) {
+            return Err(ApiError::new(
+                Code::PermissionDenied,
+                "rolling back data needs the role `deployer`",
+            ));
+        }
+
+        let visible = scope::restrict(scope::current().as_deref(), Arc::clone(state));
+        let caller = Caller { api: self, principal, visible: &visible };
+        for (name, step) in rollback.data.iter().filter(|(_, step)| step.is_required) {
+            if let Some(id) = step.snapshot {
+                caller.may_restore(name, id)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Commits the change that `parse` makes of a request.
     pub(super) async fn change_transfer<M: Message + Send>(
         &self,

@@ -489,7 +489,8 @@ impl Cluster {
         }
         self.check_plan(manager, &state, &round, now - due_since);
 
-        let commands = round.commands(&state, has_failed);
+        let mut commands = round.commands(&state, has_failed);
+        commands.extend(super::transfers::next_steps(&state));
         let wake_at = round.wake_at(&state);
         if let Some(leader) = self.managers[manager].leader_mut() {
             leader.last_round =

@@ -21,6 +21,7 @@ mod log;
 mod message;
 mod requests;
 mod status_batch;
+mod transfers;
 
 pub use faults::{ClusterFault, FaultTrigger};
 

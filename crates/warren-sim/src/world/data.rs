@@ -5,6 +5,7 @@ use super::state::ensure;
 use warren_core::assignment::Assignment;
 use warren_core::converge::Fingerprint;
 use warren_core::id::NodeId;
+use warren_core::objects::transfer::{DataSource, Transfer, TransferKind};
 use warren_core::time::Tick;
 
 impl World {
@@ -14,6 +15,26 @@ impl World {
             self.nodes.get_mut(&id).and_then(|node| node.worker.memories.get_mut(&assignment.task));
         if let Some(memory) = memory {
             memory.record_scan(Some(Fingerprint(writes)), Tick::from_ms(self.now));
+        }
+    }
+
+    /// Follows the format of the data through a transfer that has succeeded.
+    pub(super) fn transfer_format(&mut self, transfer: &Transfer) {
+        let conversions = &mut self.conversions;
+        if transfer.kind == TransferKind::Snapshot {
+            conversions.saved.insert(transfer.id, conversions.format.clone());
+        }
+
+        for item in &transfer.items {
+            let DataSource::Volume(source) = &item.source else { continue };
+            let Some(saved) = source.storage.id().and_then(|id| conversions.saved.get(&id)) else {
+                continue;
+            };
+
+            for service in self.state.services_with(&item.volume) {
+                conversions.format.remove(&service.id);
+                conversions.format.extend(saved.get_key_value(&service.id));
+            }
         }
     }
 

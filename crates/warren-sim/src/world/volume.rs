@@ -79,10 +79,12 @@ impl World {
 
         if let Command::ChangeTransfer { change: TransferChange::Advance { id, .. }, .. } = command
             && let Some(transfer) = self.state.transfer(*id).cloned()
-            && transfer.switches()
             && transfer.phase == TransferPhase::Succeeded
         {
-            for name in transfer.volumes() {
+            self.transfer_format(&transfer);
+
+            let switched = if transfer.switches() { transfer.items.as_slice() } else { &[] };
+            for name in switched.iter().map(|item| &item.volume) {
                 self.give_up(name);
                 let place = Place { node: transfer.to, copy: Some(*id) };
                 self.data.entry(name.clone()).or_default().insert(place, DataState::Needed);

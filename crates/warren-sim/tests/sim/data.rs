@@ -6,7 +6,7 @@ use crate::releases::{change, deploy, finish, last, member};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
-use warren_core::objects::app::{AppChange, Condition, Outcome};
+use warren_core::objects::app::{AppChange, Condition, DataProgress, Outcome};
 use warren_core::objects::service::Service;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
@@ -84,7 +84,7 @@ fn changed_data_only_goes_back_on_request() {
         assert!(is_held(&cluster), "{moment}");
         cluster.request(release(1, &[web(moment)])).unwrap_err();
 
-        let rollback = |force| change(AppChange::Rollback { to: None, force });
+        let rollback = |force| change(AppChange::Rollback { to: None, force, with_data: false });
         cluster.request(rollback(false)).unwrap_err();
         cluster.request(rollback(true)).unwrap();
         assert_eq!(finish(&mut cluster), Outcome::Succeeded, "{moment}");
@@ -171,7 +171,7 @@ fn updating_with_job(tag: u32, converts_at: &str) -> Cluster {
 fn old_image_does_not_start_on_what_a_failed_job_has_changed() {
     assert_eq!(finish(&mut updating_with_job(13, "never")), Outcome::RolledBack);
 
-    let rollback = |force| change(AppChange::Rollback { to: None, force });
+    let rollback = |force| change(AppChange::Rollback { to: None, force, with_data: false });
     for way_out in [with_job(3, "start"), rollback(true)] {
         let mut cluster = updating_with_job(13, "start");
         assert_eq!(finish(&mut cluster), Outcome::Failed);
@@ -195,4 +195,89 @@ fn version_that_fails_after_its_job_has_converted_the_data_is_held() {
     cluster.set_behaviour(V2, Behaviour::Crash { after: secs(1) });
     cluster.advance(secs(100));
     assert!(is_held(&cluster));
+}
+
+fn rollback_with_data() -> Command {
+    change(AppChange::Rollback { to: None, force: false, with_data: true })
+}
+
+fn serves_first_version(cluster: &Cluster) -> bool {
+    service(cluster).current == RevisionNumber(1)
+        && cluster.report().services[&service(cluster).id].ready == 1
+}
+
+#[test]
+fn rollback_with_data_undoes_a_conversion_whatever_fails() {
+    let behaviours =
+        [Behaviour::Healthy, Behaviour::Crash { after: secs(1) }, Behaviour::NeverReady];
+    let worker = json!({ "name": "worker", "image": "shop" });
+
+    for seed in 1..=60 {
+        let mut rng = SplitMix::new(seed);
+        let manifests = [web(pick(&mut rng, &["start", "stop"])), worker.clone()];
+        let mut cluster = updating(&manifests, pick(&mut rng, &behaviours), seed);
+        cluster.advance(secs(pick(&mut rng, &[20, 60, 1_000])));
+
+        cluster.request(rollback_with_data()).unwrap();
+        cluster.advance(rng.span(0, 2_000));
+        cluster.inject(&draw_plain(&mut rng));
+        cluster.advance(secs(30));
+        cluster.heal();
+        cluster.heal_nodes();
+        cluster.advance(secs(60));
+
+        if finish(&mut cluster) != Outcome::Succeeded {
+            cluster.request(rollback_with_data()).unwrap();
+            assert_eq!(finish(&mut cluster), Outcome::Succeeded, "seed {seed}");
+        }
+        assert!(serves_first_version(&cluster), "seed {seed}");
+        assert_eq!(cluster.broken(), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn failed_fixes_do_not_displace_the_last_good_snapshot() {
+    let crash = Behaviour::Crash { after: secs(1) };
+    let mut cluster = updating(&[web("start")], crash, 1);
+    for tag in 3..=6 {
+        cluster.advance(secs(60));
+        cluster.set_behaviour(RevisionNumber(tag), crash);
+        cluster.request(release(tag, &[web("start")])).unwrap();
+    }
+    cluster.advance(secs(60));
+    assert_eq!(cluster.state().copies().filter(|copy| copy.is_kept()).count(), 3);
+
+    cluster.request(rollback_with_data()).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert!(serves_first_version(&cluster));
+}
+
+#[test]
+fn rollback_with_data_restarts_what_a_failed_job_has_stranded() {
+    let mut cluster = updating_with_job(13, "start");
+    assert_eq!(finish(&mut cluster), Outcome::Failed);
+
+    cluster.request(rollback_with_data()).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(30));
+    assert!(serves_first_version(&cluster));
+}
+
+#[test]
+fn failed_snapshot_only_stops_a_release_that_requires_it() {
+    for (when, outcome) in [("auto", Outcome::Succeeded), ("always", Outcome::RolledBack)] {
+        let mut manifest = web("start");
+        manifest["mounts"][0]["volume"] = json!("huge");
+        manifest["volume_settings"] = json!([{ "volume": "huge", "before_release": when }]);
+
+        let mut cluster = updating(&[manifest], Behaviour::Healthy, 1);
+        assert_eq!(finish(&mut cluster), outcome);
+        assert!(
+            last(&cluster)
+                .data
+                .values()
+                .any(|step| matches!(step.progress, DataProgress::Skipped(_)))
+        );
+        cluster.request(rollback_with_data()).unwrap_err();
+    }
 }

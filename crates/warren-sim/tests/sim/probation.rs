@@ -388,7 +388,9 @@ fn port_moves_to_another_service_and_back() {
         app.stays();
         assert_eq!(app.service(name).spec.publish.len(), 1);
 
-        app.cluster.request(change(AppChange::Rollback { to: None, force: false })).unwrap();
+        app.cluster
+            .request(change(AppChange::Rollback { to: None, force: false, with_data: false }))
+            .unwrap();
         assert_eq!(finish(&mut app.cluster), Outcome::Succeeded, "{}", app.story());
         assert_eq!(app.service("web").spec.publish.len(), 1);
     }

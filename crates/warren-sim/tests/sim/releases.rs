@@ -119,7 +119,7 @@ fn database_with_a_new_image_stays_when_the_rest_goes_back() {
     cluster.request(deploy(shop(2, 13))).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::PartlyRolledBack);
     assert_eq!(images(&cluster), ["pg:2", "shop:1", "shop:1"]);
-    let rollback = |force| change(AppChange::Rollback { to: None, force });
+    let rollback = |force| change(AppChange::Rollback { to: None, force, with_data: false });
     assert_eq!(cluster.request(rollback(false)), Err(Rejection::Downgrade("db".to_owned())));
     cluster.request(rollback(true)).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);

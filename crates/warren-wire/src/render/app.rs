@@ -2,8 +2,8 @@
 
 use super::{Sources, image_name};
 use crate::v1::{self, ActionNeeded, ReleaseStatus, StepProgress};
-use warren_core::objects::app::{App, Progress, Release, Step};
-use warren_core::spec::{IngressRoute, RouteTls};
+use warren_core::objects::app::{App, DataProgress, DataStep, Progress, Release, Step};
+use warren_core::spec::{IngressRoute, RouteTls, VolumeName};
 use warren_core::time::millis;
 
 impl Sources<'_> {
@@ -81,6 +81,26 @@ impl Sources<'_> {
             ended_unix_ms: release.end.map_or(0, |(_, at)| at.0),
             steps: release.steps.iter().map(|step| self.release_step(release, step)).collect(),
             removed: release.removed.iter().map(ToString::to_string).collect(),
+            volumes: release
+                .data
+                .iter()
+                .map(|(name, step)| self.release_volume(name, step))
+                .collect(),
+        }
+    }
+
+    fn release_volume(&self, name: &VolumeName, step: &DataStep) -> v1::ReleaseVolume {
+        let copy = step.snapshot.and_then(|id| self.state.kept_copy(name, id).ok());
+        v1::ReleaseVolume {
+            name: name.to_string(),
+            copy_id: step.snapshot.map(|id| id.to_string()).unwrap_or_default(),
+            taken_unix_ms: copy.map(|copy| copy.taken.0),
+            done: step.progress == DataProgress::Done,
+            problem: if let DataProgress::Skipped(why) = &step.progress {
+                why.clone()
+            } else {
+                String::new()
+            },
         }
     }
 

@@ -340,6 +340,7 @@ fn rollout_wait(reason: &WaitReason) -> Option<&RolloutWait> {
         | WaitReason::Volume { .. }
         | WaitReason::MissingVolume { .. }
         | WaitReason::Transfer { .. }
+        | WaitReason::DataRollback
         | WaitReason::BackOff { .. }
         | WaitReason::Starting { .. }
         | WaitReason::CutOff { .. }

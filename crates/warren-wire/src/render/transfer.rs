@@ -13,6 +13,7 @@ impl Sources<'_> {
         let node = self.state.node(copy.node);
         let cause = match copy.cause {
             CopyCause::Snapshot => v1::CopyCause::Snapshot,
+            CopyCause::Release => v1::CopyCause::Release,
             CopyCause::Replaced => v1::CopyCause::Replaced,
             CopyCause::Moved => v1::CopyCause::Moved,
             CopyCause::Forgotten => v1::CopyCause::Forgotten,

@@ -42,6 +42,9 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
         }
     }
 
+    if !plan.snapshots.is_empty() {
+        page += &format!("  + snapshot of {}, first\n", plan.snapshots.join(", "));
+    }
     for (volume, node) in &plan.new_volumes {
         page += &format!("  + volume {volume} on {node}\n");
     }

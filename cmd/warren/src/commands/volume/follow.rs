@@ -104,6 +104,7 @@ pub(super) fn progress_line(transfer: &v1::Transfer) -> String {
         }
         TransferPhase::Copying => format!("copying{}", amount(transfer)),
         TransferPhase::Uploading => format!("uploading{}", amount(transfer)),
+        TransferPhase::Prepared => "waiting for the copies on other nodes".to_owned(),
         TransferPhase::Stopping => "stopping the tasks".to_owned(),
         TransferPhase::Finishing => "copying the last changes".to_owned(),
         phase @ (TransferPhase::Succeeded | TransferPhase::Failed | TransferPhase::Unspecified) => {

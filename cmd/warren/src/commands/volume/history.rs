@@ -12,7 +12,7 @@ use warren_wire::v1::{self, CopyCause};
 ///
 /// Besides snapshots, Warren keeps the data that a restore, an import, a move or `warren volume forget` has replaced.
 /// Copies outlive their volumes, and take disk space until you run `warren volume rm NAME@ID`. Only those of a
-/// move expire, and backups follow their volume's retention.
+/// move or a release expire, and backups follow their volume's retention.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume history db-data"))]
 pub struct History {
@@ -37,7 +37,11 @@ impl Run for History {
 
 fn row(copy: &v1::VolumeCopy) -> Vec<String> {
     let is_backup = copy.cause() == CopyCause::Backup;
-    let lifetime = if is_backup { "by retention" } else { "never" };
+    let lifetime = match copy.cause() {
+        CopyCause::Backup => "by retention",
+        CopyCause::Release => "with later releases",
+        _ => "never",
+    };
     let node = if is_backup {
         "(bucket)".to_owned()
     } else if copy.node.is_empty() {
@@ -78,7 +82,10 @@ async fn list(client: &Client, name: &str) -> Result<Vec<v1::VolumeCopy>> {
 pub(super) async fn find(client: &Client, name: &str, id: Option<&str>) -> Result<v1::VolumeCopy> {
     let is_wanted = |copy: &v1::VolumeCopy| match id {
         Some(id) => copy.id == id,
-        None => matches!(copy.cause(), CopyCause::Snapshot | CopyCause::Backup) && copy.available,
+        None => {
+            matches!(copy.cause(), CopyCause::Snapshot | CopyCause::Release | CopyCause::Backup)
+                && copy.available
+        }
     };
     let copies = list(client, name).await?;
     if let Some(copy) = copies.into_iter().rfind(|copy| copy.volume == name && is_wanted(copy)) {

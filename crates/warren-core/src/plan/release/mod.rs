@@ -3,6 +3,7 @@
 //! A member gets its new spec as soon as its dependencies meet their conditions, and its ordinary rollout does the
 //! rest. After a failure, the members that were changed return to their old specs, dependents first.
 
+mod data;
 mod rollback;
 
 use super::slots::{count, is_done};
@@ -62,6 +63,9 @@ impl<'a> ReleasePlanner<'_, 'a> {
     fn roll_forward(&mut self) -> Vec<Transition> {
         let steps = &self.release.steps;
         let hold = self.reason_to_hold().or_else(|| self.await_baselines());
+        if let Some(transitions) = self.copy_data(hold.as_deref()) {
+            return transitions;
+        }
 
         let mut blockers = Vec::new();
         let mut transitions = Vec::new();

@@ -52,6 +52,11 @@ impl ReleasePlanner<'_, '_> {
 
     /// Whether the release is undone, rather than left as it is.
     fn may_roll_back(&self, failed: Option<&Step>) -> bool {
+        // Either it has changed no service yet, or the newer images would migrate the restored data again.
+        if self.release.restores_data() {
+            return false;
+        }
+
         let has_good_release = self.app.succeeded().next().is_some();
         let job_pauses = failed.is_some_and(|step| {
             step.run.is_some() && step.member.spec.update.failure_action == FailureAction::Pause

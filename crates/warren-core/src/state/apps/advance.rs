@@ -30,6 +30,7 @@ impl State {
         };
 
         match transition {
+            Transition::CopyData => self.copy_data(now, name, &mut release),
             Transition::Step(index, progress) => {
                 let mut step = release.steps.get(index).ok_or_else(stale)?.clone();
                 match self.take_step(now, name, &release, &mut step, progress) {

@@ -7,6 +7,7 @@ use crate::objects::service::{Actor, Service};
 use crate::spec::{AppName, Mode, ServiceName, ServiceSpec};
 use crate::state::ports::check_new_targets;
 use crate::state::{Now, State};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
@@ -68,6 +69,8 @@ impl State {
             .filter(|service| steps.iter().all(|step| step.member.spec.name != *service))
             .collect();
 
+        let data =
+            if restores.is_none() { self.draft_snapshots(name, &steps) } else { BTreeMap::new() };
         Ok(Release {
             number: last.map_or(1, |last| last.number + 1),
             by,
@@ -76,6 +79,7 @@ impl State {
             steps,
             removed,
             moved_ports,
+            data,
             failure: None,
             seq: 0,
             changed: now.at,

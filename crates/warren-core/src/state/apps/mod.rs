@@ -3,8 +3,10 @@
 mod advance;
 mod draft;
 mod handover;
+mod snapshots;
 mod stop;
 mod volumes;
+mod with_data;
 
 use super::sources::HoldScope;
 use super::{Now, State};
@@ -85,7 +87,13 @@ impl State {
                 self.check_downgrades(name, &release)?;
                 self.begin_release(now, name, release, node)
             }
-            AppChange::Rollback { to, force } => self.roll_back_app(now, name, to, force, by),
+            AppChange::Rollback { to, force, with_data } => {
+                let rollback = self.draft_rollback(now, name, to, with_data, by)?;
+                if !force {
+                    self.check_no_downgrade(&rollback)?;
+                }
+                self.begin_rollback(now, name, rollback)
+            }
             AppChange::Advance { release, seq, to } => {
                 self.advance_release(now, name, release, seq, to)
             }
@@ -122,15 +130,15 @@ impl State {
         }
     }
 
-    fn roll_back_app(
-        &mut self,
+    fn draft_rollback(
+        &self,
         now: Now,
         name: &AppName,
         to: Option<u32>,
-        force: bool,
+        with_data: bool,
         by: Actor,
-    ) -> Result<Applied, Rejection> {
-        let app = Arc::clone(self.app(name)?);
+    ) -> Result<Release, Rejection> {
+        let app = self.app(name)?;
         let Some(target) = app.previous(to) else {
             let which =
                 to.map_or_else(|| "earlier release".to_owned(), |to| format!("release {to}"));
@@ -144,18 +152,32 @@ impl State {
             member.spec.advance = Advance::Finished;
         }
         let restores = target.restores.unwrap_or(target.number);
-        let release = self.draft_release(now, name, members, Some(restores), by)?;
+        let mut rollback = self.draft_release(now, name, members, Some(restores), by)?;
+        if with_data {
+            self.include_data(app, target.number, &mut rollback)?;
+        }
+        Ok(rollback)
+    }
 
+    fn check_no_downgrade(&self, release: &Release) -> Result<(), Rejection> {
         let downgraded_services: Vec<_> = release
             .steps
             .iter()
-            .filter(|step| self.is_downgrade(step))
+            .filter(|step| self.is_downgrade(step) && !self.covers_mounts(release, step))
             .map(|step| step.member.spec.name.as_str())
             .collect();
-        if !force && !downgraded_services.is_empty() {
+        if !downgraded_services.is_empty() {
             return Err(Rejection::Downgrade(downgraded_services.join(", ")));
         }
+        Ok(())
+    }
 
+    fn begin_rollback(
+        &mut self,
+        now: Now,
+        name: &AppName,
+        release: Release,
+    ) -> Result<Applied, Rejection> {
         // The app's source must not reapply what the rollback undoes.
         let mut holds = Vec::new();
         for step in &release.steps {
@@ -168,7 +190,8 @@ impl State {
         }
         let why = format!("{} rolled the app back", release.by);
 
-        let applied = self.begin_release(now, name, release, app.node.clone())?;
+        let node = self.app(name)?.node.clone();
+        let applied = self.begin_release(now, name, release, node)?;
         self.hold_services(name, holds, &why);
         Ok(applied)
     }
@@ -256,6 +279,11 @@ impl State {
 
     /// Whether `last` has achieved what `new` wants, or is still working on it.
     fn is_repeat(new: &Release, last: &Release) -> bool {
+        // Restoring data is a change even if the members stay, and so is no longer wanting to.
+        if new.restores_data() || (last.end.is_none() && last.restores_data()) {
+            return false;
+        }
+
         let has_same_members = new.has_members_of(last);
         let is_unchanged = |step: &Step| step.progress == Progress::Unchanged;
         let overrules_checks = |step: &Step| {

@@ -171,7 +171,7 @@ impl State {
     fn try_backup(&self, name: &VolumeName, wall: WallTime) -> Result<Transfer, String> {
         let now = Now { index: self.applied(), at: self.time(), wall };
         let request = TransferRequest::Backup(name.clone());
-        self.draft_transfer(now, request, Actor::warren())
+        self.draft_transfer(now, request, Actor::warren(), None)
             .map_err(|rejection| rejection.to_string())
     }
 

@@ -92,6 +92,7 @@ impl State {
 
             // A restore or an import doesn't wait, because the rollout may never end without its data.
             if matches!(transfer.kind, TransferKind::Snapshot | TransferKind::Move)
+                && transfer.parent.is_none()
                 && let Some(rollout) = service.active_rollout()
                 && !rollout.is_stuck()
                 && !rollout.is_paused_by_failure()

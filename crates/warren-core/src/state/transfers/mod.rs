@@ -3,6 +3,7 @@
 mod backup;
 mod checks;
 mod draft;
+mod parent;
 mod restore;
 mod start;
 
@@ -69,11 +70,14 @@ impl State {
         (transfer.is_in_downtime() || slot.is_run() || !has_data).then_some(transfer)
     }
 
-    /// The live tasks that mount the volumes of a transfer. One may be listed twice.
+    /// The live tasks that mount the volumes of a transfer, or that its rollback replaces. One may be listed twice.
     #[must_use]
     pub fn tasks_in_transfer(&self, transfer: &Transfer) -> Vec<&Arc<Task>> {
         let volumes = transfer.volumes().filter_map(|name| self.volume(name));
-        volumes.flat_map(|volume| self.users(volume)).collect()
+        volumes
+            .flat_map(|volume| self.users(volume))
+            .chain(self.tasks_replaced_with(transfer))
+            .collect()
     }
 
     pub(super) fn check_no_transfer(&self, volume: &VolumeName) -> Result<(), Rejection> {
@@ -90,7 +94,7 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let transfer = match change {
-            TransferChange::Start(request) => self.draft_transfer(now, request, by)?,
+            TransferChange::Start(request) => self.draft_transfer(now, request, by, None)?,
             TransferChange::Cancel(volume) => {
                 let Some(active) = self.any_transfer_of(&volume) else {
                     return Err(Rejection::NotNow(format!("nothing is copying volume {volume}")));
@@ -127,8 +131,11 @@ impl State {
         step: TransferStep,
     ) -> Result<(), String> {
         use TransferKind::{Backup, Import, Move, Restore, Snapshot, Verification};
-        use TransferPhase::{Copying, Finishing, Queued, Stopping, Uploading};
+        use TransferPhase::{Copying, Finishing, Prepared, Queued, Stopping, Uploading};
 
+        if !matches!(step, TransferStep::Fail(_)) {
+            self.check_parent(transfer)?;
+        }
         if let TransferStep::Copied(report) = &step {
             transfer.report = report.clone();
             transfer.copied = Some(now.wall);
@@ -143,7 +150,12 @@ impl State {
             (_, Queued, TransferStep::Begin) => transfer.phase = Copying,
 
             (Snapshot, Copying, TransferStep::Copied(_)) => {
-                self.record_new_copies(now, transfer, CopyCause::Snapshot, Retention::Indefinite);
+                let cause = if transfer.parent.is_some() {
+                    CopyCause::Release
+                } else {
+                    CopyCause::Snapshot
+                };
+                self.record_new_copies(now, transfer, cause, Retention::Indefinite);
                 self.end_transfer(now, transfer, TransferPhase::Succeeded);
             }
 
@@ -158,9 +170,11 @@ impl State {
                 self.end_without_copies(now, transfer)
             }
 
-            (Restore | Import, Copying, TransferStep::Copied(_)) => {
-                self.stop_users(now, transfer)?
+            (Restore, Copying, TransferStep::Copied(_)) if transfer.parent.is_some() => {
+                transfer.phase = Prepared
             }
+            (Restore | Import, Copying, TransferStep::Copied(_))
+            | (Restore, Prepared, TransferStep::AllPrepared) => self.stop_users(now, transfer)?,
             (Restore | Import, Stopping, TransferStep::Stopped) => {
                 self.switch_volumes(now, transfer)?
             }
@@ -341,6 +355,7 @@ impl State {
     fn end_transfer(&mut self, now: Now, transfer: &mut Transfer, phase: TransferPhase) {
         transfer.phase = phase;
         transfer.since = now.at;
+        self.report_to_parent(transfer);
 
         for name in transfer.volumes() {
             let has_failed =

@@ -5,7 +5,7 @@ use crate::command::Rejection;
 use crate::id::NodeId;
 use crate::objects::service::Actor;
 use crate::objects::transfer::{
-    CopyReport, DataSource, ITEMS_MAX, Transfer, TransferItem, TransferKind, TransferPhase,
+    CopyReport, DataSource, ITEMS_MAX, Parent, Transfer, TransferItem, TransferKind, TransferPhase,
     TransferRequest,
 };
 use crate::objects::volume::VOLUMES_MAX;
@@ -26,6 +26,7 @@ impl State {
         now: Now,
         request: TransferRequest,
         by: Actor,
+        parent: Option<Parent>,
     ) -> Result<Transfer, Rejection> {
         let accepts_loss = matches!(
             request,
@@ -58,6 +59,7 @@ impl State {
             limit,
             accepts_loss,
             by,
+            parent,
             phase: TransferPhase::Queued,
             since: now.at,
             services: BTreeSet::new(),

@@ -3,7 +3,7 @@
 use crate::command::{Applied, Rejection};
 use crate::host_access;
 use crate::id::{CopyId, NodeId};
-use crate::objects::transfer::DataSource;
+use crate::objects::transfer::{DataSource, Transfer, TransferPhase};
 use crate::objects::volume_copy::{
     CopyCause, CopyChange, DataOwner, Retention, Storage, VolumeCopy,
 };
@@ -173,7 +173,17 @@ impl State {
     /// Calls off all deletions when the cluster continues from an old state. A copy that was incomplete then may have
     /// become current since, and a name that was being deleted may have been used again.
     pub(in crate::state) fn keep_all_copies(&mut self) {
-        self.stored.transfers.clear();
+        for transfer in std::mem::take(&mut self.stored.transfers)
+            .values()
+            .filter(|transfer| transfer.is_active())
+        {
+            let failure = "the cluster was restored".to_owned();
+            self.report_to_parent(&Transfer {
+                phase: TransferPhase::Failed,
+                failure,
+                ..Transfer::clone(transfer)
+            });
+        }
 
         let names: Vec<_> = self.stored.copies.keys().cloned().collect();
         for name in &names {
@@ -242,7 +252,7 @@ impl State {
         Ok(())
     }
 
-    fn is_being_read(&self, copy: &VolumeCopy) -> bool {
+    pub(in crate::state) fn is_being_read(&self, copy: &VolumeCopy) -> bool {
         let source = DataSource::Volume(copy.location.clone());
         self.active_transfers()
             .flat_map(|transfer| &transfer.items)
@@ -255,7 +265,10 @@ impl State {
         }
     }
 
-    fn copies_mut(&mut self, volume: &VolumeName) -> impl Iterator<Item = &mut VolumeCopy> {
+    pub(in crate::state) fn copies_mut(
+        &mut self,
+        volume: &VolumeName,
+    ) -> impl Iterator<Item = &mut VolumeCopy> {
         self.stored.copies.get_mut(volume).into_iter().flatten()
     }
 

@@ -242,6 +242,10 @@ impl State {
     ) -> Result<(), Rejection> {
         let mut new = BTreeMap::new();
         for placing in placements {
+            if self.is_barred_by_rollback(service, placing.revision) {
+                return Err(Rejection::Stale("the app's data is being rolled back".to_owned()));
+            }
+
             for name in volumes_of(service, placing) {
                 if self.transfer_blocking(&name, placing.slot).is_some() {
                     return Err(Rejection::Stale(format!("volume {name} is in a transfer")));

@@ -2,7 +2,7 @@
 
 use crate::objects::service::Service;
 use crate::objects::volume::Volume;
-use crate::spec::{PAUSE_DEFAULT, VolumeName, VolumeSettings};
+use crate::spec::{VolumeName, VolumeSettings};
 use crate::state::State;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +20,10 @@ impl State {
         declared.cloned().unwrap_or_else(|| VolumeSettings::new(name.clone()))
     }
 
-    /// The limit for a pause that these volumes share: the shortest that's set for any of them.
+    /// The limit for a pause that these volumes share.
     pub fn max_pause<'v>(&self, names: impl IntoIterator<Item = &'v VolumeName>) -> Duration {
         let limits = names.into_iter().map(|name| self.volume_settings(name).max_pause);
-        limits.filter(|limit| *limit != PAUSE_DEFAULT).min().unwrap_or(PAUSE_DEFAULT)
+        VolumeSettings::shared_pause(limits)
     }
 
     /// An error says why Warren doesn't copy a volume on its own.

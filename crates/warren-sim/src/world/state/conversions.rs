@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use warren_core::assignment::Assignment;
 use warren_core::command::Command;
-use warren_core::id::{RevisionNumber, ServiceId};
+use warren_core::id::{CopyId, RevisionNumber, ServiceId};
 use warren_core::objects::app::AppChange;
 
 /// What has happened to the mounts of each service.
@@ -12,18 +12,24 @@ pub(crate) struct Conversions {
     pub(in crate::world) writes: BTreeMap<ServiceId, u64>,
     /// The revision that converted them last.
     pub(in crate::world) format: BTreeMap<ServiceId, RevisionNumber>,
-    /// Whether the last thing that a user asked for was a rollback.
+    /// What `format` was when each snapshot was taken.
+    pub(in crate::world) saved: BTreeMap<CopyId, BTreeMap<ServiceId, RevisionNumber>>,
+    /// Whether the last thing that a user asked for was a rollback without data.
     pub(in crate::world) is_allowed: bool,
 }
 
 impl Conversions {
     pub(crate) fn note(&mut self, command: &Command) {
         if let Command::RollbackService { .. }
-        | Command::ChangeApp { change: AppChange::Rollback { .. }, .. } = command
+        | Command::ChangeApp { change: AppChange::Rollback { with_data: false, .. }, .. } =
+            command
         {
             self.is_allowed = true;
         } else if let Command::UpdateService { .. }
-        | Command::ChangeApp { change: AppChange::Release { .. }, .. } = command
+        | Command::ChangeApp {
+            change: AppChange::Release { .. } | AppChange::Rollback { .. },
+            ..
+        } = command
         {
             self.is_allowed = false;
         }

@@ -2,6 +2,7 @@
 
 mod attributes;
 mod backups;
+mod releases;
 mod stores;
 
 use anyhow::{Context as _, ensure};

@@ -1,0 +1,71 @@
+//! What commands say about the volumes that a release saves or restores.
+
+use crate::client::{Client, request};
+use crate::error::{Error, Result};
+use crate::output;
+use warren_view::backups::age;
+use warren_wire::v1;
+
+/// Says what a rollback with data would lose, and returns the question to ask.
+pub async fn preview_restore(client: &Client, rollback: &v1::RollbackAppRequest) -> Result<String> {
+    let plan = plan(client, rollback.clone()).await?;
+    for volume in &plan.volumes {
+        let name = &volume.name;
+        match volume.taken_unix_ms {
+            Some(taken) if volume.problem.is_empty() => {
+                output::say(format_args!("{name} returns to its snapshot from {} ago", age(taken)));
+            }
+            Some(_) | None => {
+                output::say(format_args!("{name} stays as it is: {}", volume.problem))
+            }
+        }
+    }
+
+    output::say(
+        "the app won't see what was written since; `warren volume history` will list that data as replaced",
+    );
+    Ok(format!("Stop {}, and return to release {} with this data?", rollback.app, plan.restores()))
+}
+
+/// Adds the way back to the error of a release that may have changed data, if there is one.
+pub(super) async fn with_way_back(
+    client: &Client,
+    app: &str,
+    release: &v1::Release,
+    mut error: Error,
+) -> Error {
+    if release.restores.is_some() || !release.volumes.iter().any(|volume| volume.done) {
+        return error;
+    }
+
+    let rollback =
+        v1::RollbackAppRequest { app: app.to_owned(), with_data: true, ..Default::default() };
+    if plan(client, rollback).await.is_ok() {
+        if !error.hint.is_empty() {
+            error.hint += "; ";
+        }
+        error.hint += &format!(
+            "if the data is damaged, `warren app rollback {app} --with-data` restores its snapshot"
+        );
+    }
+    error
+}
+
+/// `None` until the volume's copy has ended.
+pub(super) fn describe(release: &v1::Release, volume: &v1::ReleaseVolume) -> Option<String> {
+    let v1::ReleaseVolume { name, copy_id, problem, .. } = volume;
+    let verb = if release.restores.is_some() { "restored" } else { "saved" };
+
+    if volume.done {
+        Some(format!("  ✓ {verb} {name}@{copy_id}"))
+    } else if problem.is_empty() {
+        None
+    } else {
+        Some(format!("  warning: {name} wasn't {verb}: {problem}"))
+    }
+}
+
+async fn plan(client: &Client, rollback: v1::RollbackAppRequest) -> Result<v1::Release> {
+    let message = request(v1::RollbackAppRequest { force: true, ..rollback });
+    Ok(client.apps().plan_rollback(message).await?.into_inner().release.unwrap_or_default())
+}
