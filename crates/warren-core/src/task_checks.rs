@@ -2,7 +2,7 @@
 
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
-use crate::rollout::{Kind, Mounts, Rollout};
+use crate::rollout::{Kind, Rollout};
 use crate::smoke::{Outcome, Page, PortRule, SmokeTest, Trial, pages, served_ports};
 use crate::spec::Strategy;
 use crate::timings::Timings;
@@ -138,8 +138,7 @@ impl Service {
         // Failing pages only keep traffic away if another version could take it.
         let replaces_all =
             self.spec.mode.replicas() == Some(1) || rollout.strategy == Strategy::Recreate;
-        let is_only_choice =
-            old.is_none() || (replaces_all && rollout.data.mounts == Mounts::Changed);
+        let is_only_choice = old.is_none() || (replaces_all && rollout.data.forbids_rollback());
         let trial = Trial {
             baseline,
             timeout: timings.smoke,

@@ -87,6 +87,11 @@ pub const RELEASE_ANYWAY: &str = "to release it anyway, repeat the command with 
 /// What a user should know after a rollout has failed, besides the reason.
 pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
     let mut advice = Vec::new();
+    if rollout.data_restored {
+        advice.push(
+            "its data was restored, and `warren volume history` lists what the new image left",
+        );
+    }
     if rollout.has_unwatched_data && rollout.outcome() != RolloutOutcome::Failed {
         advice.push("if the new image migrated a database, that was not undone");
     }

@@ -352,6 +352,9 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         | Transition::SmokeTested { .. }
         | Transition::MigrationEnded
         | Transition::MountsChanged
+        | Transition::SaveMounts
+        | Transition::RestoreMounts
+        | Transition::ForgoUndo
         | Transition::OldTasksCrash
         | Transition::Alert { .. } => return None,
     })

@@ -1,7 +1,7 @@
 //! Transfers: each fills a new copy of some volumes, and then keeps it or switches to it (ADR-048). Nothing is
 //! overwritten, so a transfer that fails changes no data.
 
-use crate::id::{CopyId, NodeId};
+use crate::id::{CopyId, NodeId, RolloutId, ServiceId};
 use crate::objects::actor::Actor;
 use crate::objects::backup::{ResticId, Upload};
 use crate::objects::volume_copy::{DataOwner, EngineVolume, Storage};
@@ -64,6 +64,8 @@ pub struct Transfer {
 pub enum Parent {
     /// The release of an app with this number.
     Release(AppName, u32),
+    /// A rollout with `on_changed_data: restore`.
+    Rollout(ServiceId, RolloutId),
 }
 
 /// What a transfer is for.

@@ -1,8 +1,9 @@
-//! Notices that a new image has changed its mounts.
+//! Notices that a new image has changed its mounts, and saves and restores them on request.
 
 use super::task_view::TaskView;
 use crate::objects::service::Service;
-use crate::rollout::{Mounts, Rollout};
+use crate::objects::task::TaskPhase;
+use crate::rollout::{Mounts, Phase, Rollout, Transition, Undo};
 use crate::state::State;
 
 /// Whether watched mounts have changed, and the rollout doesn't know that yet.
@@ -35,5 +36,55 @@ pub(super) fn sees_change(
         has_changed
             && template.has_image_of(new_template)
             && template.shares_data_with(new_template)
+    })
+}
+
+/// The next step of a rollout's [`Undo`], if one is due.
+pub(super) fn undo_step(
+    state: &State,
+    service: &Service,
+    rollout: &Rollout,
+    tasks: &[TaskView<'_>],
+) -> Option<Transition> {
+    let undo = rollout.data.undo;
+    if matches!(undo, Undo::Off | Undo::Restoring | Undo::Restored) {
+        return None;
+    }
+    if is_undo_unsafe(state, service, rollout, tasks) {
+        return Some(Transition::ForgoUndo);
+    }
+
+    if service.undo_volumes().iter().any(|name| state.transfer_of(name).is_some()) {
+        return None;
+    }
+    if undo == Undo::Wanted {
+        let has_stopped =
+            rollout.phase > Phase::Preparing && !tasks.iter().any(|task| task.is_live());
+        return has_stopped.then_some(Transition::SaveMounts);
+    }
+    (rollout.phase.is_back() && rollout.data.mounts == Mounts::Changed)
+        .then_some(Transition::RestoreMounts)
+}
+
+/// Whether the snapshot has, or would have, other data than what clients have last seen.
+fn is_undo_unsafe(
+    state: &State,
+    service: &Service,
+    rollout: &Rollout,
+    tasks: &[TaskView<'_>],
+) -> bool {
+    if service.spec.mode.replicas() != Some(1) || !state.is_only_writer(service) {
+        return true;
+    }
+    if !rollout.data.can_undo() {
+        // The task of a superseded rollout may have changed the mounts as it stopped.
+        return rollout.phase.is_back() || rollout.data.mounts != Mounts::Watched;
+    }
+
+    // What a task has done out of this leader's sight is unknown.
+    tasks.iter().any(|task| {
+        let is_old = task.revision != rollout.to && task.is_live();
+        let was_lost = task.revision == rollout.to && task.phase == TaskPhase::Lost;
+        task.is_serving() || is_old || was_lost
     })
 }

@@ -36,6 +36,8 @@ pub(super) fn plan<'a>(
     let mut next = if data::sees_change(planner.state, service, rollout, tasks) {
         // Record changed mounts before handling any failure, because they rule out an automatic rollback.
         Next::one(Transition::MountsChanged)
+    } else if let Some(transition) = data::undo_step(planner.state, service, rollout, tasks) {
+        Next::one(transition)
     } else if probation::sees_old_crashes(rollout, tasks) {
         Next::one(Transition::OldTasksCrash)
     } else {

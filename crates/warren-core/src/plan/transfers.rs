@@ -34,6 +34,12 @@ pub(super) fn awaited_data(
         return Some(WaitReason::DataRollback);
     }
 
+    if service.awaits_snapshot(revision)
+        && let Some(name) = service.undo_volumes().pop_first()
+    {
+        return Some(WaitReason::Transfer { name, kind: TransferKind::Snapshot });
+    }
+
     for name in service.revisions.get(&revision)?.template.volumes(slot) {
         if let Some(transfer) = state.transfer_blocking(&name, slot) {
             return Some(WaitReason::Transfer { name, kind: transfer.kind });

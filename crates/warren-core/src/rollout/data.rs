@@ -1,7 +1,8 @@
 //! What a rollout knows about the data that a new image may convert when it first starts (ADR-042).
 
 use super::ReplacementLimits;
-use crate::spec::{OnChangedData, Order, ServiceSpec, Strategy};
+use crate::id::CopyId;
+use crate::spec::{MountKind, OnChangedData, Order, ServiceSpec, Strategy};
 use serde::{Deserialize, Serialize};
 
 /// The data at stake in a rollout. By default, none.
@@ -12,6 +13,26 @@ pub struct DataRisk {
     pub mounts: Mounts,
     /// Whether the new image may convert data that Warren doesn't watch, such as a database's.
     pub is_elsewhere: bool,
+    /// Whether changed mounts can be restored.
+    pub undo: Undo,
+}
+
+/// The way back for a rollout with `on_changed_data: restore` (ADR-050).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Undo {
+    /// There is none: it wasn't asked for, has failed, or would lose writes.
+    #[default]
+    Off,
+    /// The new image waits until the old task has exited, and for a snapshot.
+    Wanted,
+    /// That snapshot is being taken.
+    Saving,
+    /// It has this ID, and no task has served since.
+    Saved(CopyId),
+    /// The rollout has failed, and the snapshot is being restored.
+    Restoring,
+    /// The old image has its data back.
+    Restored,
 }
 
 /// Whether the old image may get a service's mounts back.
@@ -36,6 +57,15 @@ pub struct Migration {
 }
 
 impl DataRisk {
+    /// Whether only a user can bring back the old image.
+    pub(crate) fn forbids_rollback(self) -> bool {
+        self.mounts == Mounts::Changed && !self.can_undo()
+    }
+
+    pub(crate) const fn can_undo(self) -> bool {
+        matches!(self.undo, Undo::Saved(_) | Undo::Restoring)
+    }
+
     /// Whether the new image has any data to convert.
     pub(crate) fn exists(self) -> bool {
         self != Self::default()
@@ -60,6 +90,19 @@ impl ServiceSpec {
         };
         stops_first
             && self.template.writes_data()
-            && self.update.on_changed_data == OnChangedData::Pause
+            && self.update.on_changed_data != OnChangedData::Rollback
+    }
+
+    /// Whether it asks for its data back after a failed update, and one snapshot between two tasks would have it all.
+    #[must_use]
+    pub fn restores_mounts(&self) -> bool {
+        let mut written = self.template.mounts.iter().filter(|mount| mount.holds_data());
+        self.update.on_changed_data == OnChangedData::Restore
+            && self.guards_mounts()
+            && self.mode.replicas() == Some(1)
+            && self.template.pre_start.is_empty()
+            && written.all(|mount| {
+                !matches!(mount.kind, MountKind::Bind(_)) && mount.driver_opts.is_empty()
+            })
     }
 }

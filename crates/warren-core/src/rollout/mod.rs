@@ -42,7 +42,7 @@ mod wait;
 
 pub use analysis::unanalysed;
 pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_steps};
-pub use data::{DataRisk, Migration, Mounts};
+pub use data::{DataRisk, Migration, Mounts, Undo};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, PreStart, RevisionTasks};
 pub(crate) use failure::has_failed;

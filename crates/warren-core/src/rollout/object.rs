@@ -1,7 +1,7 @@
 //! The replicated record of a rollout.
 
 use super::{
-    Back, DataRisk, Evidence, Kind, Mounts, Outcome, Pause, Phase, RolloutEvent, TIMELINE_KEPT,
+    Back, DataRisk, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, TIMELINE_KEPT,
     TimelineEntry, Trigger,
 };
 use crate::analysis::checks::Tallies;
@@ -251,7 +251,7 @@ impl Rollout {
     pub fn is_held_for_data(&self) -> bool {
         let is_paused = self.pauses.contains_key(&Pause::ChangedData)
             || self.pauses.contains_key(&Pause::Migration);
-        let is_stalled = self.phase.is_back() && self.data.mounts == Mounts::Changed;
+        let is_stalled = self.phase.is_back() && self.data.forbids_rollback();
         self.end.is_none() && (is_paused || is_stalled)
     }
 

@@ -105,7 +105,7 @@ pub enum Trigger {
     Deadline,
     /// A hook refused, or did not respond.
     Hook,
-    /// A `pre_start` step didn't succeed.
+    /// A `pre_start` step didn't succeed, or the snapshot of `on_changed_data: restore`.
     PreStart,
     /// The error rate was too high.
     ErrorRate,

@@ -82,6 +82,10 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 
 /// The mounts were unchanged when the rollback began, but the new task wrote to them before it exited.
 fn stall_for_data(rollout: &Rollout) -> Next {
+    if rollout.data.can_undo() {
+        return Next::default().wait(RolloutWait::Restoring);
+    }
+
     if rollout.phase == Phase::RollingBack {
         return Next::one(Transition::Enter(Phase::RollbackStalled));
     }

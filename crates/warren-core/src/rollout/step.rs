@@ -3,8 +3,8 @@
 use super::analysis::await_old_requests;
 use super::gate::{self, Gate};
 use super::{
-    Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
-    Transition, Trigger, blue_green, canary, ceiling, failure, rollback, rolling, traffic_split,
+    Back, Facts, Kind, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal, Transition,
+    Trigger, blue_green, canary, ceiling, failure, rollback, rolling, traffic_split,
 };
 use crate::id::RevisionNumber;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
@@ -143,7 +143,7 @@ fn respond(
         // One replica may have failed because another holds the migration's lock.
         _ if facts.migration.is_some() => None,
         _ if rollout.is_paused_by_failure() => None,
-        _ if rollout.data.mounts == Mounts::Changed => {
+        _ if rollout.data.forbids_rollback() => {
             Some(Transition::Pause { pause: Pause::ChangedData, reason })
         }
         FailureAction::Rollback => {

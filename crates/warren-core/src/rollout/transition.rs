@@ -62,6 +62,12 @@ pub enum Transition {
     MigrationEnded,
     /// Record that the new image has changed its mounts.
     MountsChanged,
+    /// Start the snapshot between the old task and the new one.
+    SaveMounts,
+    /// Start to restore that snapshot.
+    RestoreMounts,
+    /// Give up on restoring it.
+    ForgoUndo,
     /// Create the run of the `pre_start` step with this index.
     PreStart(u32),
     /// Call the hooks of a gate.

@@ -12,6 +12,8 @@ use std::time::Duration;
 /// What a rollout waits for. `rollout status` prints its text form.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RolloutWait {
+    /// The old revision's data is being restored.
+    Restoring,
     /// The end of a freeze.
     Frozen {
         /// Who created the freeze.
@@ -237,6 +239,7 @@ impl fmt::Display for RolloutWait {
                 f,
                 "it has failed ({why}) but continues, because of its failure_action: roll back with `warren service rollback`"
             ),
+            Self::Restoring => f.write_str("restoring the data from before the update"),
             Self::Stalled { why } => write!(f, "needs your attention: {why}"),
         }
     }
@@ -285,7 +288,8 @@ impl RolloutWait {
             | Self::Probation { .. }
             | Self::Doubt { .. }
             | Self::Leaving { .. }
-            | Self::NextCut { .. } => None,
+            | Self::NextCut { .. }
+            | Self::Restoring => None,
         }
     }
 
@@ -316,7 +320,8 @@ impl RolloutWait {
             | Self::Metrics { .. }
             | Self::Leaving { .. }
             | Self::Failed { .. }
-            | Self::Stalled { .. } => None,
+            | Self::Stalled { .. }
+            | Self::Restoring => None,
         }
     }
 }

@@ -67,6 +67,8 @@ pub enum OnChangedData {
     Pause,
     /// The old image starts on the changed data.
     Rollback,
+    /// The old image gets a snapshot of its own data, if the new one never got traffic. Otherwise, as with `Pause`.
+    Restore,
 }
 
 /// The update settings of a service.
@@ -104,8 +106,8 @@ pub struct UpdateSettings {
     /// to 6 more paths that must work, as in `/login /cart`. By default `on`.
     #[serde(skip_serializing_if = "is_unset")]
     pub smoke: Smoke,
-    /// What a stop-first rollout does if a new image fails after changing the data in its mounts: `pause`, or
-    /// `rollback` if the old image can use that data. By default `pause`.
+    /// What a stop-first rollout does if a new image fails after changing the data in its mounts: `pause`, `rollback`
+    /// if the old image can use that data, or `restore` to bring back a snapshot. By default `pause`.
     #[serde(skip_serializing_if = "is_unset")]
     pub on_changed_data: OnChangedData,
     /// The fraction of tasks that may fail, such as `0.25` or `25%`, rounded down. At 10%, none may fail in a service

@@ -6,7 +6,7 @@ use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::app::{Progress, Release, Step};
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::Task;
-use crate::rollout::{DataRisk, Kind, Mounts, Pause, Phase, RolloutEvent};
+use crate::rollout::{DataRisk, Kind, Mounts, Pause, Phase, RolloutEvent, Undo};
 use crate::spec::{AppName, Mode, OnChangedData, ServiceSpec, Template};
 
 /// Words in the names of environment variables that suggest a database, which may be outside the cluster.
@@ -52,7 +52,7 @@ impl State {
 
         let spec = ServiceSpec { template: new.clone(), ..service.spec.clone() };
         let mounts = if (service.has_changed_mounts() || self.is_converted_by_job(service))
-            && spec.update.on_changed_data == OnChangedData::Pause
+            && spec.update.on_changed_data != OnChangedData::Rollback
         {
             Mounts::Changed
         } else if spec.guards_mounts() && old.shares_data_with(new) {
@@ -62,8 +62,10 @@ impl State {
         };
 
         let has_unwatched_mounts = mounts == Mounts::Unguarded && old.shares_data_with(new);
+        let is_restorable = mounts == Mounts::Watched && spec.restores_mounts();
         Some(DataRisk {
             mounts,
+            undo: if is_restorable { Undo::Wanted } else { Undo::Off },
             is_elsewhere: has_unwatched_mounts || self.may_use_database(service, new),
         })
     }
@@ -155,6 +157,7 @@ impl State {
 
         self.edit_rollout(id, |rollout| {
             rollout.data.mounts = Mounts::Unguarded;
+            rollout.data.undo = Undo::Off;
             rollout.seq += 1;
         });
         self.enter_phase(now, id, Phase::RollingBack);

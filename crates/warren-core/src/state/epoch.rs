@@ -62,7 +62,7 @@ impl State {
         self.stored.traffic_epoch = next_epoch_start(self.stored.traffic_epoch);
         // Otherwise, machines could join with a token that was revoked after the backup.
         self.stored.join_tokens.clear();
-        self.keep_all_copies();
+        self.keep_all_copies(now);
 
         let ids: Vec<NodeId> = self.nodes().map(|node| node.id).collect();
         for id in ids {

@@ -50,6 +50,7 @@ mod stored;
 mod stranded;
 mod tasks;
 mod transfers;
+mod undo;
 mod virtual_addresses;
 mod volumes;
 

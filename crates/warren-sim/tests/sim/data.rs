@@ -8,6 +8,7 @@ use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::app::{AppChange, Condition, DataProgress, Outcome};
 use warren_core::objects::service::Service;
+use warren_core::objects::volume_copy::CopyCause;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
 
@@ -102,9 +103,10 @@ fn good_version_ends_up_serving_from_any_state() {
     ];
     let worker = json!({ "name": "worker", "image": "shop" });
 
-    for seed in 1..=60 {
+    for seed in 1..=120 {
         let mut rng = SplitMix::new(seed);
-        let manifests = [web(pick(&mut rng, &["start", "stop", "never"])), worker.clone()];
+        let moment = pick(&mut rng, &["start", "stop", "never"]);
+        let manifests = [if seed <= 60 { web(moment) } else { restoring(moment) }, worker.clone()];
         let mut cluster = updating(&manifests, pick(&mut rng, &behaviours), seed);
         cluster.set_behaviour(RevisionNumber(3), pick(&mut rng, &behaviours));
         for round in 0..6 {
@@ -280,4 +282,39 @@ fn failed_snapshot_only_stops_a_release_that_requires_it() {
         );
         cluster.request(rollback_with_data()).unwrap_err();
     }
+}
+
+fn restoring(converts_at: &str) -> Value {
+    let mut manifest = web(converts_at);
+    manifest["update"] = json!({ "on_changed_data": "restore" });
+    manifest
+}
+
+#[test]
+fn version_that_never_serves_is_undone_with_its_data() {
+    let early_crash = Behaviour::Crash { after: std::time::Duration::from_millis(1) };
+    for (moment, how) in [("start", early_crash), ("stop", Behaviour::NeverReady)] {
+        let mut cluster = updating(&[restoring(moment)], how, 1);
+        assert_eq!(finish(&mut cluster), Outcome::RolledBack, "{moment}");
+        assert!(serves_first_version(&cluster), "{moment}");
+        assert!(cluster.state().copies().any(|copy| copy.cause == CopyCause::Replaced), "{moment}");
+    }
+}
+
+#[test]
+fn version_that_has_served_keeps_its_data() {
+    let mut cluster = updating(&[restoring("start")], Behaviour::Crash { after: secs(6) }, 1);
+    cluster.advance(secs(300));
+    assert!(is_held(&cluster));
+    assert!(cluster.state().copies().all(|copy| copy.cause != CopyCause::Replaced));
+}
+
+#[test]
+fn new_image_does_not_start_without_the_snapshot_that_would_undo_it() {
+    let mut manifest = restoring("start");
+    manifest["mounts"][0]["volume"] = json!("huge");
+
+    let mut cluster = updating(&[manifest], Behaviour::Healthy, 1);
+    assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+    assert!(serves_first_version(&cluster));
 }

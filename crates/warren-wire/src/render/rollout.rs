@@ -15,7 +15,7 @@ use warren_core::observed::Observed;
 use warren_core::report::WaitReason;
 use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
-    RolloutWait, Standing, paused, unanalysed,
+    RolloutWait, Standing, Undo, paused, unanalysed,
 };
 use warren_core::spec::{FailureAction, Mode, Step};
 use warren_core::time::{ClusterTime, millis};
@@ -145,6 +145,7 @@ impl Sources<'_> {
             smoke_problem: self.smoke_problem(service, rollout).unwrap_or_default(),
             may_be_migrating: is_live && self.state.may_be_migrating(service),
             has_unwatched_data: rollout.data.is_elsewhere,
+            data_restored: rollout.data.undo == Undo::Restored,
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             probation: self.probation(rollout),
             metrics: metrics(service, rollout),

@@ -8,6 +8,8 @@ use warren_core::spec::{ALL_VARIABLES, FileRef, Mode, Order, ServiceSpec};
 use warren_wire::v1::{self, PlannedAction};
 
 const DATA_GUARD_NOTE: &str = "only rolls back by itself while its data is unchanged";
+const DATA_RESTORE_NOTE: &str =
+    "gets its data back if it fails before it serves, unless another service writes there too";
 
 /// One service in the plan.
 struct Entry {
@@ -105,7 +107,9 @@ fn update_details(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>> {
         if old.template.image == new.template.image {
             details.push(format!("new image for {}", new.template.image));
         }
-        if new.mode != Mode::Job && new.guards_mounts() {
+        if new.restores_mounts() {
+            details.push(DATA_RESTORE_NOTE.to_owned());
+        } else if new.mode != Mode::Job && new.guards_mounts() {
             details.push(DATA_GUARD_NOTE.to_owned());
         }
     }

@@ -70,6 +70,11 @@ impl ReleasePlanner<'_, '_> {
         let Some(service) = self.service(step).filter(|service| !service.deleting) else {
             return Some(Transition::Step(index, Progress::Reverted));
         };
+        if let Some(name) = self.restoring_service() {
+            return self
+                .wait(step, format!("waiting until {name} has started, or has its data back"));
+        }
+
         if step.progress == Progress::Reverting {
             return Self::check_revert(index, step, &service);
         }
@@ -177,6 +182,19 @@ impl ReleasePlanner<'_, '_> {
             && service.spec.mode != Mode::Job
             && (service.is_settled() || self.tasks(service).iter().any(has_started));
         step.changes_image_of_data() && has_run && !is_blamed && !may_return
+    }
+
+    /// A service with changed mounts that Warren may yet restore. That decides what the release has to keep.
+    fn restoring_service(&self) -> Option<ServiceName> {
+        let mut services = self.release.steps.iter().filter_map(|step| self.service(step));
+        let restoring = services.find(|service| {
+            let may_restore = service
+                .rollout
+                .as_ref()
+                .is_some_and(|rollout| rollout.data.can_undo() && rollout.pauses.is_empty());
+            may_restore && service.has_changed_mounts()
+        })?;
+        Some(restoring.spec.name.clone())
     }
 
     /// A service with the step's new image that may be migrating, within its deadline. It may be the step's own.

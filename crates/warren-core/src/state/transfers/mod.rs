@@ -355,7 +355,7 @@ impl State {
     fn end_transfer(&mut self, now: Now, transfer: &mut Transfer, phase: TransferPhase) {
         transfer.phase = phase;
         transfer.since = now.at;
-        self.report_to_parent(transfer);
+        self.report_to_parent(now, transfer);
 
         for name in transfer.volumes() {
             let has_failed =

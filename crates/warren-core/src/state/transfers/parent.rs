@@ -6,6 +6,7 @@ use crate::objects::app::{DataProgress, Release};
 use crate::objects::service::Actor;
 use crate::objects::task::Task;
 use crate::objects::transfer::{Parent, Transfer, TransferKind, TransferPhase, TransferRequest};
+use crate::rollout::Undo;
 use crate::state::{Now, State};
 use std::sync::Arc;
 
@@ -34,6 +35,12 @@ impl State {
     pub(crate) fn check_parent(&self, transfer: &Transfer) -> Result<(), String> {
         let is_wanted = match &transfer.parent {
             None => true,
+            Some(Parent::Rollout(service, id)) => {
+                let rollout = self.service(*service).and_then(|service| service.rollout.as_ref());
+                rollout.is_some_and(|rollout| {
+                    rollout.id == *id && matches!(rollout.data.undo, Undo::Saving | Undo::Restoring)
+                })
+            }
             Some(Parent::Release(..)) => self.parent_release(transfer).is_some_and(|release| {
                 !release.data.values().any(|step| {
                     step.is_required && matches!(step.progress, DataProgress::Skipped(_))
@@ -64,9 +71,14 @@ impl State {
     }
 
     /// Records the end of a transfer where it's awaited.
-    pub(in crate::state) fn report_to_parent(&mut self, transfer: &Transfer) {
+    pub(in crate::state) fn report_to_parent(&mut self, now: Now, transfer: &Transfer) {
         match &transfer.parent {
             None => return,
+            Some(Parent::Rollout(service, _)) => {
+                if self.check_parent(transfer).is_ok() {
+                    self.record_undo(now, *service, transfer);
+                }
+            }
             Some(Parent::Release(app, _)) => self.record_release_data(app, transfer),
         }
 

@@ -194,7 +194,8 @@ fn forgotten_data_only_returns_by_adoption() {
 fn restored_cluster_deletes_no_copy_that_may_have_become_current() {
     let mut site = Site::new();
     site.start_move();
-    site.feed.state.keep_all_copies();
+    let state = &mut site.feed.state;
+    state.keep_all_copies(Now { index: state.applied(), at: state.time(), wall: WallTime(0) });
     assert_eq!(site.feed.state.active_transfers().count(), 0);
     assert_eq!(site.feed.state.copies().count(), 0);
 }

@@ -172,17 +172,16 @@ impl State {
 
     /// Calls off all deletions when the cluster continues from an old state. A copy that was incomplete then may have
     /// become current since, and a name that was being deleted may have been used again.
-    pub(in crate::state) fn keep_all_copies(&mut self) {
+    pub(in crate::state) fn keep_all_copies(&mut self, now: Now) {
         for transfer in std::mem::take(&mut self.stored.transfers)
             .values()
             .filter(|transfer| transfer.is_active())
         {
             let failure = "the cluster was restored".to_owned();
-            self.report_to_parent(&Transfer {
-                phase: TransferPhase::Failed,
-                failure,
-                ..Transfer::clone(transfer)
-            });
+            self.report_to_parent(
+                now,
+                &Transfer { phase: TransferPhase::Failed, failure, ..Transfer::clone(transfer) },
+            );
         }
 
         let names: Vec<_> = self.stored.copies.keys().cloned().collect();

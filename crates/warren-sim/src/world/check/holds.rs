@@ -186,6 +186,9 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::SmokeTested { .. }
         | Transition::MigrationEnded
         | Transition::MountsChanged
+        | Transition::SaveMounts
+        | Transition::RestoreMounts
+        | Transition::ForgoUndo
         | Transition::Revoke { .. }
         | Transition::FinishInDoubt { .. }
         | Transition::OldTasksCrash

@@ -1,6 +1,8 @@
 //! Releases that ruin their data, and the ways back.
 
 use super::{COMPOSE, Shop};
+use crate::apps::fleet_with;
+use crate::apps::project::Project;
 use anyhow::{Context as _, ensure};
 use warren_test::testbed;
 
@@ -40,6 +42,55 @@ async fn rollback_with_data_undoes_a_migration_that_drops_a_table() {
         shop.run(&format!("{way_back} --yes")).await?;
         ensure!(shop.order_count().await? == 2);
         Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+/// Version 1 adds a note as it starts and as it stops, and shows their number. Version 2 drops them, and crashes.
+const NOTES: &str = r"
+name: notes
+services:
+  web:
+    image: stores:${TAG}
+    ports: ['8000:8000']
+    volumes: ['data:/data']
+    x-warren: {update: {on_changed_data: restore}}
+    entrypoint:
+      - python3
+      - -c
+      - |
+        import os, signal, sqlite3, sys, wsgiref.simple_server
+        db = sqlite3.connect('/data/notes.db', isolation_level=None)
+        if os.environ['VERSION'] == 'v2':
+            db.execute('drop table if exists notes')
+            sys.exit('the upgrade has failed')
+        db.executescript('create table if not exists notes (n); insert into notes values (1)')
+        signal.signal(signal.SIGTERM, lambda *_: (db.execute('insert into notes values (2)'), os._exit(0)))
+        def count(request, start):
+            start('200 OK', [])
+            return [b'%d notes' % db.execute('select count(*) from notes').fetchone()]
+        wsgiref.simple_server.make_server('', 8000, count).serve_forever()
+volumes:
+  data: {}
+";
+
+#[tokio::test]
+async fn upgrade_that_ruins_its_sqlite_database_is_undone() {
+    let test = concat!(module_path!(), "::upgrade_that_ruins_its_sqlite_database_is_undone");
+    let run = async {
+        let fleet = fleet_with(1, &["stores:v1", "stores:v2"]).await?;
+        let project = Project::new(&fleet, &[("compose.yaml", NOTES)])?;
+        project.expect(0, "export TAG=v1; warren deploy").await?;
+
+        project.says(6, "export TAG=v2; warren deploy", "its data was restored").await?;
+        project
+            .says(
+                0,
+                &format!("curl -s --noproxy '*' --retry 20 {}", fleet.node(0).published(8000)),
+                "3 notes",
+            )
+            .await?;
+        project.says(0, "warren volume history notes_data", "replaced").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
