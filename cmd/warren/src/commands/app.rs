@@ -319,7 +319,7 @@ impl Run for Rm {
     }
 }
 
-async fn await_deletion(client: &Client, service: &str, wait: &WaitArgs) -> Result {
+pub async fn await_deletion(client: &Client, service: &str, wait: &WaitArgs) -> Result {
     match progress::wait(client, service, Goal::Gone, wait).await {
         Err(error) if error.exit == Exit::NotFound as u8 => Ok(()),
         result => result,

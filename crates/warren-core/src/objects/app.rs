@@ -60,6 +60,9 @@ pub struct Member {
     /// The dependencies whose update restarts it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restarts_with: Vec<ServiceName>,
+    /// The hostname that it had under Compose, unless its file has one. RabbitMQ and others file their data under it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_hostname: Option<String>,
 }
 
 /// When a dependency counts.
@@ -411,6 +414,7 @@ impl Member {
             restarts_with: Vec::new(),
             optional: Vec::new(),
             home: None,
+            adopted_hostname: None,
             added_routes: Vec::new(),
         }
     }

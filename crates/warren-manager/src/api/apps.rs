@@ -226,7 +226,9 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         );
     }
 
-    let created_volumes = state.volumes().filter(|volume| before.volume(&volume.name).is_none());
+    let created_volumes = state
+        .volumes()
+        .filter(|volume| before.volume(&volume.name).is_none() && volume.used.is_none());
     let new_volumes = created_volumes
         .filter_map(|volume| Some((volume.name.to_string(), state.host(volume.node?))));
 

@@ -96,8 +96,8 @@ fn advice_on_data(node: &str, found: &str) -> String {
              `warren volume create {name} --node {node} --adopt`"
         ),
         None => format!(
-            "{node} still has the {found} of this project, with data. Move anything that's in an \
-             anonymous volume into a named one, then run `docker compose down` there"
+            "{node} still has the {found} of this project, with data. To take the project over, run \
+             `sudo warren deploy --adopt` in its directory there. To do without its containers, run `docker compose down`"
         ),
     }
 }

@@ -6,6 +6,7 @@
 
 mod actor;
 mod admission;
+mod adoption;
 mod analysis_templates;
 mod app_node;
 mod apps;

@@ -4,7 +4,7 @@ use super::admission::Origin;
 use super::app_node::pin_to_node;
 use super::services::check_capabilities;
 use super::update::safety_checks;
-use super::{Api, dashboard, files, scoped, update};
+use super::{Api, adoption, dashboard, files, scoped, update};
 use crate::access::Principal;
 use crate::sources::SourceCommit;
 use crate::wall_clock::wall_now;
@@ -37,7 +37,7 @@ const EXTERNAL_VOLUMES_MAX: usize = 100;
 /// A release that the cluster would accept.
 pub(super) struct Prepared {
     pub(super) app: AppName,
-    /// The commands that store new files.
+    /// The commands that store new files, and adopt volumes.
     pub(super) uploads: Vec<Command>,
     pub(super) release: Command,
     /// The state before them.
@@ -80,7 +80,12 @@ impl Api {
             }
         }
 
+        if let Some(adoption) = &request.adoption {
+            uploads.extend(adoption::stage_volumes(&mut state, principal, &app, adoption)?);
+        }
+
         let mut members = parse_members(&request.members, &versions)?;
+        adoption::keep_hostnames(&state, &app, request.adoption.as_ref(), &mut members)?;
         if commit.is_some() {
             for member in &mut members {
                 keep_pins(&state, &mut member.spec);
@@ -100,13 +105,11 @@ impl Api {
         }
 
         if let Some(once) = &request.once {
-            for Member { spec, .. } in &mut members {
-                let checks = safety_checks(spec, once).map_err(|error| error.within("once"))?;
-                spec.update.once = Some(checks);
-            }
+            override_checks(&mut members, once)?;
         }
 
-        let warnings = self.check_data(principal, &state, &app, &request.project, &members).await?;
+        let project = if request.adoption.is_some() { "" } else { &request.project };
+        let warnings = self.check_data(principal, &state, &app, project, &members).await?;
         choose_homes(&state, snapshot.sources().observed, &mut members);
 
         let name = app.clone();
@@ -351,6 +354,14 @@ impl Api {
     }
 }
 
+fn override_checks(members: &mut [Member], once: &v1::SafetyChecks) -> Result<(), ApiError> {
+    for Member { spec, .. } in members {
+        let checks = safety_checks(spec, once).map_err(|error| error.within("once"))?;
+        spec.update.once = Some(checks);
+    }
+    Ok(())
+}
+
 /// Checks the request's limits and the caller's scope, and returns the app's name.
 fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<AppName, ApiError> {
     let app: AppName = text("app", &request.app)?;
@@ -433,6 +444,7 @@ fn parse_member(
         optional: parse_list("optional", &member.optional, MEMBERS_MAX)?,
         restarts_with: parse_list("restarts_with", &member.restarts_with, MEMBERS_MAX)?,
         home: None,
+        adopted_hostname: None,
         runs: member.runs,
         keeps_replicas: given.replicas.is_none(),
     })

@@ -18,9 +18,7 @@ impl Sources<'_> {
             Some(format!("{}.{}", service.spec.name, task.slot))
         });
         let size = volume.size;
-        let app = volume.app.as_ref().or_else(|| {
-            self.state.services_with(&volume.name).find_map(|service| service.app.as_ref())
-        });
+        let app = self.state.app_of(volume);
 
         v1::Volume {
             name: volume.name.to_string(),

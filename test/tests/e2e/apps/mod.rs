@@ -1,5 +1,6 @@
 //! Third-party software, run the way people run it.
 
+mod adopt;
 mod bucket;
 mod compose;
 mod copies;

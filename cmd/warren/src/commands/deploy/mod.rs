@@ -1,9 +1,11 @@
 //! `warren deploy`
 
+mod adopt;
 mod plan;
 
 pub use plan::page;
 
+use self::adopt::Adoption;
 use crate::client::{Client, ClientArgs, change, read_spec};
 use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
@@ -53,6 +55,10 @@ pub struct Deploy {
     /// manager that the app is to stay on
     #[arg(long, conflicts_with = "on")]
     in_place: bool,
+    /// Take over the project that Compose runs on this manager, with its data, images and hostnames. If it doesn't come
+    /// up, it's given back
+    #[arg(long, conflicts_with_all = ["on", "detach"])]
+    adopt: bool,
     /// Route a hostname to a service, in later releases too, with the options of `service create --route` (repeatable)
     #[arg(long = "route", value_name = "SERVICE=HOST", value_parser = route)]
     routes: Vec<(String, String)>,
@@ -71,7 +77,7 @@ pub struct Deploy {
     /// For this release only: what to do when a rollout fails [default: rollback]
     #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
     failure_action: Option<FailureAction>,
-    /// Don't ask before interrupting a possible migration, or starting a service without its data
+    /// Don't ask before stopping Compose, interrupting a possible migration, or starting a service without its data
     #[arg(long, short)]
     yes: bool,
     /// Reason to record in the history
@@ -92,6 +98,7 @@ struct PreparedRelease {
     client: Client,
     request: v1::ReleaseRequest,
     notes: Vec<Note>,
+    adoption: Option<Adoption>,
 }
 
 /// A note from the conversion of a compose project.
@@ -110,7 +117,7 @@ fn route(text: &str) -> Result<(String, String), String> {
 
 impl Run for Deploy {
     async fn run(self, client: &ClientArgs) -> Result {
-        let PreparedRelease { client, request, notes } = self.prepare(client).await?;
+        let PreparedRelease { client, request, notes, adoption } = self.prepare(client).await?;
         let app = request.app.clone();
 
         let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
@@ -132,6 +139,9 @@ impl Run for Deploy {
 
         if self.dry_run {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };
+        }
+        if let Some(adoption) = adoption {
+            return Box::pin(adoption.hand_over(&client, request, &self.wait, self.yes)).await;
         }
         if is_up_to_date {
             if self.wait.wait_probation {
@@ -156,14 +166,21 @@ impl Deploy {
     async fn prepare(&self, client: &ClientArgs) -> Result<PreparedRelease> {
         let node_id = self.node(client)?;
         let mut prepared = match &self.files[..] {
-            [directory] if directory.is_dir() => {
+            [directory] if directory.is_dir() && !self.adopt => {
                 let request = self.read_manifests(directory)?;
-                PreparedRelease { client: client.connect().await?, request, notes: Vec::new() }
+                PreparedRelease {
+                    client: client.connect().await?,
+                    request,
+                    notes: Vec::new(),
+                    adoption: None,
+                }
             }
             _ => Box::pin(self.prepare_compose(client)).await?,
         };
 
-        prepared.request.node_id = node_id;
+        if !node_id.is_empty() {
+            prepared.request.node_id = node_id;
+        }
         prepared.request.reason = self.reason.clone().unwrap_or_default();
         prepared.request.once = self.overrides();
         prepared.request.prune = self.prune;
@@ -201,14 +218,11 @@ impl Deploy {
 
     /// The node that the app is to be tied to. Empty if that stays as it is.
     fn node(&self, client: &ClientArgs) -> Result<String> {
-        if !self.in_place {
-            return Ok(self.on.clone().unwrap_or_default());
+        if self.in_place {
+            this_node(client, "--in-place")
+        } else {
+            Ok(self.on.clone().unwrap_or_default())
         }
-        let Some(id) = client.local_node()? else {
-            return Err(Error::usage("--in-place only works on a manager itself, without a login")
-                .hint("copy the project there, and run `sudo warren deploy --in-place` in its directory"));
-        };
-        Ok(format!("id:{id}"))
     }
 
     /// The safety checks that flags override for this release only.
@@ -281,7 +295,7 @@ impl Deploy {
                 images,
                 routes: &self.routes,
                 ignored: &self.ignored,
-                in_place: self.in_place,
+                in_place: self.in_place || self.adopt,
                 deployed: &deployed,
                 unset_replicas: UnsetReplicas::Keep,
             };
@@ -295,20 +309,39 @@ impl Deploy {
             output::say(format_args!("warning: {warning}"));
         }
 
-        let client = connection?;
-        if !draft.left_behind.is_empty() {
-            output::say(format_args!(
-                "The files in {} aren't copied into the new volumes.",
-                draft.left_behind.join(", ")
-            ));
-            confirm(self.yes || self.dry_run, "Start without that data?")?;
+        let mut adoption = None;
+        if self.adopt {
+            adoption =
+                Some(Adoption::find(this_node(client, "--adopt")?, &loaded.name, &draft).await?);
         }
 
         // Convert again once the images exist, this time with their configs.
-        project::build(&client, &draft).await?;
-        let images = project::inspect(&client, &draft).await?;
-        let Release { plan, request } = convert(&images)?;
-        Ok(PreparedRelease { client, request, notes: conversion_notes(&plan) })
+        let client = connection?;
+        let images = match &mut adoption {
+            Some(adoption) => adoption.provide_images(&client, &draft).await?,
+            None => {
+                self.confirm_empty_volumes(&draft)?;
+                project::build(&client, &draft).await?;
+                project::inspect(&client, &draft).await?
+            }
+        };
+
+        let Release { plan, mut request } = convert(&images)?;
+        if let Some(adoption) = &mut adoption {
+            adoption.adapt(&plan, &mut request).await?;
+        }
+        Ok(PreparedRelease { client, request, notes: conversion_notes(&plan), adoption })
+    }
+
+    fn confirm_empty_volumes(&self, plan: &Plan) -> Result {
+        if plan.left_behind.is_empty() {
+            return Ok(());
+        }
+        output::say(format_args!(
+            "The files in {} aren't copied into the new volumes.",
+            plan.left_behind.join(", ")
+        ));
+        confirm(self.yes || self.dry_run, "Start without that data?")
     }
 
     /// The services of a directory of manifests keep their names and networks.
@@ -335,6 +368,18 @@ impl Deploy {
         let app = warren_compose::app_name(self.app.as_deref().unwrap_or(&default_name));
         Ok(v1::ReleaseRequest { app, members, ..Default::default() })
     }
+}
+
+/// This machine, as requests name it. `flag` needs it to be a manager.
+fn this_node(client: &ClientArgs, flag: &str) -> Result<String> {
+    let Some(id) = client.local_node()? else {
+        let hint = format!("run `sudo warren deploy {flag}` there, in the project's directory");
+        return Err(Error::usage(format!(
+            "{flag} only works on a manager itself, without a login"
+        ))
+        .hint(hint));
+    };
+    Ok(format!("id:{id}"))
 }
 
 /// Attributes each note to the service that its compose key belongs to.

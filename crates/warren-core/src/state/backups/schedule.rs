@@ -140,9 +140,10 @@ impl State {
             |volume: &Volume| self.backup_settings(volume).map(|settings| settings.schedule);
 
         let mut group = self.linked_volumes(&first.name);
-        if first.app.is_some() && !has_failed(first) {
+        let app = self.app_of(first);
+        if app.is_some() && !has_failed(first) {
             for other in self.volumes() {
-                let is_sibling = other.app == first.app && other.node == first.node;
+                let is_sibling = other.node == first.node && self.app_of(other) == app;
                 if is_sibling && !has_failed(other) && schedule(other) == schedule(first) {
                     group.extend(self.linked_volumes(&other.name));
                 }

@@ -2,7 +2,7 @@
 
 use crate::objects::service::Service;
 use crate::objects::volume::Volume;
-use crate::spec::{VolumeName, VolumeSettings};
+use crate::spec::{AppName, VolumeName, VolumeSettings};
 use crate::state::State;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +42,15 @@ impl State {
         } else {
             Ok(())
         }
+    }
+
+    /// The app that owns a volume or, as for an adopted one, that mounts it.
+    #[must_use]
+    pub fn app_of<'s>(&'s self, volume: &'s Volume) -> Option<&'s AppName> {
+        volume
+            .app
+            .as_ref()
+            .or_else(|| self.services_with(&volume.name).find_map(|service| service.app.as_ref()))
     }
 
     /// The services whose specs mount a volume.
