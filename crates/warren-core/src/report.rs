@@ -245,6 +245,9 @@ pub enum WaitReason {
     },
 }
 
+const DATA_ROLLBACK: &str = "this version must not start on the older data that `warren app rollback --with-data` \
+    restores. If that has failed, run it again, or deploy";
+
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -253,7 +256,7 @@ impl fmt::Display for WaitReason {
                 write!(f, "volume {name} is on {node}{}", at_volume(name, node, obstacle))
             }
             Self::MissingVolume { location, node } => f.write_str(&restore_advice(location, node)),
-            Self::DataRollback => f.write_str("it's stopped while its app's data is rolled back"),
+            Self::DataRollback => f.write_str(DATA_ROLLBACK),
             Self::Transfer { name, kind } => write!(f, "waiting for the {kind} of volume {name}"),
             Self::BackOff { failures, last } => {
                 let times = counted(*failures, "time");

@@ -116,6 +116,14 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
         }
         ReleaseStatus::RolledBack => Err(rollback_error("was rolled back")),
         ReleaseStatus::PartlyRolledBack => Err(rollback_error("was partly rolled back")),
+        ReleaseStatus::Failed if release.restores.is_some() && !release.volumes.is_empty() => {
+            let hint = if release.volumes.iter().any(|volume| volume.done) {
+                "data was restored, so the newer versions stay stopped: run this again, or deploy"
+            } else {
+                "no data was changed"
+            };
+            Err(release_error(Exit::Failed, "has stopped").hint(hint))
+        }
         ReleaseStatus::Failed => {
             let hint = format!(
                 "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"

@@ -4,6 +4,7 @@ use super::task_view::TaskView;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::rollout::{Mounts, Phase, Rollout, Transition, Undo};
+use crate::spec::VolumeName;
 use crate::state::State;
 
 /// Whether watched mounts have changed, and the rollout doesn't know that yet.
@@ -47,20 +48,23 @@ pub(super) fn undo_step(
     tasks: &[TaskView<'_>],
 ) -> Option<Transition> {
     let undo = rollout.data.undo;
-    if matches!(undo, Undo::Off | Undo::Restoring | Undo::Restored) {
+    if matches!(undo, Undo::Off | Undo::Restoring(_) | Undo::Restored) {
         return None;
     }
     if is_undo_unsafe(state, service, rollout, tasks) {
         return Some(Transition::ForgoUndo);
     }
 
-    if service.undo_volumes().iter().any(|name| state.transfer_of(name).is_some()) {
+    let is_free = |name: &VolumeName| {
+        let home = state.volume(name).and_then(|volume| volume.node);
+        state.transfer_of(name).is_none() && home.is_none_or(|node| state.is_up(node))
+    };
+    if tasks.iter().any(|task| task.is_live()) || !service.undo_volumes().iter().all(is_free) {
         return None;
     }
+
     if undo == Undo::Wanted {
-        let has_stopped =
-            rollout.phase > Phase::Preparing && !tasks.iter().any(|task| task.is_live());
-        return has_stopped.then_some(Transition::SaveMounts);
+        return (rollout.phase > Phase::Preparing).then_some(Transition::SaveMounts);
     }
     (rollout.phase.is_back() && rollout.data.mounts == Mounts::Changed)
         .then_some(Transition::RestoreMounts)

@@ -307,6 +307,10 @@ impl<'a> RolloutPlanner<'_, 'a> {
     ) -> ServiceReport {
         // Every task of a rollout is planned here, so no phase can start the old image on changed data.
         if self.rollout.data.mounts == Mounts::Changed && Some(goal.revision) == self.rollout.from {
+            // A failed task must not become ready after all, and take writes that the restore would discard.
+            if self.rollout.phase.is_back() && self.rollout.data.can_undo() {
+                self.drain(tasks.iter());
+            }
             return report;
         }
 

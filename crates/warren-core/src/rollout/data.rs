@@ -2,7 +2,7 @@
 
 use super::ReplacementLimits;
 use crate::id::CopyId;
-use crate::spec::{MountKind, OnChangedData, Order, ServiceSpec, Strategy};
+use crate::spec::{FailureAction, MountKind, OnChangedData, Order, ServiceSpec, Strategy};
 use serde::{Deserialize, Serialize};
 
 /// The data at stake in a rollout. By default, none.
@@ -15,6 +15,8 @@ pub struct DataRisk {
     pub is_elsewhere: bool,
     /// Whether changed mounts can be restored.
     pub undo: Undo,
+    /// How often that has failed.
+    pub restore_failures: u32,
 }
 
 /// The way back for a rollout with `on_changed_data: restore` (ADR-050).
@@ -30,7 +32,7 @@ pub enum Undo {
     /// It has this ID, and no task has served since.
     Saved(CopyId),
     /// The rollout has failed, and the snapshot is being restored.
-    Restoring,
+    Restoring(CopyId),
     /// The old image has its data back.
     Restored,
 }
@@ -63,7 +65,7 @@ impl DataRisk {
     }
 
     pub(crate) const fn can_undo(self) -> bool {
-        matches!(self.undo, Undo::Saved(_) | Undo::Restoring)
+        matches!(self.undo, Undo::Saved(_) | Undo::Restoring(_))
     }
 
     /// Whether the new image has any data to convert.
@@ -100,6 +102,7 @@ impl ServiceSpec {
         self.update.on_changed_data == OnChangedData::Restore
             && self.guards_mounts()
             && self.mode.replicas() == Some(1)
+            && self.update.failure_action == FailureAction::Rollback
             && self.template.pre_start.is_empty()
             && written.all(|mount| {
                 !matches!(mount.kind, MountKind::Bind(_)) && mount.driver_opts.is_empty()

@@ -80,7 +80,7 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     next.waking(stall_at)
 }
 
-/// The mounts were unchanged when the rollback began, but the new task wrote to them before it exited.
+/// The new image has changed the mounts, perhaps only as it stopped. Waits for their restore, or else stalls.
 fn stall_for_data(rollout: &Rollout) -> Next {
     if rollout.data.can_undo() {
         return Next::default().wait(RolloutWait::Restoring);
@@ -89,6 +89,13 @@ fn stall_for_data(rollout: &Rollout) -> Next {
     if rollout.phase == Phase::RollingBack {
         return Next::one(Transition::Enter(Phase::RollbackStalled));
     }
+
+    if rollout.data.restore_failures > 0 {
+        let why = "its data couldn't be restored: `warren events` says why. Restore the latest snapshot with `warren \
+                   volume restore`, and only then run `warren service rollback`";
+        return Next::default().wait(RolloutWait::Stalled { why: why.to_owned() });
+    }
+
     let why = format!(
         "{} may have changed its data as it stopped, so Warren didn't start the old image on it. Deploy a fix or, if \
          the old image can use the data, run `warren service rollback`",

@@ -65,6 +65,7 @@ impl State {
         let is_restorable = mounts == Mounts::Watched && spec.restores_mounts();
         Some(DataRisk {
             mounts,
+            restore_failures: 0,
             undo: if is_restorable { Undo::Wanted } else { Undo::Off },
             is_elsewhere: has_unwatched_mounts || self.may_use_database(service, new),
         })
@@ -155,6 +156,11 @@ impl State {
             return;
         }
 
+        // The old image is about to get its own data back.
+        if rollout.data.can_undo() {
+            return;
+        }
+
         self.edit_rollout(id, |rollout| {
             rollout.data.mounts = Mounts::Unguarded;
             rollout.data.undo = Undo::Off;
@@ -181,8 +187,17 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a commit that would interrupt a migration. Its source tries again at the next poll.
+    /// Refuses a commit that would interrupt a migration or a restore. Its source tries again at the next poll.
     pub(super) fn check_interruptions(&self, release: &Release) -> Result<(), Rejection> {
+        let services =
+            release.steps.iter().filter_map(|step| self.service_named(&step.member.spec.name));
+        let mut current = services.filter_map(|service| self.last_release_of(service));
+        if current.any(|last| last.end.is_none() && last.restores_data()) {
+            return Err(Rejection::NotNow(
+                "the app's data is being rolled back, so this commit waits".to_owned(),
+            ));
+        }
+
         for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
             let ServiceSpec { name, template, .. } = &step.member.spec;
             let Some(service) = self.service_named(name) else { continue };

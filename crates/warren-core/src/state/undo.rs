@@ -9,6 +9,9 @@ use crate::rollout::{Back, Mounts, Rollout, Trigger, Undo};
 use crate::spec::VolumeName;
 use std::collections::BTreeSet;
 
+/// How often a restore is tried. A change of the leader is enough to fail one.
+const RESTORE_ATTEMPTS: u32 = 3;
+
 impl State {
     pub(super) fn save_mounts(
         &mut self,
@@ -34,7 +37,7 @@ impl State {
         let copies = volumes.into_iter().map(|name| (name, snapshot)).collect();
         let request =
             TransferRequest::Restore { copies, new_name: None, to: None, accepts_loss: false };
-        self.start_undo_step(now, id, rollout, request, Undo::Restoring);
+        self.start_undo_step(now, id, rollout, request, Undo::Restoring(snapshot));
     }
 
     pub(super) fn forgo_undo(&mut self, id: ServiceId) {
@@ -80,20 +83,33 @@ impl State {
         request: TransferRequest,
         next: Undo,
     ) {
-        match self.start_part(now, request, rollout.by.clone(), Parent::Rollout(id, rollout.id)) {
+        match self.start_child_transfer(
+            now,
+            request,
+            rollout.by.clone(),
+            Parent::Rollout(id, rollout.id),
+        ) {
             Ok(_) => self.edit_rollout(id, |rollout| rollout.data.undo = next),
             Err(why) => self.fail_undo(now, id, &why.to_string()),
         }
     }
 
-    /// Without its snapshot, the update ends before the new image starts, because the user is counting on a way back.
+    /// Retries a restore. Without its snapshot, the update ends before the new image starts, because the user is
+    /// counting on a way back.
     fn fail_undo(&mut self, now: Now, id: ServiceId, why: &str) {
-        self.forgo_undo(id);
         let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return;
         };
+        self.forgo_undo(id);
 
-        if !rollout.phase.is_back() {
+        if let Undo::Saved(snapshot) | Undo::Restoring(snapshot) = rollout.data.undo {
+            self.edit_rollout(id, |rollout| {
+                rollout.data.restore_failures += 1;
+                if rollout.data.restore_failures < RESTORE_ATTEMPTS {
+                    rollout.data.undo = Undo::Saved(snapshot);
+                }
+            });
+        } else if !rollout.phase.is_back() {
             let reason = format!("`on_changed_data: restore` needs a snapshot, but {why}");
             // This only fails for a service that's being deleted.
             let _ = self.abort(

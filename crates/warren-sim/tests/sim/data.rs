@@ -318,3 +318,16 @@ fn new_image_does_not_start_without_the_snapshot_that_would_undo_it() {
     assert_eq!(finish(&mut cluster), Outcome::RolledBack);
     assert!(serves_first_version(&cluster));
 }
+
+#[test]
+fn data_can_follow_a_plain_rollback_to_the_same_release() {
+    let mut cluster = updating(&[web("start")], Behaviour::Healthy, 1);
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    let plain = change(AppChange::Rollback { to: None, force: true, with_data: false });
+    for command in [release(3, &[web("start")]), plain, rollback_with_data()] {
+        cluster.request(command).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    }
+    assert_eq!(last(&cluster).restores, Some(2));
+}

@@ -139,6 +139,7 @@ impl State {
         by: Actor,
     ) -> Result<Release, Rejection> {
         let app = self.app(name)?;
+        let to = if with_data { to.or_else(|| app.target_without_data()) } else { to };
         let Some(target) = app.previous(to) else {
             let which =
                 to.map_or_else(|| "earlier release".to_owned(), |to| format!("release {to}"));

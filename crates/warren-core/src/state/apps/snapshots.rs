@@ -61,7 +61,8 @@ impl State {
         for volumes in self.pending_by_node(release) {
             let request = self.data_request(release, &volumes);
             let parent = Parent::Release(app.clone(), release.number);
-            let progress = match self.start_part(now, request, release.by.clone(), parent) {
+            let progress = match self.start_child_transfer(now, request, release.by.clone(), parent)
+            {
                 Ok(id) => DataProgress::Copying(id),
                 Err(why) => DataProgress::Skipped(why.to_string()),
             };
@@ -114,8 +115,11 @@ impl State {
             let Some(good) = app.succeeded().next() else { continue };
             let mut later = app.releases.iter().filter(|release| release.number > good.number);
             pinned.extend(later.find_map(|release| release.data.get(name)?.snapshot));
-            pinned
-                .extend(app.snapshots_after(good.number).get(name).and_then(|step| step.snapshot));
+            for target in [Some(good), app.previous(None)].into_iter().flatten() {
+                pinned.extend(
+                    app.snapshots_after(target.number).get(name).and_then(|step| step.snapshot),
+                );
+            }
         }
         pinned
     }

@@ -1,5 +1,5 @@
-//! Rollbacks that include data (ADR-050). The snapshots are copied while the app runs. Then the newer versions stop, the
-//! volumes switch, and the steps of an ordinary rollback follow.
+//! Rollbacks that include data (ADR-050). The snapshots are copied while the app runs. Then the newer versions stop,
+//! the volumes switch, and the steps of an ordinary rollback follow.
 
 use crate::command::Rejection;
 use crate::id::RevisionNumber;
@@ -7,7 +7,12 @@ use crate::objects::app::{App, DataProgress, DataStep, Outcome, Progress, Releas
 use crate::objects::service::Service;
 use crate::spec::{Mount, VolumeName};
 use crate::state::State;
+use crate::time::WallTime;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A release that starts this soon after one that was rolled back is a retry, whose data may be damaged already.
+const RETRY_WINDOW: Duration = Duration::from_hours(1);
 
 impl State {
     /// Makes a rollback to release `target` restore the data that this had last.
@@ -35,7 +40,7 @@ impl State {
                 .insert(name.clone(), DataStep { snapshot: saved.snapshot, is_required, progress });
         }
 
-        if !rollback.lacks_restored_data() {
+        if !rollback.data.keys().any(|name| rollback.will_restore(name)) {
             return Err(Rejection::NotNow(format!(
                 "no snapshot has the data of release {target}: see `warren volume history` for other copies, or leave \
                  out --with-data"
@@ -87,7 +92,10 @@ impl State {
         revision: RevisionNumber,
     ) -> bool {
         let Some(release) = self.last_release_of(service) else { return false };
-        if release.end.is_some() || !release.restores_data() || release.keeps(service, revision) {
+
+        // A failure after the switch leaves the old data too.
+        let is_unfinished = matches!(release.outcome(), None | Some(Outcome::Failed));
+        if !is_unfinished || !release.restores_data() || release.keeps(service, revision) {
             return false;
         }
 
@@ -102,6 +110,21 @@ impl State {
 }
 
 impl App {
+    /// The target of the last release, if that's a rollback that hasn't restored data. Whoever then asks for the data
+    /// means the same release, rather than the one before it.
+    pub(super) fn target_without_data(&self) -> Option<u32> {
+        let last = self.releases.last()?;
+        let original = last.restores?;
+        if last.restores_data() && last.outcome() == Some(Outcome::Succeeded) {
+            return None;
+        }
+
+        let same = self
+            .succeeded()
+            .filter(|release| release.restores.unwrap_or(release.number) == original);
+        same.map(|release| release.number).min()
+    }
+
     /// For each volume, the first attempt to save it after the app left release `target`.
     pub(super) fn snapshots_after(&self, target: u32) -> BTreeMap<&VolumeName, &DataStep> {
         let mut later = self.releases.iter().filter(|release| release.number > target).peekable();
@@ -113,24 +136,32 @@ impl App {
         }
 
         // After a release that was rolled back, the app went on with `target`, perhaps for weeks.
+        let mut back_since: Option<WallTime> = None;
         let mut is_at_target = true;
         for release in later {
+            let ended = release.end.map(|(_, at)| at);
             if release.restores.is_some() {
-                is_at_target |= release.restores == Some(target)
-                    && release.outcome() == Some(Outcome::Succeeded);
+                if release.restores == Some(target) && release.outcome() == Some(Outcome::Succeeded)
+                {
+                    is_at_target = true;
+                    back_since = None;
+                }
                 continue;
             }
 
-            if is_at_target {
+            let is_retry =
+                back_since.is_some_and(|since| release.started < since.after(RETRY_WINDOW));
+            if is_at_target && !is_retry {
                 first_attempts.clear();
             }
             is_at_target &= release.outcome() == Some(Outcome::RolledBack);
+            back_since = ended;
 
-            // Otherwise, it ended before it could change anything.
-            let has_begun = |step: &DataStep| {
+            // Steps wait for the snapshots, so a release with an unfinished one has changed no data.
+            let has_ended = |step: &DataStep| {
                 matches!(step.progress, DataProgress::Done | DataProgress::Skipped(_))
             };
-            for (name, step) in release.data.iter().filter(|(_, step)| has_begun(step)) {
+            for (name, step) in release.data.iter().filter(|(_, step)| has_ended(step)) {
                 first_attempts.entry(name).or_insert(step);
             }
         }

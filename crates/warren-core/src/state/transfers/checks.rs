@@ -87,12 +87,16 @@ impl State {
 
     /// Refuses a snapshot or a move in the middle of a rollout, and any switch that would interrupt a run.
     pub(super) fn check_undisturbed(&self, transfer: &Transfer) -> Result<(), String> {
+        // Such a transfer belongs to the rollout, or undoes the migration that's running.
+        if transfer.parent.is_some() {
+            return Ok(());
+        }
+
         for service in self.services_affected_by(transfer) {
             let name = &service.spec.name;
 
             // A restore or an import doesn't wait, because the rollout may never end without its data.
             if matches!(transfer.kind, TransferKind::Snapshot | TransferKind::Move)
-                && transfer.parent.is_none()
                 && let Some(rollout) = service.active_rollout()
                 && !rollout.is_stuck()
                 && !rollout.is_paused_by_failure()

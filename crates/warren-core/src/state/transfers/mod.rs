@@ -15,7 +15,7 @@ use crate::objects::event::EventKind;
 use crate::objects::service::Actor;
 use crate::objects::task::{StopReason, Task};
 use crate::objects::transfer::{
-    Transfer, TransferChange, TransferKind, TransferPhase, TransferStep,
+    Parent, Transfer, TransferChange, TransferKind, TransferPhase, TransferStep,
 };
 use crate::objects::volume::{RecordedSize, VolumeSize};
 use crate::objects::volume_copy::{CopyCause, Retention, Storage, VolumeCopy};
@@ -263,8 +263,13 @@ impl State {
             volume.used.get_or_insert(now.wall);
         }
 
-        // Crashes on the old data are no reason to delay the start on the new.
         for service in self.services_mounting(transfer) {
+            // A rollout must not replace the data that a user has just chosen.
+            if !matches!(transfer.parent, Some(Parent::Rollout(..))) {
+                self.forgo_undo(service.id);
+            }
+
+            // Crashes on the old data are no reason to delay the start on the new.
             if let Ok(service) = self.service_mut(service.id) {
                 service.failures.clear();
                 transfer.services.insert(service.spec.name.clone());

@@ -11,7 +11,7 @@ use crate::state::{Now, State};
 use std::sync::Arc;
 
 impl State {
-    pub(in crate::state) fn start_part(
+    pub(in crate::state) fn start_child_transfer(
         &mut self,
         now: Now,
         request: TransferRequest,
@@ -38,7 +38,8 @@ impl State {
             Some(Parent::Rollout(service, id)) => {
                 let rollout = self.service(*service).and_then(|service| service.rollout.as_ref());
                 rollout.is_some_and(|rollout| {
-                    rollout.id == *id && matches!(rollout.data.undo, Undo::Saving | Undo::Restoring)
+                    rollout.id == *id
+                        && matches!(rollout.data.undo, Undo::Saving | Undo::Restoring(_))
                 })
             }
             Some(Parent::Release(..)) => self.parent_release(transfer).is_some_and(|release| {
@@ -50,8 +51,8 @@ impl State {
         if is_wanted { Ok(()) } else { Err("the change that it was for has ended".to_owned()) }
     }
 
-    /// The live tasks of the versions that a transfer's rollback leaves. Even without mounting the restored volumes, they
-    /// could migrate a database again.
+    /// The live tasks of the versions that a transfer's rollback leaves. Even without mounting the restored volumes,
+    /// they could migrate a database again.
     pub(super) fn tasks_replaced_with(&self, transfer: &Transfer) -> Vec<&Arc<Task>> {
         let Some(Parent::Release(app, _)) = &transfer.parent else { return Vec::new() };
         let Some(release) = self.parent_release(transfer).filter(|release| release.restores_data())
@@ -61,7 +62,7 @@ impl State {
 
         let mut tasks = Vec::new();
         for service in self.services_of(app) {
-            for task in self.tasks_of(service.id).filter(|task| task.is_live()) {
+            for task in self.all_tasks_of(service.id).filter(|task| task.is_live()) {
                 if !release.keeps(service, task.revision) {
                     tasks.push(task);
                 }
