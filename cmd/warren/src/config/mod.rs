@@ -8,7 +8,7 @@ mod saved;
 
 pub use keys::KEYS;
 pub use node::node_config;
-pub use saved::{save_store, setting_changes};
+pub use saved::{save_restored, setting_changes};
 
 use crate::client::{ClientArgs, suggest};
 use crate::error::Result;

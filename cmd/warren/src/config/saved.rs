@@ -72,17 +72,24 @@ pub(super) fn text(settings: &Settings) -> String {
     format!("{HEAD}{}", kept.collect::<toml::Table>())
 }
 
-/// Makes the first start in a restored data directory use the store that its log was written with.
+/// Makes the first start in a restored data directory use the store that its log was written with, and the hostname
+/// that its apps are tied to.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn save_store(data_dir: &Path, store: &str) -> Result {
-    if KEYS.iter().any(|key| key.name == "store" && key.default == store) {
+pub fn save_restored(data_dir: &Path, store: &str, hostname: Option<&str>) -> Result {
+    let mut text = HEAD.to_owned();
+    if !KEYS.iter().any(|key| key.name == "store" && key.default == store) {
+        text += &format!("store = {}\n", toml::Value::from(store));
+    }
+    if let Some(hostname) = hostname {
+        text += &format!("hostname = {}\n", toml::Value::from(hostname));
+    }
+    if text == HEAD {
         return Ok(());
     }
 
     let path = data_dir.join(SAVED);
-    let text = format!("{HEAD}store = {}\n", toml::Value::from(store));
     std::fs::write(&path, text).map_err(|error| refused(&path, error))
 }
 

@@ -71,10 +71,12 @@ pub(super) fn of_backups(change: &BackupChange, by: &Actor) -> Option<AuditActio
             AuditAction::new(by, "backup pause", "cluster")
         }
         BackupChange::Resume => AuditAction::new(by, "backup resume", "cluster"),
-        BackupChange::RequestState => AuditAction::new(by, "backup run", "cluster"),
+        BackupChange::RequestState { .. } => AuditAction::new(by, "backup run", "cluster"),
         BackupChange::Remove { volume, id } => {
             AuditAction::new(by, "volume rm", format!("{volume}@{id}"))
         }
-        BackupChange::Resealed(_) | BackupChange::StateUploaded { .. } => return None,
+        BackupChange::MountsLost(_)
+        | BackupChange::Resealed(_)
+        | BackupChange::StateUploaded { .. } => return None,
     })
 }

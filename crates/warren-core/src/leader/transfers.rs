@@ -31,12 +31,16 @@ pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Tran
     let mut due = Vec::new();
     for transfer in queue {
         let has_room = |node: NodeId| {
-            let on_node: Vec<_> =
+            let mut on_node: Vec<_> =
                 busy.iter().filter(|other| other.from == node || other.to == node).collect();
+            if is_urgent(transfer) {
+                on_node.retain(|other| other.phase != TransferPhase::Uploading);
+            }
 
             // A task can drag out the copy of its volume, so a user gets one transfer per node, unless something
             // is waiting for the second.
-            let is_second = on_node.iter().any(|other| other.by.name == transfer.by.name);
+            let is_second = transfer.by.is_person()
+                && on_node.iter().any(|other| other.by.name == transfer.by.name);
             on_node.len() < TRANSFERS_PER_NODE && (!is_second || is_urgent(transfer))
         };
         if has_room(transfer.from) && has_room(transfer.to) {

@@ -1,6 +1,6 @@
 //! Off-site backups (ADR-049). The bucket has a restic repository for each volume, and one for the cluster's state.
 
-use crate::id::{CopyId, LogIndex};
+use crate::id::{CopyId, LogIndex, ServiceId};
 use crate::objects::secret::StoredContent;
 use crate::objects::volume_copy::DataOwner;
 use crate::spec::{Image, VolumeName};
@@ -66,6 +66,8 @@ pub struct Catalog {
     pub damage: Option<String>,
     /// Why the last backup couldn't delete the expired ones, if it couldn't.
     pub cleanup_failure: Option<String>,
+    /// Whether the latest backup has found the earlier ones gone.
+    pub has_lost_history: bool,
 }
 
 /// One complete backup.
@@ -120,6 +122,8 @@ pub enum BackupChange {
     SetUp(BackupTarget),
     /// The cluster was restored from this bucket. Scheduled jobs and sources pause, in case that's only a drill.
     Restored(BackupTarget),
+    /// The cluster was restored on a machine that lacks the bind mounts of these services, so they're stopped.
+    MountsLost(Vec<ServiceId>),
     /// Stops starting backups.
     Pause,
     /// Resumes backups, and whatever [`Self::Restored`] has paused.
@@ -127,7 +131,10 @@ pub enum BackupChange {
     /// The target's secrets, sealed with the current key.
     Resealed(StoredContent),
     /// A user asks for a backup of the cluster's state.
-    RequestState,
+    RequestState {
+        /// Whether all data of its repository is checked afterwards.
+        verifies: bool,
+    },
     /// The leader has tried to upload the cluster's state.
     StateUploaded {
         /// The last entry in that state.

@@ -127,4 +127,6 @@ pub(super) struct Backups {
     pub(super) cluster: Arc<Catalog>,
     /// The last entry that calls for a backup of the state, until the leader has tried to upload it.
     pub(super) state_request: Option<LogIndex>,
+    /// Whether that upload is followed by a full check.
+    pub(super) verifies_state: bool,
 }

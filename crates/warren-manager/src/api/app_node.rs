@@ -67,7 +67,11 @@ fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiErro
     let mut volumes =
         state.services_of(app).flat_map(|service| service.spec.template.volumes(Slot(1)));
     if from == to
-        || volumes.any(|name| state.volume(&name).is_some_and(|volume| volume.node.is_some()))
+        || volumes.any(|name| {
+            state
+                .volume(&name)
+                .is_some_and(|volume| volume.node.is_some_and(|node| state.is_up(node)))
+        })
     {
         return Ok(());
     }

@@ -74,7 +74,9 @@ impl Backups for Api {
         &self,
         request: Request<v1::BackUpStateRequest>,
     ) -> RpcResult<v1::BackUpStateResponse> {
-        let apply = |_, author| self.change_backups(author, BackupChange::RequestState);
+        let apply = |request: v1::BackUpStateRequest, author| {
+            self.change_backups(author, BackupChange::RequestState { verifies: request.verify })
+        };
         let respond = |_: &Written| Ok(v1::BackUpStateResponse {});
         self.write("BackUpState", CALL_TIMEOUT, request, apply, respond).await
     }
@@ -125,9 +127,8 @@ impl Api {
             Ok(_) => return Err(ApiError::new(Code::Internal, "restic's report is unexpected")),
             Err(error) => {
                 let message = format!("on {}, {}", state.host(node), error.message);
-                return Err(
-                    ApiError::new(Code::FailedPrecondition, message).hint("nothing was changed")
-                );
+                return Err(ApiError::new(Code::FailedPrecondition, message)
+                    .hint("the cluster's settings weren't changed"));
             }
         };
 
@@ -189,14 +190,14 @@ fn group_lost(state: &State, mut lost: BTreeSet<VolumeName>) -> Vec<v1::LostVolu
             ..Default::default()
         };
 
-        for volume in state.linked_volumes(&first) {
-            let name = &volume.name;
-            if *name == first || lost.remove(name) {
-                group.names.push(name.to_string());
-                group.backups.extend(
-                    state.last_backup(volume).map(|backup| v1::VolumeCopy::of_backup(name, backup)),
-                );
-            }
+        let mut volumes = state.linked_volumes(&first);
+        volumes.retain(|volume| volume.name == first || lost.contains(&volume.name));
+        for volume in &volumes {
+            lost.remove(&volume.name);
+            group.names.push(volume.name.to_string());
+        }
+        for (name, backup) in state.matching_backups(&volumes) {
+            group.backups.push(v1::VolumeCopy::of_backup(name, backup));
         }
         groups.push(group);
     }
@@ -206,7 +207,13 @@ fn group_lost(state: &State, mut lost: BTreeSet<VolumeName>) -> Vec<v1::LostVolu
 fn unprotected_mounts(state: &State) -> Vec<String> {
     let mut found = Vec::new();
     for service in state.services() {
-        for mount in service.spec.template.mounts.iter().filter(|mount| mount.holds_data()) {
+        for mount in service
+            .spec
+            .template
+            .mounts
+            .iter()
+            .filter(|mount| mount.holds_data() || (mount.read_only && mount.ties_to_node()))
+        {
             if let MountKind::Bind(path) = &mount.kind {
                 found.push(format!("{path} of {}", service.spec.name));
             }

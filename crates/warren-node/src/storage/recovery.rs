@@ -11,6 +11,7 @@ use warren_core::id::{LogIndex, NodeId};
 use warren_core::objects::backup::{BackupChange, BackupTarget};
 use warren_core::objects::node::Role;
 use warren_core::objects::service::Actor;
+use warren_core::spec::MountKind;
 use warren_core::time::{WallTime, millis};
 use warren_core::units::counted;
 use warren_core::{Cluster, State, next_epoch_start};
@@ -56,6 +57,10 @@ pub struct Restored {
     pub epoch: u32,
     /// The node that the machine has become.
     pub node: NodeId,
+    /// Its former hostname, if an app is tied to that.
+    pub needed_hostname: Option<String>,
+    /// What the user has to do before some services can start.
+    pub warnings: Vec<String>,
 }
 
 /// Refuses a data directory that is not empty.
@@ -138,10 +143,12 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     let epoch = epoch_of(&state);
 
     if let Some(target) = options.bucket {
-        let change = Box::new(BackupChange::Restored(target));
-        let index = LogIndex(state.applied().0 + 1);
-        apply(&mut state, index, Command::ChangeBackups { change, by: Actor::named("restore") })?;
+        change_backups(&mut state, BackupChange::Restored(target))?;
     }
+    let warnings = stop_services_without_mounts(&mut state, node)?;
+    let hostname = state.host(node);
+    let is_needed =
+        state.apps().any(|app| app.node.as_ref().is_some_and(|tied| tied.as_str() == hostname));
 
     let new_log = NewLog { state, node, address: String::new(), term: options.term + 1 };
     create_log(path, &store_kind, &new_log).map_err(failed)?;
@@ -152,7 +159,51 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     }
     // Write this file last: its presence marks the node as a member.
     identity.store_member(&dir, &member(node, &cluster))?;
-    Ok(Restored { cluster: cluster.id.to_string(), epoch, node })
+    Ok(Restored {
+        cluster: cluster.id.to_string(),
+        epoch,
+        node,
+        needed_hostname: is_needed.then_some(hostname),
+        warnings,
+    })
+}
+
+/// Docker would create a missing bind mount, and a database would start empty. Returns a warning for each.
+fn stop_services_without_mounts(state: &mut State, node: NodeId) -> Result<Vec<String>> {
+    let hostname = state.host(node);
+    let local_apps =
+        state.apps().filter(|app| app.node.as_ref().is_some_and(|tied| tied.as_str() == hostname));
+
+    let mut stopped = Vec::new();
+    let mut warnings = Vec::new();
+    for app in local_apps {
+        for service in state.services_of(&app.name).filter(|service| !service.deleting) {
+            for mount in &service.spec.template.mounts {
+                if let MountKind::Bind(path) = &mount.kind
+                    && mount.create
+                    && !Path::new(path).exists()
+                {
+                    stopped.push(service.id);
+                    warnings.push(format!("{} stays stopped, because no backup has its {path}: bring that back, and run `warren app start {}`", service.spec.name, app.name));
+                }
+            }
+        }
+    }
+
+    stopped.dedup();
+    if !stopped.is_empty() {
+        change_backups(state, BackupChange::MountsLost(stopped))?;
+    }
+    Ok(warnings)
+}
+
+fn change_backups(state: &mut State, change: BackupChange) -> Result {
+    let index = LogIndex(state.applied().0 + 1);
+    apply(
+        state,
+        index,
+        Command::ChangeBackups { change: Box::new(change), by: Actor::named("restore") },
+    )
 }
 
 fn epoch_of(state: &State) -> u32 {

@@ -30,13 +30,14 @@ impl Run for BackUp {
     }
 }
 
-/// Check that the latest backups of volumes can be restored
+/// Check that the latest backups can be restored
 ///
-/// Each is downloaded into a temporary copy, checked against its hashes, and deleted again. Tasks aren't affected.
+/// Each volume's is downloaded into a temporary copy, checked against its hashes, and deleted again. The cluster's
+/// state is uploaded and read back, unless backups are paused. Tasks aren't affected.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren backup verify", "warren backup verify shop"))]
 pub struct Verify {
-    /// Name of an app or a volume [default: all volumes]
+    /// Name of an app or a volume [default: everything]
     name: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
@@ -50,6 +51,11 @@ impl Run for Verify {
             let message = change(v1::VerifyBackupRequest { name: name.clone() })?;
             let started = client.backups().verify_backup(message).await;
             round.follow(&client, name, started).await?;
+        }
+
+        if self.name.is_none() && !overview::cluster(&client).await?.paused {
+            back_up_state(&client, v1::BackUpStateRequest { verify: true }).await?;
+            round.covered.insert("the cluster's state".to_owned());
         }
 
         let transfers = round.finish("verified")?;
@@ -70,25 +76,27 @@ pub(super) async fn back_up(client: &Client, selection: Option<&str>) -> Result<
 
     // A backup can succeed although the check after it has failed.
     for volume in overview::volumes(client).await? {
-        let problem = volume.backup.unwrap_or_default().problem;
-        if !problem.is_empty()
-            && round.succeeded.iter().any(|transfer| transfer.volumes.contains(&volume.name))
-        {
-            output::say(format_args!("warning: {}: {problem}", volume.name));
+        let status = volume.backup.unwrap_or_default();
+        if status.problem.is_empty() || !round.covered.contains(&volume.name) {
+            continue;
+        }
+
+        output::say(format_args!("warning: {}: {}", volume.name, status.problem));
+        if status.damaged {
+            round.covered.remove(&volume.name);
+            round.failed.push(volume.name);
         }
     }
 
     if selection.is_none() {
-        back_up_state(client).await?;
+        back_up_state(client, v1::BackUpStateRequest { verify: false }).await?;
         round.covered.insert("the cluster's state".to_owned());
     }
     round.finish("backed up")
 }
 
-async fn back_up_state(client: &Client) -> Result {
-    if !overview::cluster(client).await?.state_pending {
-        client.backups().back_up_state(change(v1::BackUpStateRequest {})?).await?;
-    }
+async fn back_up_state(client: &Client, request: v1::BackUpStateRequest) -> Result {
+    client.backups().back_up_state(change(request)?).await?;
     output::say("uploading the cluster's state and its pushed images");
 
     let cluster = tokio::select! {
@@ -102,7 +110,8 @@ async fn back_up_state(client: &Client) -> Result {
         return Err(Error::new(Exit::Failed, format!("the cluster's state: {}", state.problem)));
     }
 
-    output::say("backed up the cluster's state");
+    let done = if request.verify { "backed up and checked" } else { "backed up" };
+    output::say(format_args!("{done} the cluster's state"));
     if let Some(warning) = overview::mount_warning(&cluster) {
         output::say(warning);
     }

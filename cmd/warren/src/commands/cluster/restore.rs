@@ -5,7 +5,7 @@ use super::download::Download;
 use crate::client::{ClientArgs, data_dir_flag};
 use crate::commands::Run;
 use crate::commands::backup::BucketArgs;
-use crate::config::save_store;
+use crate::config::save_restored;
 use crate::error::{Error, Result};
 use crate::output;
 use crate::passphrase::{PassphraseArgs, Purpose};
@@ -71,7 +71,7 @@ impl Run for Restore {
             store: self.store.clone(),
         };
         let restored = warren_node::restore(&dir, backup.state, options).await?;
-        save_store(&dir, &self.store)?;
+        save_restored(&dir, &self.store, restored.needed_hostname.as_deref())?;
         if let Some(download) = download {
             download.install_images(&dir)?;
         }
@@ -85,6 +85,9 @@ impl Run for Restore {
              back; join tokens are invalid, so create new ones",
             restored.cluster, restored.epoch, restored.node, backup.header.index
         ));
+        for warning in &restored.warnings {
+            output::say(format_args!("warning: {warning}"));
+        }
         if has_bucket {
             output::say(format_args!(
                 "the state is from {} ago, and has no volumes in it: once the node is up, run `warren volume restore \

@@ -65,7 +65,12 @@ impl State {
         self.service_changed(now, service.id, by.clone(), ServiceChange::Started).map(drop)
     }
 
-    fn stop_service(&mut self, now: Now, service: &Service, by: &Actor) -> Result<(), Rejection> {
+    pub(in crate::state) fn stop_service(
+        &mut self,
+        now: Now,
+        service: &Service,
+        by: &Actor,
+    ) -> Result<(), Rejection> {
         for run in service.runs.live().filter(|run| run.cause.is_job()) {
             self.change_runs(
                 now,

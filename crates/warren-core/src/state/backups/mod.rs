@@ -73,7 +73,8 @@ impl State {
         now: WallTime,
     ) -> ResticAction {
         let catalog = self.catalog(repository);
-        let check = if catalog.damage.is_some() {
+        let is_requested = *repository == Repository::Cluster && self.stored.backups.verifies_state;
+        let check = if is_requested || catalog.damage.is_some() {
             Some(CheckDepth::Full)
         } else if catalog.checked.is_none_or(|checked| checked.after(CHECK_INTERVAL) <= now) {
             Some(CheckDepth::Sample)
@@ -101,6 +102,13 @@ impl State {
                 self.set_backup_target(now, target)?;
                 self.pause_automation(now, by)?;
             }
+            BackupChange::MountsLost(ids) => {
+                let services: Vec<_> =
+                    ids.into_iter().filter_map(|id| self.service(id).cloned()).collect();
+                for service in services {
+                    self.stop_service(now, &service, by)?;
+                }
+            }
             BackupChange::Pause => {
                 self.check_has_bucket()?;
                 self.stored.backups.is_paused = true;
@@ -118,8 +126,9 @@ impl State {
                         Some(Arc::new(BackupTarget { secrets, ..old.clone() }));
                 }
             }
-            BackupChange::RequestState => {
+            BackupChange::RequestState { verifies } => {
                 self.check_backups_enabled()?;
+                self.stored.backups.verifies_state |= verifies;
                 self.request_state_backup(now);
             }
             BackupChange::StateUploaded { index, result } => {
@@ -237,9 +246,18 @@ impl State {
     }
 
     fn record_state_upload(&mut self, now: Now, index: LogIndex, result: Result<Upload, String>) {
-        self.stored.backups.state_request.take_if(|requested| *requested <= index);
+        let backups = &mut self.stored.backups;
+        let covers_request = backups.state_request.is_some_and(|requested| requested <= index);
+        let needed_check = covers_request && backups.verifies_state;
+        if covers_request {
+            backups.state_request = None;
+            backups.verifies_state = false;
+        }
 
         let why = match result {
+            Ok(upload) if needed_check && upload.check.is_none() => {
+                "the upload wasn't verified, because the repository is locked".to_owned()
+            }
             Ok(upload)
                 if self.backup_target().is_some_and(|target| target.id == upload.repository_id) =>
             {
@@ -251,7 +269,12 @@ impl State {
                     pause: None,
                     owner: DataOwner::default(),
                 };
-                return self.catalog_mut(&Repository::Cluster).add(backup, upload, Keep::default());
+                return self.catalog_mut(&Repository::Cluster).add(
+                    backup,
+                    upload,
+                    Keep::default(),
+                    WallTime::default(),
+                );
             }
             Ok(_) => {
                 "the bucket isn't the one that was set up: run `warren backup setup`".to_owned()

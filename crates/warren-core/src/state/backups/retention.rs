@@ -11,14 +11,26 @@ use std::collections::BTreeSet;
 
 /// How many expired snapshots are remembered while cleanups fail. Any more stay in the bucket.
 const EXPIRED_MAX: usize = 1_000;
+/// The maximum number of backups in a catalog, which is twice what any policy keeps.
+const BACKUPS_MAX: usize = 1_000;
 
 impl Catalog {
-    pub(in crate::state) fn add(&mut self, backup: Backup, upload: Upload, keep: Keep) {
+    /// `created` is when the volume was. The backups of an earlier one of its name may be all that's left of it.
+    pub(in crate::state) fn add(
+        &mut self,
+        backup: Backup,
+        upload: Upload,
+        keep: Keep,
+        created: WallTime,
+    ) {
+        let had_backups = !self.backups.is_empty();
+
         // If somebody has emptied the bucket, the earlier backups are gone.
         if self.repository_id.as_ref() != Some(&upload.repository_id) {
             *self = Self { repository_id: Some(upload.repository_id), ..Self::default() };
         }
         self.failure = None;
+        self.has_lost_history = had_backups && self.backups.is_empty();
 
         match upload.check {
             Some(Ok(())) => {
@@ -34,16 +46,26 @@ impl Catalog {
         }
         self.cleanup_failure = upload.cleanup.err();
 
+        // In a damaged repository, an old backup may be the only intact one.
         self.backups.push(backup);
-        self.expire(keep);
+        if self.damage.is_none() {
+            self.expire(keep, created);
+        }
+
+        // This one is no longer listed, but stays in the bucket.
+        if self.backups.len() > BACKUPS_MAX {
+            self.backups.remove(0);
+        }
     }
 
     /// Applies the policy to the backups that are like the latest. So an app that takes over a volume's name doesn't
     /// displace the backups of the one before, and empty backups never displace those with data.
-    fn expire(&mut self, keep: Keep) {
+    fn expire(&mut self, keep: Keep, created: WallTime) {
         let Some(latest) = self.backups.last().cloned() else { return };
         let is_comparable = |backup: &Backup| {
-            backup.owner.app == latest.owner.app && (latest.size.0 > 0 || backup.size.0 == 0)
+            backup.taken >= created
+                && backup.owner.app == latest.owner.app
+                && (latest.size.0 > 0 || backup.size.0 == 0)
         };
 
         let (empty, filled): (Vec<_>, Vec<_>) = self
@@ -119,7 +141,7 @@ mod tests {
             check: None,
             cleanup: Ok(0),
         };
-        catalog.add(backup, upload, Keep::default());
+        catalog.add(backup, upload, Keep::default(), WallTime(0));
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Decides when backups are due, and says how well each volume is protected.
 
+use crate::id::NodeId;
+use crate::leader::transfers::TRANSFERS_PER_NODE;
 use crate::objects::backup::{Backup, Catalog, Repository};
 use crate::objects::service::Actor;
-use crate::objects::transfer::{Transfer, TransferKind, TransferRequest};
+use crate::objects::transfer::{ITEMS_MAX, Transfer, TransferKind, TransferRequest};
 use crate::objects::volume::Volume;
 use crate::spec::{BackupSettings, VolumeName};
 use crate::state::{Now, State};
 use crate::time::WallTime;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The delay after a volume's backup has failed. By then, restic regards the locks of a killed run as stale.
@@ -18,6 +19,8 @@ const STATE_RETRY_DELAY: Duration = Duration::from_mins(5);
 const STATE_INTERVAL: Duration = Duration::from_hours(24);
 /// How long a backup waits for the end of a rollout, which could be blamed for its pause.
 const ROLLOUT_WAIT_MAX: Duration = Duration::from_hours(1);
+/// How long an upload may keep the next backup of its node waiting.
+const UPLOAD_WAIT_MAX: Duration = Duration::from_hours(1);
 /// How late a backup may start before that's reported.
 const OVERDUE_AFTER: Duration = Duration::from_hours(2);
 
@@ -32,20 +35,19 @@ pub struct BackupStatus {
     pub exclusion: Option<&'static str>,
     /// What needs a user's attention.
     pub problem: Option<String>,
+    /// Whether its repository has failed a check.
+    pub is_damaged: bool,
 }
 
 impl State {
-    /// The volume whose backup should start at `now`, the leader's wall clock. Each node makes one at a time.
+    /// The volume whose backup should start at `now`, the leader's wall clock.
     #[must_use]
     pub fn next_backup(&self, now: WallTime) -> Option<&VolumeName> {
         self.check_backups_enabled().ok()?;
-        let running =
-            self.active_transfers().filter(|transfer| transfer.kind == TransferKind::Backup);
-        let busy_nodes: BTreeSet<_> = running.map(|transfer| transfer.from).collect();
 
         let mut queue = Vec::new();
         for volume in self.volumes() {
-            if volume.node.is_some_and(|node| !busy_nodes.contains(&node))
+            if volume.node.is_some_and(|node| self.has_room_for_backup(node, now))
                 && let Some(due) = self.backup_due(volume)
                 && due <= now
             {
@@ -73,7 +75,8 @@ impl State {
 
         let name = &volume.name;
         let next = self.backup_due(volume);
-        let mut problem = self.catalog(&Repository::Volume(name.clone())).problem();
+        let catalog = self.catalog(&Repository::Volume(name.clone()));
+        let mut problem = catalog.problem();
 
         let is_running = self.check_repository_idle(name).is_err();
         if !is_running && next.is_some_and(|due| due.after(OVERDUE_AFTER) <= now) {
@@ -81,7 +84,7 @@ impl State {
             let why = obstacle.unwrap_or_else(|| "its node is busy with other backups".to_owned());
             problem = Some(format!("its backup is overdue, because {why}"));
         }
-        BackupStatus { last, next, exclusion: None, problem }
+        BackupStatus { last, next, exclusion: None, is_damaged: catalog.damage.is_some(), problem }
     }
 
     /// How well the cluster's state is backed up.
@@ -99,7 +102,13 @@ impl State {
         } else {
             Some(last.map_or(now, |last| last.after(STATE_INTERVAL)))
         };
-        BackupStatus { last, next, exclusion: None, problem: catalog.problem() }
+        BackupStatus {
+            last,
+            next,
+            exclusion: None,
+            is_damaged: catalog.damage.is_some(),
+            problem: catalog.problem(),
+        }
     }
 
     /// Whether the leader has yet to finish an upload of the state that something has called for.
@@ -112,6 +121,30 @@ impl State {
     #[must_use]
     pub fn last_backup(&self, volume: &Volume) -> Option<&Backup> {
         self.backups_of(&volume.name).last().filter(|backup| backup.taken >= volume.created)
+    }
+
+    /// What to restore for volumes that tasks mount together: the latest backup that they share, because the upload of
+    /// one can fail after that of another.
+    #[must_use]
+    pub fn matching_backups<'s>(
+        &'s self,
+        volumes: &[&'s Volume],
+    ) -> Vec<(&'s VolumeName, &'s Backup)> {
+        // One that has opted out would hold the others at its last backup.
+        let included =
+            volumes.iter().filter(|volume| !self.volume_settings(&volume.name).backup.disable);
+        let latest: Vec<_> =
+            included.filter_map(|volume| Some((&volume.name, self.last_backup(volume)?))).collect();
+        let Some((first, _)) = latest.first() else { return latest };
+
+        let all_with = |id| {
+            latest
+                .iter()
+                .map(|(name, _)| Some((*name, self.backup(name, id)?)))
+                .collect::<Option<Vec<_>>>()
+        };
+        let shared = self.backups_of(first).iter().rev().find_map(|backup| all_with(backup.id));
+        shared.unwrap_or(latest)
     }
 
     /// An error says why the volume gets no backups.
@@ -145,7 +178,10 @@ impl State {
             for other in self.volumes() {
                 let is_sibling = other.node == first.node && self.app_of(other) == app;
                 if is_sibling && !has_failed(other) && schedule(other) == schedule(first) {
-                    group.extend(self.linked_volumes(&other.name));
+                    let linked = self.linked_volumes(&other.name);
+                    if !group.contains(&&**other) && group.len() + linked.len() <= ITEMS_MAX {
+                        group.extend(linked);
+                    }
                 }
             }
         }
@@ -167,6 +203,18 @@ impl State {
 
         let first_chance = volume.created.max(self.stored.backups.since);
         calendar.next(self.last_backup(volume).map_or(first_chance, |backup| backup.taken))
+    }
+
+    /// A node makes one backup at a time, to save disk space, but one huge upload must not hold up all others.
+    fn has_room_for_backup(&self, node: NodeId, now: WallTime) -> bool {
+        let running: Vec<_> = self
+            .active_transfers()
+            .filter(|transfer| transfer.kind == TransferKind::Backup && transfer.from == node)
+            .collect();
+        running.len() < TRANSFERS_PER_NODE
+            && running.iter().all(|backup| {
+                backup.copied.is_some_and(|copied| copied.after(UPLOAD_WAIT_MAX) <= now)
+            })
     }
 
     fn try_backup(&self, name: &VolumeName, wall: WallTime) -> Result<Transfer, String> {
@@ -192,6 +240,9 @@ impl Catalog {
         }
         if let Some(why) = &self.damage {
             return Some(format!("its backups failed a check, and may be damaged: {why}"));
+        }
+        if self.has_lost_history {
+            return Some("its earlier backups are no longer in the bucket".to_owned());
         }
         if let Some(why) = &self.cleanup_failure {
             return Some(format!("its expired backups can't be deleted: {why}"));

@@ -123,7 +123,8 @@ impl State {
             owner: item.owner.clone(),
         };
         let keep = self.volume_settings(&item.volume).backup.keep;
-        self.catalog_mut(&repository).add(backup, upload, keep);
+        let created = self.volume(&item.volume).map_or(now.wall, |volume| volume.created);
+        self.catalog_mut(&repository).add(backup, upload, keep, created);
     }
 
     /// Records a backup's failure for the volumes that it hasn't got to.

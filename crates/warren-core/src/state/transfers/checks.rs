@@ -223,12 +223,22 @@ impl State {
             arriving.extend(std::iter::repeat_n(&**service, slots.len()));
         }
 
-        match first_misfit(self, node, &arriving) {
-            Some((service, obstacle)) => {
-                Err(format!("{} can't run on {}: {obstacle}", service.spec.name, self.host(node)))
-            }
-            None => Ok(()),
+        let Some((service, obstacle)) = first_misfit(self, node, &arriving) else { return Ok(()) };
+        let host = self.host(node);
+        let mut why = format!("{} can't run on {host}: {obstacle}", service.spec.name);
+
+        let is_tied = service
+            .app
+            .as_ref()
+            .and_then(|app| self.app(app).ok())
+            .is_some_and(|app| app.node.is_some());
+        let mut homes = volumes.iter().filter_map(|name| self.volume(name)?.node);
+        if is_tied && homes.all(|home| !self.is_up(home)) {
+            why += &format!(
+                ". Its app is tied to a node, so run `warren deploy --on {host} --detach` first"
+            );
         }
+        Err(why)
     }
 
     pub(super) fn check_can_copy(&self, id: NodeId) -> Result<(), String> {

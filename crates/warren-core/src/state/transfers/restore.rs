@@ -45,8 +45,8 @@ impl State {
             let (_, home) = self.local_volume(&item.volume)?;
             if self.is_up(home) {
                 homes.insert(home);
-                self.check_complete(&item.volume, copies)?;
             }
+            self.check_complete(&item.volume, copies)?;
             item.owner = self.data_owner(&item.volume);
         }
 
@@ -100,15 +100,15 @@ impl State {
             let would_start =
                 !service.stopped && spec.mode.replicas().is_some_and(|count| count > 0);
             let lacks_some = taken_together.iter().any(|volume| {
-                !copies.contains_key(&volume.name) && spec.template.may_mount(&volume.name)
+                copies.get(&volume.name) != Some(id) && spec.template.may_mount(&volume.name)
             });
 
             if would_start && lacks_some {
                 let all: Vec<_> =
                     taken_together.iter().map(|volume| format!("{}@{id}", volume.name)).collect();
                 return Err(Rejection::NotNow(format!(
-                    "{0} would restart with only some of its volumes restored. Run `warren volume restore {1}`. If \
-                     you do want only some, run `warren service scale {0} 0` first",
+                    "{0} would restart with volumes from different times. Run `warren volume restore {1}`. To \
+                     mix them on purpose, run `warren service scale {0} 0` first",
                     spec.name,
                     all.join(" ")
                 )));

@@ -221,7 +221,12 @@ impl State {
 
         for volume in volumes {
             let name = &volume.name;
-            let Some(node) = volume.node.and_then(|node| self.node(node)) else { continue };
+
+            // The volume of a node that's down may be about to be restored where the constraints allow.
+            let Some(node) = volume.node.and_then(|node| self.node(node)).filter(|node| node.up)
+            else {
+                continue;
+            };
             if let Some(unmet) = constraints.iter().find(|constraint| !is_met(constraint, node)) {
                 let host = &node.facts.hostname;
                 let problem = format!(

@@ -126,11 +126,11 @@ async fn failures_of_the_bucket_are_reported_and_change_nothing() {
         for command in ["warren backup verify", "warren volume restore shop_db --yes"] {
             project.says(1, command, "may be damaged").await?;
         }
-        project.says(0, "warren backup run shop", "may be damaged").await?;
+        project.says(1, "warren backup run shop", "may be damaged").await?;
         ensure!(shop.order_count().await? == 1);
 
         shop.run("mv bucket/volumes/shop_db bucket/damaged").await?;
-        ensure!(!shop.run("warren backup run shop").await?.contains("damaged"));
+        project.says(0, "warren backup run shop", "no longer in the bucket").await?;
         ensure!(shop.backup_count().await? == 1);
         shop.run("warren backup verify").await?;
         shop.lists(0, VOLUMES, 1).await
