@@ -160,6 +160,7 @@ impl Relays {
             | Request::RemoveVolume(_)
             | Request::MeasureVolume(_)
             | Request::FindVolume(_)
+            | Request::MarkOutdated(_)
             | Request::ReadMetrics(_) => {
                 (&self.lookups, LOOKUPS_MAX, "looks up images and volumes")
             }
@@ -290,6 +291,9 @@ impl Accepted {
             Request::FindVolume(request) => {
                 let source = DataSource::Volume(engine_volume(&request.volume)?);
                 runtime.locate_data(&source).await.map(drop).map_err(to_status)
+            }
+            Request::MarkOutdated(request) => {
+                runtime.mark_outdated(&engine_volume(&request.volume)?).await.map_err(to_status)
             }
             Request::RunRestic(request) => restic::run(&request, &*runtime, replies).await,
             Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,

@@ -89,7 +89,8 @@ pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
         "volume {name} is missing on {node}. Run `warren volume restore {name}` if it has a backup, or `warren \
          volume import {name} --node {node} --from DIRECTORY` with your own backup. If Docker has {location} again, \
          run `warren volume create {name} --node {node}`. To start with an empty volume, run `warren volume forget \
-         {name}`"
+         {name}`. After `warren cluster restore`, it also counts as missing if it was moved or restored since that \
+         backup: import the newer Docker volume, {name}.copy_ID"
     )
 }
 

@@ -94,6 +94,7 @@ measured! {
     writers(source: &DataSource) -> Vec<Writer>;
     pause(containers: &[ContainerKey], limit: Duration) -> Box<dyn Pause>;
     resume_all() -> ();
+    mark_outdated(volume: &EngineVolume) -> ();
     restic(order: &ResticOrder, progress: &watch::Sender<u64>) -> ResticReport;
     remove_networks() -> ();
 }

@@ -369,6 +369,14 @@ pub trait ContainerRuntime: Send + Sync {
         Err(data::unsupported())
     }
 
+    /// Makes [`start`](Self::start) treat a copy as missing from now on. It can still be read and deleted.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
+    async fn mark_outdated(&self, _: &EngineVolume) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     /// Pauses running containers for at most `limit`.
     ///
     /// # Errors

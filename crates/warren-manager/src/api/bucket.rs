@@ -172,7 +172,10 @@ impl Api {
         let mut lost = BTreeSet::new();
         for volume in volumes {
             let Some(node) = volume.node else { continue };
-            if !state.is_up(node) || relay.lacks_volume(node, &volume.location()).await? {
+            if !state.is_up(node)
+                || state.is_missing(volume)
+                || relay.lacks_volume(node, &volume.location()).await?
+            {
                 lost.insert(volume.name.clone());
             }
         }

@@ -73,6 +73,20 @@ impl Api {
     }
 }
 
+/// Turns the warnings of [`Api::check_data`] into an error, for a commit, since nobody would read them.
+pub(super) fn refuse_unchecked_volumes(
+    state: &State,
+    members: &[Member],
+    warnings: &[String],
+) -> Result<(), ApiError> {
+    let (Some(warning), Some(name)) = (warnings.first(), new_volumes(state, members).pop()) else {
+        return Ok(());
+    };
+    Err(ApiError::unavailable(format!(
+        "{warning}: wait for it, or start empty with `warren volume create {name} --node NODE`"
+    )))
+}
+
 /// The volumes that `members` mount but the cluster doesn't have yet, sorted by name. Data that a user has given
 /// up is known as a copy, and doesn't count.
 fn new_volumes(state: &State, members: &[Member]) -> Vec<String> {

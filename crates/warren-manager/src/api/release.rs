@@ -2,6 +2,7 @@
 
 use super::admission::Origin;
 use super::app_node::pin_to_node;
+use super::existing_data::refuse_unchecked_volumes;
 use super::services::check_capabilities;
 use super::update::safety_checks;
 use super::{Api, adoption, dashboard, files, scoped, update};
@@ -110,6 +111,9 @@ impl Api {
 
         let project = if request.adoption.is_some() { "" } else { &request.project };
         let warnings = self.check_data(principal, &state, &app, project, &members).await?;
+        if commit.is_some() {
+            refuse_unchecked_volumes(&state, &members, &warnings)?;
+        }
         choose_homes(&state, snapshot.sources().observed, &mut members);
 
         let name = app.clone();

@@ -10,6 +10,7 @@ pub(crate) mod freeze;
 mod gauges;
 pub(crate) mod jobs;
 pub(crate) mod outbox;
+mod outdated_copies;
 pub(crate) mod raft_membership;
 pub(crate) mod reconciler;
 pub(crate) mod reseal;
@@ -321,6 +322,10 @@ impl Manager {
 
         let transfers = transfers::run(relay.clone(), self.handle.transfer_progress.clone());
         loops.spawn(named("transfers", until(stop.clone(), transfers)));
+        loops.spawn(named(
+            "outdated copies",
+            until(stop.clone(), outdated_copies::run(relay.clone())),
+        ));
         loops.spawn(named("copy gc", until(stop.clone(), copy_gc::run(relay))));
     }
 

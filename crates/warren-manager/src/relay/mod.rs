@@ -209,9 +209,8 @@ impl Relay {
         node: NodeId,
         volume: &EngineVolume,
     ) -> Result<bool, ApiError> {
-        let request = Request::FindVolume(internal::MeasureVolume {
-            volume: convert::volume::render(volume),
-        });
+        let request =
+            Request::FindVolume(internal::VolumeRef { volume: convert::volume::render(volume) });
         match self.first_reply(node, request, RESPONSE_TIMEOUT).await {
             Ok(_) => Ok(false),
             Err(error) if error.code == Code::NotFound => Ok(true),
@@ -219,6 +218,20 @@ impl Relay {
             Err(error) if error.code == Code::FailedPrecondition => Ok(false),
             Err(error) => Err(error),
         }
+    }
+
+    /// Tells a node that a copy will never be current again.
+    ///
+    /// # Errors
+    /// The node is unreachable, or its runtime doesn't respond.
+    pub(crate) async fn mark_outdated(
+        &self,
+        node: NodeId,
+        volume: &EngineVolume,
+    ) -> Result<(), ApiError> {
+        let request =
+            Request::MarkOutdated(internal::VolumeRef { volume: convert::volume::render(volume) });
+        self.first_reply(node, request, READ_TIMEOUT).await.map(drop)
     }
 
     /// Gives a node its part in a transfer.

@@ -9,9 +9,12 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume_copy::EngineVolume;
+use warren_core::spec::VolumeName;
 
 /// The start time of a container that has never started: Go's zero time.
 const NEVER: &str = "0001-01-01";
+/// A file beside a volume's `_data`, where containers can't reach it. It has the ID of the cluster that has moved on.
+const OUTDATED_MARKER: &str = "warren-outdated";
 
 pub(super) async fn locate(client: &Client, source: &DataSource) -> Result<PathBuf, RuntimeError> {
     match source {
@@ -53,6 +56,50 @@ pub(super) async fn create(
             .await?;
     }
     mountpoint(client, &name).await
+}
+
+pub(super) async fn mark_outdated(
+    client: &Client,
+    scope: &Scope,
+    volume: &EngineVolume,
+) -> Result<(), RuntimeError> {
+    let directory = match locate(client, &DataSource::Volume(volume.clone())).await {
+        Err(RuntimeError::NotFound { .. } | RuntimeError::Refused { .. }) => return Ok(()),
+        directory => directory?,
+    };
+
+    let marker = directory.with_file_name(OUTDATED_MARKER);
+    let written = tokio::fs::write(marker, &scope.cluster).await;
+    written.map_err(|error| client.unavailable(format!("volume {volume}: {error}")))
+}
+
+/// Refuses a container with a copy that's no longer current. Only a cluster that's restored from an older state asks
+/// for one.
+pub(super) async fn check_current(
+    client: &Client,
+    scope: &Scope,
+    id: &ContainerKey,
+) -> Result<(), RuntimeError> {
+    let inspection = client.docker.inspect_container(&id.0, None);
+    let details = client.call(&format!("container {id}"), READ_TIMEOUT, inspection).await?;
+
+    for mount in details
+        .mounts
+        .into_iter()
+        .flatten()
+        .filter(|mount| mount.driver.as_deref() == Some("local"))
+    {
+        let marker = Path::new(&mount.source.unwrap_or_default()).with_file_name(OUTDATED_MARKER);
+        let is_outdated =
+            tokio::fs::read_to_string(marker).await.is_ok_and(|cluster| cluster == scope.cluster);
+
+        let engine_name = mount.name.unwrap_or_default();
+        let volume = engine_name.split(VolumeName::COPY_INFIX).next().unwrap_or_default();
+        if is_outdated && let Ok(name) = VolumeName::parse(volume) {
+            return Err(RuntimeError::VolumeMissing { name });
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn writers(

@@ -192,6 +192,7 @@ impl ContainerRuntime for Docker {
         tty: Option<TtySize>,
         stdin: bool,
     ) -> Result<ExecSession, RuntimeError> {
+        data::check_current(&self.client, &self.options.scope, container).await?;
         exec::start_attached(&self.client, container, tty, stdin).await
     }
 
@@ -200,6 +201,7 @@ impl ContainerRuntime for Docker {
     }
 
     async fn start(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
+        data::check_current(&self.client, &self.options.scope, container).await?;
         container::start(&self.client, container).await
     }
 
@@ -308,6 +310,11 @@ impl ContainerRuntime for Docker {
     async fn create_volume(&self, volume: &EngineVolume) -> Result<PathBuf, RuntimeError> {
         self.check_local()?;
         data::create(&self.client, volume).await
+    }
+
+    async fn mark_outdated(&self, volume: &EngineVolume) -> Result<(), RuntimeError> {
+        self.check_local()?;
+        data::mark_outdated(&self.client, &self.options.scope, volume).await
     }
 
     async fn writers(&self, source: &DataSource) -> Result<Vec<Writer>, RuntimeError> {

@@ -257,3 +257,39 @@ async fn crash_while_paused() -> anyhow::Result<()> {
     ensure!(docker(&shop.fleet, 0, &["ps", "--quiet", "--no-trunc"])?.trim() == container);
     Ok(())
 }
+
+#[tokio::test]
+async fn restored_cluster_does_not_serve_a_copy_that_was_replaced_since() {
+    let test =
+        concat!(module_path!(), "::restored_cluster_does_not_serve_a_copy_that_was_replaced_since");
+    let run = async {
+        let mut shop = Shop::start(1).await?;
+        shop.project.environment.push(("WARREN_BACKUP_PASSPHRASE", "correct horse".to_owned()));
+        shop.run("warren volume snapshot shop_db").await?;
+        shop.run("warren cluster backup state").await?;
+        let marker = shop.directory(0).await?.with_file_name("warren-outdated");
+
+        shop.run("warren volume restore shop_db --yes").await?;
+        shop.sql("insert into orders default values").await?;
+        let current = shop.directory(0).await?;
+        shop.run("warren app stop shop").await?;
+        wait::until("the node knows", SOON, async || Ok(std::fs::read(&marker)?)).await?;
+
+        shop.fleet.node_mut(0).crash()?;
+        shop.run("mv $WARREN_DATA_DIR $WARREN_DATA_DIR.old; warren cluster restore state").await?;
+        shop.fleet.resume(&[0]).await?;
+        wait::until("the task waits", SOON, async || {
+            shop.project.says(0, "sleep 1; warren volume ls", "is missing").await
+        })
+        .await?;
+
+        shop.run(&format!(
+            "warren volume import shop_db --node m1 --yes --from {}",
+            current.display()
+        ))
+        .await?;
+        ensure!(shop.order_count().await? == 1);
+        Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
