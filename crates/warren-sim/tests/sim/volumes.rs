@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_core::command::Command;
 use warren_core::leader::transfers;
+use warren_core::objects::backup::{BackupChange, BackupTarget, ResticId, Upload};
+use warren_core::objects::secret::StoredContent;
 use warren_core::objects::transfer::{
     CopyReport, TransferChange, TransferKind, TransferPhase, TransferRequest, TransferStep,
 };
@@ -13,6 +15,7 @@ use warren_core::objects::volume_copy::CopyChange;
 use warren_core::report::WaitReason;
 use warren_core::spec::{Mount, MountKind, Quantity, UpdateSettings, VolumeName};
 use warren_core::split_mix::SplitMix;
+use warren_core::units::Bytes;
 use warren_sim::{Cluster, ClusterFault};
 
 const HISTORIES: u64 = 300;
@@ -119,6 +122,20 @@ fn no_task_starts_without_its_data_unless_it_was_forgotten() {
     assert!(waited > 0, "no history lost the node of a volume");
 }
 
+fn restic_id() -> ResticId {
+    "0".repeat(64).try_into().unwrap()
+}
+
+fn set_up_backups() -> Command {
+    let target = BackupTarget {
+        bucket: "/backups".parse().unwrap(),
+        id: restic_id(),
+        image: "restic".parse().unwrap(),
+        secrets: StoredContent(Vec::new()),
+    };
+    Command::ChangeBackups { change: Box::new(BackupChange::SetUp(target)), by: by() }
+}
+
 /// A user starts or cancels a transfer, or removes a copy. Many of these are refused.
 fn use_copies(cluster: &mut Cluster, rng: &mut SplitMix) {
     let state = cluster.state();
@@ -132,7 +149,16 @@ fn use_copies(cluster: &mut Cluster, rng: &mut SplitMix) {
     let volume = one_of(rng, &names);
     let to = one_of(rng, &nodes);
     let copy = (!copies.is_empty()).then(|| one_of(rng, &copies));
-    let change = match (rng.between(0, 7), copy) {
+    let backup = state.backups_of(&volume).last().map(|backup| backup.id);
+    let change = match (rng.between(0, 11), copy) {
+        (8 | 9, _) => TransferChange::Start(TransferRequest::Backup(volume)),
+        (10, _) => TransferChange::Start(TransferRequest::Verification(volume)),
+        (11, _) => TransferChange::Start(TransferRequest::Restore {
+            copies: backup.map(|id| (volume, id)).into_iter().collect(),
+            new_name: None,
+            to: None,
+            accepts_loss: true,
+        }),
         (0, Some(copy)) => {
             let volume = copy.location.volume;
             return cluster.submit(Command::ChangeCopy {
@@ -169,6 +195,13 @@ fn report_copying(cluster: &mut Cluster, rng: &mut SplitMix) {
             _ if rng.one_in(10) => TransferStep::Fail("the disk is full".to_owned()),
             TransferPhase::Queued => TransferStep::Begin,
             TransferPhase::Stopping => continue,
+            TransferPhase::Uploading => TransferStep::Uploaded(Ok(Box::new(Upload {
+                repository_id: restic_id(),
+                snapshot: restic_id(),
+                size: Bytes(1),
+                check: None,
+                cleanup: Ok(0),
+            }))),
             TransferPhase::Copying if transfer.kind == TransferKind::Move => TransferStep::CaughtUp,
             _ => TransferStep::Copied(CopyReport::default()),
         };
@@ -184,6 +217,8 @@ fn transfers_keep_the_current_data_whatever_fails() {
         let mut cluster = Cluster::with_managers(one_of(&mut rng, &[1, 3]), 3, seed);
         cluster.submit(create(&mut rng));
         cluster.advance(secs(20));
+
+        cluster.submit(set_up_backups());
 
         let mut ids = BTreeSet::new();
         for _ in 0..40 {
@@ -220,5 +255,5 @@ fn transfers_keep_the_current_data_whatever_fails() {
             outcomes.insert(format!("{} {:?}", transfer.kind, transfer.phase));
         }
     }
-    assert_eq!(outcomes.len(), 6, "each kind has succeeded and failed: {outcomes:?}");
+    assert_eq!(outcomes.len(), 10, "each kind has succeeded and failed: {outcomes:?}");
 }

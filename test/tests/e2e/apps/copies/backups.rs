@@ -15,7 +15,7 @@ const UPLOADING: &[&str] =
 
 impl Shop {
     /// Its backups go to the directory `bucket`.
-    async fn with_directory() -> anyhow::Result<Self> {
+    pub(super) async fn with_directory() -> anyhow::Result<Self> {
         Image::build(RESTIC).await?;
         let shop = Self::start(1).await?;
         load_restic(&shop.fleet).await?;

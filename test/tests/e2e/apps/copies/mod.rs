@@ -2,6 +2,8 @@
 
 mod attributes;
 mod backups;
+mod drain;
+mod permissions;
 mod releases;
 mod stores;
 
@@ -39,7 +41,9 @@ impl Shop {
     async fn start(machines: usize) -> anyhow::Result<Self> {
         let fleet = fleet_with(machines, &["postgres:17"]).await?;
         let project = Project::new(&fleet, &[("compose.yaml", COMPOSE)])?;
-        project.expect(0, &format!("warren volume create shop_db --node m{machines}")).await?;
+        if machines > 1 {
+            project.expect(0, &format!("warren volume create shop_db --node m{machines}")).await?;
+        }
         project.expect(0, "warren deploy").await?;
 
         let shop = Self { fleet, project };
