@@ -19,6 +19,7 @@ mod scrape;
 mod start;
 mod swarm;
 mod switch;
+mod volumes;
 mod wire;
 mod writer;
 mod writes;
@@ -26,7 +27,7 @@ mod writes;
 use std::io::Write as _;
 
 /// All parts of the benchmark. `scale-NODES` also works with any other number of nodes.
-const ALL: [&str; 19] = [
+const ALL: [&str; 20] = [
     "idle",
     "writes",
     "start",
@@ -38,6 +39,7 @@ const ALL: [&str; 19] = [
     "nodes",
     "switch-3",
     "wire",
+    "volumes",
     "proxy",
     "tap",
     "judge",
@@ -100,6 +102,7 @@ async fn measure_part(part: &str) -> anyhow::Result<()> {
         "nodes" => nodes::run().await,
         "switch-3" => switch::everywhere().await,
         "wire" => wire::run().await,
+        "volumes" => Box::pin(volumes::run()).await,
         "proxy" => proxy::run().await,
         "tap" => proxy::tap_cost().await,
         "judge" => judge::run().await,
