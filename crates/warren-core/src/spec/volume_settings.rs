@@ -29,9 +29,10 @@ pub struct VolumeSettings {
     /// Its backups, once the cluster has a bucket.
     #[serde(default)]
     pub backup: BackupSettings,
-    /// How long its writers may be paused for a snapshot or a backup, at most `10m`.
-    #[serde(with = "As::<Span>", default = "pause_default")]
-    pub max_pause: Duration,
+    /// How long its writers may be paused for a snapshot or a backup, at most `10m`. Volumes that share a pause get
+    /// the shortest that's set, by default `30s`.
+    #[serde(default, with = "As::<Option<Span>>", skip_serializing_if = "is_unset")]
+    pub max_pause: Option<Duration>,
     /// When a release of its app takes a snapshot of it first: `auto`, `always` or `never`. By default `auto`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub before_release: BeforeRelease,
@@ -49,10 +50,6 @@ pub enum BeforeRelease {
     Always,
     /// It doesn't.
     Never,
-}
-
-const fn pause_default() -> Duration {
-    PAUSE_DEFAULT
 }
 
 /// When a volume is backed up, and for how long.
@@ -112,25 +109,22 @@ impl VolumeSettings {
         Self {
             volume,
             backup: BackupSettings::default(),
-            max_pause: PAUSE_DEFAULT,
+            max_pause: None,
             before_release: BeforeRelease::Auto,
         }
     }
 
-    /// The limit for a pause that volumes share: the shortest that's set for any of them.
-    pub(crate) fn shared_pause(limits: impl Iterator<Item = Duration>) -> Duration {
-        limits.filter(|limit| *limit != PAUSE_DEFAULT).min().unwrap_or(PAUSE_DEFAULT)
-    }
-
     fn is_for(&self, mount: &MountKind) -> bool {
-        matches!(mount, MountKind::Volume(name) | MountKind::VolumePerTask(name) if *name == self.volume)
+        let (MountKind::Volume(name) | MountKind::VolumePerTask(name)) = mount else {
+            return false;
+        };
+        *name == self.volume
     }
 
     fn check(&self) -> Checked {
-        at_least("max_pause", self.max_pause, Duration::from_millis(1))?;
-        require("max_pause", self.max_pause <= PAUSE_MAX, || {
-            format!("is longer than {}", Span(PAUSE_MAX))
-        })?;
+        let pause = self.max_pause.unwrap_or(PAUSE_DEFAULT);
+        at_least("max_pause", pause, Duration::from_millis(1))?;
+        require("max_pause", pause <= PAUSE_MAX, || format!("is longer than {}", Span(PAUSE_MAX)))?;
         self.backup.check().map_err(|error| error.within("backup"))
     }
 }

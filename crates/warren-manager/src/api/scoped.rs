@@ -128,7 +128,7 @@ pub(super) fn check(
 
     // A pause delays the tasks of other apps on that node.
     require(
-        volume_settings.iter().all(|settings| settings.max_pause <= PAUSE_DEFAULT),
+        volume_settings.iter().all(|settings| settings.max_pause <= Some(PAUSE_DEFAULT)),
         "raise `max_pause`",
     )?;
 

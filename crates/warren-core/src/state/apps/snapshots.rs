@@ -5,7 +5,7 @@ use crate::objects::app::{DataProgress, DataStep, Progress, Release, Step};
 use crate::objects::transfer::{Parent, Transfer, TransferPhase, TransferRequest};
 use crate::objects::volume::Volume;
 use crate::objects::volume_copy::{CopyCause, Retention};
-use crate::spec::{AppName, BeforeRelease, Mode, VolumeName, VolumeSettings};
+use crate::spec::{AppName, BeforeRelease, Mode, PAUSE_DEFAULT, VolumeName};
 use crate::state::data::names_database;
 use crate::state::{Now, State};
 use crate::units::Bytes;
@@ -141,7 +141,8 @@ impl State {
             let limits = volumes.iter().flat_map(|name| {
                 release.steps.iter().filter_map(|step| step.member.spec.settings_of(name))
             });
-            let max_pause = VolumeSettings::shared_pause(limits.map(|settings| settings.max_pause));
+            let max_pause =
+                limits.filter_map(|settings| settings.max_pause).min().unwrap_or(PAUSE_DEFAULT);
             return TransferRequest::Snapshot { volumes: volumes.clone(), to: None, max_pause };
         }
 

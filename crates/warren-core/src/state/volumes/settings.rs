@@ -2,7 +2,7 @@
 
 use crate::objects::service::Service;
 use crate::objects::volume::Volume;
-use crate::spec::{AppName, VolumeName, VolumeSettings};
+use crate::spec::{AppName, PAUSE_DEFAULT, VolumeName, VolumeSettings};
 use crate::state::State;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ impl State {
 
     /// The limit for a pause that these volumes share.
     pub fn max_pause<'v>(&self, names: impl IntoIterator<Item = &'v VolumeName>) -> Duration {
-        let limits = names.into_iter().map(|name| self.volume_settings(name).max_pause);
-        VolumeSettings::shared_pause(limits)
+        let limits = names.into_iter().filter_map(|name| self.volume_settings(name).max_pause);
+        limits.min().unwrap_or(PAUSE_DEFAULT)
     }
 
     /// An error says why Warren doesn't copy a volume on its own.
