@@ -40,6 +40,8 @@ pub enum ResticAction {
         cluster: String,
         /// The data.
         source: DataSource,
+        /// Whether tasks can change it meanwhile.
+        is_live: bool,
         /// The check, if one is due. Unused data is pruned after it.
         check: Option<CheckDepth>,
         /// The snapshots to forget.

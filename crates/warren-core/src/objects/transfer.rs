@@ -53,7 +53,7 @@ pub struct Transfer {
     pub copied: Option<WallTime>,
     /// How many items a backup has tried to upload.
     pub upload_count: usize,
-    /// Why it has failed. Empty otherwise.
+    /// Why it has failed, or empty. A backup sets this when one upload fails, and continues with the rest.
     pub failure: String,
     /// The copies with the data that a restore or an import has replaced.
     pub replaced: BTreeMap<VolumeName, CopyId>,
@@ -138,7 +138,7 @@ pub enum TransferPhase {
     Queued,
     /// The nodes are copying, and tasks run as usual.
     Copying,
-    /// A backup has its copies, and no longer holds up anything else.
+    /// A backup has its copies, and is uploading them. It only blocks other uses of its repositories.
     Uploading,
     /// A rollback's restore has its copies, and waits until those on other nodes do too.
     Prepared,

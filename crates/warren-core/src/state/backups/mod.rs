@@ -17,7 +17,7 @@ use crate::objects::run::RunChange;
 use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
 use crate::objects::transfer::DataSource;
-use crate::objects::volume_copy::DataOwner;
+use crate::objects::volume_copy::{DataOwner, EngineVolume};
 use crate::spec::{Keep, VolumeName};
 use crate::time::WallTime;
 use std::sync::Arc;
@@ -87,7 +87,15 @@ impl State {
         let expired = if is_state_current { catalog.expired.clone() } else { Vec::new() };
 
         let cluster = self.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-        ResticAction::Upload { cluster, source, check, expired }
+
+        // Only a transfer's own copies are known to be still.
+        let is_staged = |location: &EngineVolume| {
+            self.active_transfers().any(|transfer| {
+                transfer.items.iter().any(|item| transfer.target(item) == *location)
+            })
+        };
+        let is_live = matches!(&source, DataSource::Volume(location) if !is_staged(location));
+        ResticAction::Upload { cluster, source, is_live, check, expired }
     }
 
     pub(super) fn change_backups(

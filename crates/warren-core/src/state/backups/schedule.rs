@@ -78,7 +78,7 @@ impl State {
         let catalog = self.catalog(&Repository::Volume(name.clone()));
         let mut problem = catalog.problem();
 
-        let is_running = self.check_repository_idle(name).is_err();
+        let is_running = self.repository_user(name).is_some();
         if !is_running && next.is_some_and(|due| due.after(OVERDUE_AFTER) <= now) {
             let obstacle = self.try_backup(name, now).err();
             let why = obstacle.unwrap_or_else(|| "its node is busy with other backups".to_owned());

@@ -8,6 +8,7 @@ use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind}
 use crate::scheduler::rank_new_homes;
 use crate::spec::VolumeName;
 use crate::state::{Now, State};
+use std::sync::Arc;
 
 /// Backups outlive their volumes, so the limit for those doesn't bound them.
 const REPOSITORIES_MAX: usize = 10_000;
@@ -71,13 +72,17 @@ impl State {
             .ok_or_else(|| Rejection::NotNow(none.to_owned()))
     }
 
+    /// The transfer that reads or writes a volume's repository.
+    pub(in crate::state) fn repository_user(&self, volume: &VolumeName) -> Option<&Arc<Transfer>> {
+        self.active_transfers().find(|transfer| transfer.repositories().any(|name| name == volume))
+    }
+
     /// A repository has one user at a time, so that no prune deletes what a restore is reading.
     pub(in crate::state) fn check_repository_idle(
         &self,
         volume: &VolumeName,
     ) -> Result<(), Rejection> {
-        let mut active = self.active_transfers();
-        match active.find(|transfer| transfer.repositories().any(|name| name == volume)) {
+        match self.repository_user(volume) {
             Some(transfer) => Err(super::in_progress(transfer, volume)),
             None => Ok(()),
         }

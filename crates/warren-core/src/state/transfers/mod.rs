@@ -54,10 +54,7 @@ impl State {
     /// That transfer, or else the one that's using the volume's repository.
     #[must_use]
     pub fn any_transfer_of(&self, volume: &VolumeName) -> Option<&Arc<Transfer>> {
-        self.transfer_of(volume).or_else(|| {
-            self.active_transfers()
-                .find(|transfer| transfer.repositories().any(|name| name == volume))
-        })
+        self.transfer_of(volume).or_else(|| self.repository_user(volume))
     }
 
     /// The transfer that a new task in `slot` has to wait for before it mounts `volume`.

@@ -109,8 +109,13 @@ impl Runner {
                 return Err(format!("{} isn't in the bucket", item.source));
             };
             let size = item.size.unwrap_or_default();
+
+            // The size of a live backup includes the holes of sparse files. The node still watches its disk.
+            let is_live = self.state().volume_settings(volume).backup.live;
+            let needed = if is_live { Bytes(0) } else { size };
             let target = DataSource::UnusedVolume(self.transfer.target(item));
-            let action = ResticAction::Download { snapshot: Some(snapshot.clone()), target, size };
+            let action =
+                ResticAction::Download { snapshot: Some(snapshot.clone()), target, size: needed };
 
             if let ResticReport::Damaged(why) = self.restic(volume, action).await? {
                 return self

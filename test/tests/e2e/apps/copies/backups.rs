@@ -177,3 +177,28 @@ async fn next_backup_succeeds_whatever_interrupts_an_upload() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn live_backup_pauses_nothing_and_cannot_capture_its_own_secrets() {
+    let test =
+        concat!(module_path!(), "::live_backup_pauses_nothing_and_cannot_capture_its_own_secrets");
+    let run = async {
+        let shop = Shop::with_directory().await?;
+        shop.project.write(
+            "compose.yaml",
+            &COMPOSE.replace("db: {}", "db: {x-warren: {backup: {live: true}}}"),
+        )?;
+        shop.run("warren deploy").await?;
+        for name in ["environ", "upload"] {
+            std::fs::write(shop.directory(0).await?.join(name), "content")?;
+        }
+
+        ensure!(!shop.run("warren backup setup $PWD/bucket").await?.contains("paused"));
+        shop.run("warren app stop shop").await?;
+        shop.run("warren volume restore shop_db --yes").await?;
+        let restored = shop.directory(0).await?;
+        ensure!(restored.join("upload").exists() && !restored.join("environ").exists());
+        Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

@@ -20,8 +20,8 @@ use warren_core::objects::transfer::DataSource;
 
 /// The only path in every snapshot.
 pub(super) const DATA: &str = "/data";
-/// The target of a restore. It's the parent of the mount, because restic doesn't set the owner of its target.
-pub(super) const RESTORE_ROOT: &str = "/restore";
+/// How long a backup may read nothing, as when it has opened a FIFO. restic retries the bucket for half as long.
+const STALL_TIMEOUT: Duration = Duration::from_mins(30);
 /// Where a bucket that's a directory is mounted.
 const BUCKET: &str = "/bucket";
 
@@ -78,10 +78,20 @@ impl Restic<'_> {
 
         let deadline = Instant::now() + limit;
         let mut output = Output::default();
+        let mut last_progress = Instant::now();
         while let Ok(next) = timeout_at(deadline, session.output.next()).await {
             let Some(chunk) = next else { return Ok(output) };
+            let done_before = (output.bytes_done, output.files_done);
             output.push(&chunk?);
             self.progress.send_modify(|most| *most = output.bytes_done.max(*most));
+
+            // A backup reports its status every second, whether or not that has changed.
+            if (output.bytes_done, output.files_done) != done_before {
+                last_progress = Instant::now();
+            } else if matches!(access, Access::Read(_)) && last_progress.elapsed() > STALL_TIMEOUT {
+                output.exit = Exit::Timeout(STALL_TIMEOUT);
+                return Ok(output);
+            }
         }
 
         output.exit = Exit::Timeout(limit);
@@ -147,7 +157,7 @@ impl Restic<'_> {
                 capabilities.push("DAC_READ_SEARCH");
             }
             Access::Write(target) => {
-                mounts.push(self.mount(target, &format!("{RESTORE_ROOT}{DATA}")).await?);
+                mounts.push(self.mount(target, DATA).await?);
                 capabilities.extend([
                     "CHOWN",
                     "FOWNER",

@@ -3,7 +3,7 @@
 mod container;
 mod output;
 
-use self::container::{Access, DATA, RESTORE_ROOT, Restic};
+use self::container::{Access, DATA, Restic};
 use self::output::Exit;
 use crate::runtime::RuntimeError;
 use crate::runtime::docker::client::Client;
@@ -50,8 +50,8 @@ pub(super) async fn run(
     match &order.action {
         ResticAction::Claim { cluster } => restic.claim(cluster).await.map(ResticReport::Done),
         ResticAction::Prepare => restic.open().await.map(ResticReport::Done),
-        ResticAction::Upload { cluster, source, check, expired } => {
-            let mut upload = restic.upload(cluster, source).await?;
+        ResticAction::Upload { cluster, source, is_live, check, expired } => {
+            let mut upload = restic.upload(cluster, source, *is_live).await?;
             restic.maintain(&mut upload, *check, expired).await;
             Ok(ResticReport::Uploaded(upload))
         }
@@ -109,7 +109,12 @@ impl Restic<'_> {
         Ok(self.parse::<Config>(output)?.id)
     }
 
-    async fn upload(&self, cluster: &str, source: &DataSource) -> Result<Upload, RuntimeError> {
+    async fn upload(
+        &self,
+        cluster: &str,
+        source: &DataSource,
+        is_live: bool,
+    ) -> Result<Upload, RuntimeError> {
         let repository_id = self.open().await?;
         // This only removes stale locks, such as those of a node that has lost power.
         self.check(self.command(&["unlock"], Access::None, SHORT).await?)?;
@@ -118,6 +123,11 @@ impl Restic<'_> {
         if self.order.repository == Repository::Cluster {
             // Layers never change, but each backup links them anew.
             arguments.push("--ignore-ctime");
+        }
+        if is_live {
+            // restic opens files by path, so a task can swap a directory for a link to /proc/self under it (TOCTOU). It
+            // doesn't follow a link in the last component, and only this file there has the bucket's secrets.
+            arguments.push("--exclude=environ");
         }
         let output = self.command(&arguments, Access::Read(source), LONG).await?;
 
@@ -184,7 +194,10 @@ impl Restic<'_> {
 
         // Without a lock, neither a stale one nor read-only credentials prevent a restore.
         let snapshot = snapshot.map_or("latest", ResticId::as_str);
-        let mut arguments = vec!["restore", snapshot, "--target", RESTORE_ROOT, "--no-lock"];
+        let mut arguments = vec!["restore", snapshot, "--no-lock"];
+        // The target is the mount's parent, because restic doesn't set the owner of its target. With any other parent,
+        // paths would be longer than in the backup, and could exceed `PATH_MAX`.
+        arguments.extend(["--target=/", "--include", DATA]);
         arguments.extend(["--sparse", "--verify", "--exclude-xattr=security.selinux"]);
         let output = self.command(&arguments, Access::Write(target), LONG).await?;
 

@@ -15,6 +15,7 @@ pub(super) struct Output {
     pub(super) exit: Exit,
     /// How much a backup has read, or a restore has written.
     pub(super) bytes_done: u64,
+    pub(super) files_done: u64,
     /// Its standard output, without the progress.
     result: String,
     /// The first error, which tends to be the cause of the others.
@@ -109,6 +110,7 @@ impl Output {
             let bytes =
                 message["bytes_done"].as_u64().or_else(|| message["bytes_restored"].as_u64());
             self.bytes_done = bytes.unwrap_or(self.bytes_done);
+            self.files_done = message["files_done"].as_u64().unwrap_or_default();
         } else if message["message_type"] == "summary" {
             line.clone_into(&mut self.result);
         } else if self.result.len() < BYTES_MAX {
