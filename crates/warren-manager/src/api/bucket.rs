@@ -1,7 +1,7 @@
 //! Calls that set up, start and show the backups in the cluster's bucket.
 
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, transfers};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, transfers};
 use crate::wall_clock::wall_now;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
@@ -93,9 +93,13 @@ impl Backups for Api {
         _: Request<v1::FindLostVolumesRequest>,
     ) -> RpcResult<v1::FindLostVolumesResponse> {
         let work = Box::pin(async {
-            let state = self.linearizable_read().await?.state;
-            let lost = self.lost_volumes(&state).await?;
-            Ok(v1::FindLostVolumesResponse { groups: group_lost(&state, lost) })
+            let snapshot = self.linearizable_read().await?;
+            let state = &snapshot.state;
+            let mut response = undecided_nodes(&snapshot);
+            if response.silent_nodes.is_empty() {
+                response.groups = group_lost(state, self.lost_volumes(state).await?);
+            }
+            Ok(response)
         });
         self.call("FindLostVolumes", RESOLVE_CALL_TIMEOUT, work).await
     }
@@ -180,6 +184,25 @@ impl Api {
             }
         }
         Ok(lost)
+    }
+}
+
+fn undecided_nodes(snapshot: &Snapshot) -> v1::FindLostVolumesResponse {
+    let observed = snapshot.sources().observed;
+    let silent = snapshot
+        .state
+        .nodes()
+        .filter(|node| node.up && observed.nodes.get(&node.id).is_none_or(|seen| !seen.connected));
+    let held = snapshot
+        .published
+        .iter()
+        .flat_map(|published| &published.held)
+        .flat_map(|held| &held.nodes);
+
+    v1::FindLostVolumesResponse {
+        groups: Vec::new(),
+        silent_nodes: silent.map(|node| node.facts.hostname.to_string()).collect(),
+        held_node_ids: held.map(ToString::to_string).collect(),
     }
 }
 

@@ -6,7 +6,12 @@ use crate::client::{Client, change, failover_request};
 use crate::commands::confirm;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
+use std::time::{Duration, Instant};
 use warren_wire::v1;
+
+/// How long to wait until each silent node is either back or down.
+const SILENCE_TIMEOUT: Duration = Duration::from_mins(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Options {
     pub(super) node: Option<String>,
@@ -17,9 +22,7 @@ pub(super) struct Options {
 
 /// Restores as many of the lost volumes as it can.
 pub(super) async fn restore(client: &Client, options: &Options) -> Result {
-    let found =
-        client.backups().find_lost_volumes(failover_request(v1::FindLostVolumesRequest {})).await?;
-    let mut groups = found.into_inner().groups;
+    let mut groups = find_lost(client, options).await?;
     if groups.is_empty() {
         output::say("every volume has its data, so there is nothing to restore");
     }
@@ -61,6 +64,58 @@ pub(super) async fn restore(client: &Client, options: &Options) -> Result {
     Ok(())
 }
 
+async fn find_lost(client: &Client, options: &Options) -> Result<Vec<v1::LostVolumes>> {
+    let mut deadline = Instant::now() + SILENCE_TIMEOUT;
+    let mut announced = String::new();
+    loop {
+        let found = client
+            .backups()
+            .find_lost_volumes(failover_request(v1::FindLostVolumesRequest {}))
+            .await?
+            .into_inner();
+        if found.silent_nodes.is_empty() {
+            return Ok(found.groups);
+        }
+
+        let names = found.silent_nodes.join(", ");
+        if found.held_node_ids.len() == found.silent_nodes.len() {
+            give_up(client, &names, found.held_node_ids, options).await?;
+            deadline = Instant::now() + SILENCE_TIMEOUT;
+        } else if Instant::now() > deadline {
+            return Err(Error::new(Exit::Failed, format!("neither connected nor down: {names}"))
+                .hint("see `warren node ls`"));
+        } else if names != announced {
+            output::say(format_args!("waiting to hear from {names}"));
+            announced = names;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// When many nodes fail at once, the leader suspects its own network, and moves nothing until they're drained.
+async fn give_up(client: &Client, names: &str, ids: Vec<String>, options: &Options) -> Result {
+    if !options.accept_loss {
+        return Err(unaccepted_loss(names));
+    }
+    confirm(options.yes, &format!("Give up {names}, and run their tasks on the other nodes?"))?;
+
+    for node_id in ids {
+        let message = v1::SetNodeAvailabilityRequest {
+            node_id,
+            availability: v1::NodeAvailability::Drain.into(),
+            within_ms: None,
+        };
+        client.nodes().set_node_availability(change(message)?).await?;
+    }
+    output::say(format_args!("drained {names}; if one returns, run `warren node activate`"));
+    Ok(())
+}
+
+fn unaccepted_loss(nodes: &str) -> Error {
+    Error::new(Exit::Failed, format!("{nodes} may still have newer data"))
+  .hint("a node that's only cut off still accepts writes. Reconnect it, or power it off and add --accept-loss")
+}
+
 fn describe(group: &v1::LostVolumes) {
     let node = &group.node;
     let state = if group.node_up {
@@ -85,10 +140,7 @@ fn confirm_loss(groups: &[v1::LostVolumes], options: &Options) -> Result {
     if !options.accept_loss
         && let Some(down) = groups.iter().find(|group| !group.node_up)
     {
-        let hint = "if it's only cut off, it still accepts writes. Reconnect it, or power it off and add --accept-loss";
-        return Err(
-            Error::new(Exit::Failed, format!("{} may still have newer data", down.node)).hint(hint)
-        );
+        return Err(unaccepted_loss(&down.node));
     }
     confirm(options.yes, "Restore these backups?")
 }
