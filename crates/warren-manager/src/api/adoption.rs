@@ -2,13 +2,15 @@
 
 use super::host::HOST_HINT;
 use super::lookup;
-use super::release::{parse_list, try_on};
+use super::trial::try_on;
+use warren_wire::convert::text;
+
 use crate::access::{Permission, Principal};
 use warren_core::State;
-use warren_core::command::Command;
+use warren_core::command::{Command, Rejection};
 use warren_core::objects::app::Member;
 use warren_core::objects::volume::VolumeChange;
-use warren_core::spec::{AppName, VolumeName};
+use warren_core::spec::{AppName, PinnedImage, VolumeName};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -31,9 +33,12 @@ pub(super) fn stage_volumes(
         return Err(ApiError::new(Code::FailedPrecondition, why).hint("leave out --adopt"));
     }
 
+    Rejection::limit("adopted volumes", adoption.volumes.len(), VOLUMES_MAX)?;
     let node = lookup::node(state, &adoption.node_id)?.id;
     let mut commands = Vec::new();
-    for name in parse_list::<VolumeName>("adoption.volumes", &adoption.volumes, VOLUMES_MAX)? {
+    for name in &adoption.volumes {
+        let name: VolumeName = text("adoption.volumes", name)?;
+
         // An earlier attempt, or another project, may have adopted it.
         let is_adopted = state.volume(&name).is_some_and(|volume| {
             volume.node.is_none_or(|home| home == node)
@@ -53,8 +58,8 @@ pub(super) fn stage_volumes(
     Ok(commands)
 }
 
-/// Gives the members the hostnames that they had under Compose.
-pub(super) fn keep_hostnames(
+/// Gives the members the hostnames that they had under Compose and, in the adoption itself, its images.
+pub(super) fn carry_over(
     state: &State,
     app: &AppName,
     adoption: Option<&v1::Adoption>,
@@ -63,6 +68,11 @@ pub(super) fn keep_hostnames(
     let releases = state.app(app).map(|app| app.releases.as_slice()).unwrap_or_default();
 
     for Member { spec, adopted_hostname, .. } in members {
+        if let Some(image) = adoption.and_then(|adoption| adoption.images.get(spec.name.as_str())) {
+            let invalid = || ApiError::field("adoption.images", "write a digest or an ID");
+            spec.template.pinned = Some(PinnedImage::parse(image).ok_or_else(invalid)?);
+        }
+
         let earlier = releases.iter().rev().find_map(|release| release.step(&spec.name));
         *adopted_hostname = match adoption {
             Some(adoption) => adoption.hostnames.get(spec.name.as_str()).cloned(),

@@ -1,6 +1,7 @@
 //! Looks for data that nodes already have for a release, such as the volumes of a compose project.
 
 use super::Api;
+use super::admission::Origin;
 use super::release::LOOKUPS_AT_ONCE;
 use crate::access::{Permission, Principal};
 use futures::{StreamExt as _, stream};
@@ -9,8 +10,9 @@ use std::time::Duration;
 use warren_core::State;
 use warren_core::objects::app::Member;
 use warren_core::spec::{AppName, MountKind};
-use warren_wire::internal;
+use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
+use warren_wire::{internal, v1};
 
 /// How long a node may take to say which data it has.
 const FIND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,13 +24,18 @@ impl Api {
         &self,
         principal: &Principal,
         state: &State,
-        app: &AppName,
-        project: &str,
+        origin: Origin<'_>,
+        request: &v1::ReleaseRequest,
         members: &[Member],
     ) -> Result<Vec<String>, ApiError> {
+        let app: &AppName = &text("app", &request.app)?;
         let volumes = new_volumes(state, members);
         // Only an app's first release looks for the containers of its compose project.
-        let project = if state.app(app).is_ok() { "" } else { project };
+        let project = if state.app(app).is_ok() || request.adoption.is_some() {
+            ""
+        } else {
+            &request.project
+        };
         if volumes.is_empty() && project.is_empty() {
             return Ok(Vec::new());
         }
@@ -61,10 +68,18 @@ impl Api {
                         "leave everything running, and ask an administrator to do this deploy";
                     return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
                 }
-                problems.push(advice_on_data(&node, item));
+            }
+
+            // Adopting the project includes its volumes, so one line says it all.
+            match items.iter().find(|item| item.starts_with("container ")) {
+                Some(container) => problems.push(advice_on_data(&node, container)),
+                None => problems.extend(items.iter().map(|item| advice_on_data(&node, item))),
             }
         }
 
+        if matches!(origin, Origin::Commit(_)) {
+            refuse_unchecked_volumes(state, members, &warnings)?;
+        }
         if problems.is_empty() {
             Ok(warnings)
         } else {
@@ -74,7 +89,7 @@ impl Api {
 }
 
 /// Turns the warnings of [`Api::check_data`] into an error, for a commit, since nobody would read them.
-pub(super) fn refuse_unchecked_volumes(
+fn refuse_unchecked_volumes(
     state: &State,
     members: &[Member],
     warnings: &[String],
@@ -83,7 +98,7 @@ pub(super) fn refuse_unchecked_volumes(
         return Ok(());
     };
     Err(ApiError::unavailable(format!(
-        "{warning}: wait for it, or start empty with `warren volume create {name} --node NODE`"
+        "{warning}: wait until that node responds, or run `warren volume create {name} --node NODE`"
     )))
 }
 

@@ -51,6 +51,7 @@ mod tasks;
 mod tokens;
 mod traffic;
 mod transfers;
+mod trial;
 mod update;
 mod validate;
 mod versions;

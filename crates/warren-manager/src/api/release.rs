@@ -2,20 +2,19 @@
 
 use super::admission::Origin;
 use super::app_node::pin_to_node;
-use super::existing_data::refuse_unchecked_volumes;
 use super::services::check_capabilities;
+use super::trial::try_on;
 use super::update::safety_checks;
 use super::{Api, adoption, dashboard, files, scoped, update};
 use crate::access::Principal;
 use crate::sources::SourceCommit;
-use crate::wall_clock::wall_now;
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 use warren_core::State;
-use warren_core::command::{Applied, Command, Entry, Rejection};
+use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::Slot;
 use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress, Release};
 use warren_core::objects::secret::NewVersion;
@@ -70,12 +69,12 @@ impl Api {
         // Files come first, because the members refer to their versions.
         let mut uploads = Vec::new();
         let mut versions = Versions::new();
-        for upload in request.uploads {
+        for upload in &request.uploads {
             if commit.is_some() {
-                check_owner(&state, &app, &upload)?;
+                check_owner(&state, &app, upload)?;
             }
             if let Some(command) =
-                self.stage_upload(principal, &mut state, &app, &upload, &mut versions)?
+                self.stage_upload(principal, &mut state, &app, upload, &mut versions)?
             {
                 uploads.push(command);
             }
@@ -86,7 +85,7 @@ impl Api {
         }
 
         let mut members = parse_members(&request.members, &versions)?;
-        adoption::keep_hostnames(&state, &app, request.adoption.as_ref(), &mut members)?;
+        adoption::carry_over(&state, &app, request.adoption.as_ref(), &mut members)?;
         if commit.is_some() {
             for member in &mut members {
                 keep_pins(&state, &mut member.spec);
@@ -109,11 +108,7 @@ impl Api {
             override_checks(&mut members, once)?;
         }
 
-        let project = if request.adoption.is_some() { "" } else { &request.project };
-        let warnings = self.check_data(principal, &state, &app, project, &members).await?;
-        if commit.is_some() {
-            refuse_unchecked_volumes(&state, &members, &warnings)?;
-        }
+        let warnings = self.check_data(principal, &state, origin, &request, &members).await?;
         choose_homes(&state, snapshot.sources().observed, &mut members);
 
         let name = app.clone();
@@ -492,11 +487,6 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     if let Some(old) = [&service.spec.template].into_iter().chain(kept).find(is_same) {
         spec.template = old.clone();
     }
-}
-
-/// Applies a command to a copy of the state, as a dry run.
-pub(super) fn try_on(state: &mut State, command: Command) -> Result<Applied, Rejection> {
-    state.apply(Entry { index: state.applied(), at: state.time(), wall: wall_now(), command })
 }
 
 /// Prefixes an error's message with the name of the member or file, and the field, that it's about.

@@ -1,7 +1,7 @@
 //! Parses and authorizes the calls that start or cancel a transfer. Core checks whether it's possible.
 
 use super::host::HOST_HINT;
-use super::release::try_on;
+use super::trial::try_on;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup, scoped};
 use crate::access::{Permission, Principal, scope};

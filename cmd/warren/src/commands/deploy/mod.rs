@@ -117,6 +117,7 @@ fn route(text: &str) -> Result<(String, String), String> {
 
 impl Run for Deploy {
     async fn run(self, client: &ClientArgs) -> Result {
+        let data_dir = client.data_dir();
         let PreparedRelease { client, request, notes, adoption } = self.prepare(client).await?;
         let app = request.app.clone();
 
@@ -141,7 +142,8 @@ impl Run for Deploy {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };
         }
         if let Some(adoption) = adoption {
-            return Box::pin(adoption.hand_over(&client, request, &self.wait, self.yes)).await;
+            return Box::pin(adoption.hand_over(&client, request, &self.wait, self.yes, &data_dir))
+                .await;
         }
         if is_up_to_date {
             if self.wait.wait_probation {

@@ -11,6 +11,7 @@ use warren_drivers::runtime::label;
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Container {
+    pub(super) id: String,
     name: String,
     /// The ID of its image.
     pub(super) image: String,

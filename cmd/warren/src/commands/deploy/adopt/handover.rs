@@ -1,7 +1,7 @@
 //! Stops Compose's containers and starts the app. The two never run at once, because they share their data.
 
 use super::Adoption;
-use super::containers::docker;
+use super::containers::{Container, docker, list};
 use crate::client::{Client, change};
 use crate::commands::app::await_deletion;
 use crate::commands::confirm;
@@ -9,6 +9,9 @@ use crate::commands::volume::{await_success, summary};
 use crate::error::{Error, Exit, Result};
 use crate::progress::WaitArgs;
 use crate::{output, release};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::Path;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
@@ -28,6 +31,7 @@ impl Adoption {
         request: v1::ReleaseRequest,
         wait: &WaitArgs,
         yes: bool,
+        data_dir: &Path,
     ) -> Result {
         let app = request.app.clone();
         let services: Vec<_> = request
@@ -46,6 +50,13 @@ impl Adoption {
             yes,
             &format!("Stop {}, and start {app} with their data?", self.stages.concat().join(", ")),
         )?;
+
+        // The prompt may have been open for long. From here on, an app of this name is ours to delete.
+        let lock = File::create(data_dir.join(format!("adopt-{app}.lock")))?;
+        lock.try_lock()
+            .map_err(|_| Error::new(Exit::Failed, format!("another command is adopting {app}")))?;
+        client.apps().plan_release(change(request.clone())?).await?;
+        self.check_running(&running_ids(&self.containers)).await?;
         output::say(format_args!("If this command is killed, {}", self.way_back(&app)));
 
         // While these are registered, the signals don't end the process. So a lost SSH connection changes nothing.
@@ -63,7 +74,7 @@ impl Adoption {
             },
         };
 
-        let Err(error) = result else {
+        let Err(mut error) = result else {
             output::say(
                 "Compose's containers are stopped. Remove them with `docker compose down`, without --volumes, so \
                  that nobody starts them on the same data",
@@ -71,6 +82,9 @@ impl Adoption {
             return Ok(());
         };
 
+        if error.exit == Exit::Unfinished as u8 {
+            error.message = format!("{app} didn't come up in time");
+        }
         output::say(format_args!("Giving {app} back to Compose"));
         Err(match self.give_back(client, &app, &services).await {
             Ok(()) => Error::new(Exit::RolledBack, error.message)
@@ -113,7 +127,18 @@ impl Adoption {
             ));
         }
 
+        self.check_running(&BTreeSet::new()).await?;
         Ok(client.apps().apply_release(change(request)?).await?.into_inner().number)
+    }
+
+    async fn check_running(&self, expected: &BTreeSet<&str>) -> Result {
+        if running_ids(&list(&self.project).await?) == *expected {
+            return Ok(());
+        }
+        Err(Error::new(
+            Exit::Failed,
+            "somebody has started or stopped a container of the project: try again",
+        ))
     }
 
     async fn give_back(&self, client: &Client, app: &str, services: &[String]) -> Result {
@@ -153,6 +178,9 @@ impl Adoption {
 
     fn way_back(&self, app: &str) -> String {
         let mut text = format!("run `warren app rm {app}` if the app exists, and then:");
+        for volume in self.imports.keys() {
+            text += &format!("\n  warren volume forget {volume} --yes");
+        }
         for container in
             self.containers.iter().filter(|container| container.restart_flag() != "--restart=no")
         {
@@ -200,4 +228,12 @@ async fn start_containers(names: &[String]) -> Result {
 
 fn with_verb<'a>(verb: &'a str, names: &'a [String]) -> Vec<&'a str> {
     std::iter::once(verb).chain(names.iter().map(String::as_str)).collect()
+}
+
+fn running_ids(containers: &[Container]) -> BTreeSet<&str> {
+    containers
+        .iter()
+        .filter(|container| container.state.running)
+        .map(|container| container.id.as_str())
+        .collect()
 }

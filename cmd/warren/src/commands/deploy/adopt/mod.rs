@@ -22,8 +22,9 @@ use warren_wire::v1;
 pub(super) struct Adoption {
     /// This machine, as requests name it.
     node: String,
+    project: String,
     containers: Vec<Container>,
-    /// The exact images that the containers run, by the key of their service.
+    /// The exact images that the containers run, by service.
     pins: BTreeMap<String, String>,
     imports: Imports,
     /// The names of the running containers. Those of each stage only depend on earlier ones.
@@ -57,7 +58,14 @@ impl Adoption {
         }
 
         let stages = stages(plan, &running);
-        Ok(Self { node, containers, pins: BTreeMap::new(), imports: Imports::new(), stages })
+        Ok(Self {
+            node,
+            project: project.to_owned(),
+            containers,
+            pins: BTreeMap::new(),
+            imports: Imports::new(),
+            stages,
+        })
     }
 
     /// Finds the images that the containers run, whatever their tags or Dockerfiles have become, and pushes the built
@@ -91,7 +99,7 @@ impl Adoption {
                     digest.split('@').next().is_some_and(|name| repository.ends_with(name))
                 });
                 let pin = digest.unwrap_or_else(|| container.image.clone());
-                self.pins.insert(member.key.clone(), pin);
+                self.pins.insert(member.spec.name.to_string(), pin);
             }
             configs.insert(image.to_string(), details.config);
         }
@@ -118,7 +126,6 @@ impl Adoption {
             requested.runs = false;
             let spec = requested.spec.get_or_insert_default();
             spec.pre_start.clear();
-            spec.pinned = self.pins.get(&member.key).cloned().unwrap_or_default();
 
             if matches!(member.spec.mode, Mode::Replicated { .. })
                 && member.spec.autoscale.is_none()
@@ -139,7 +146,12 @@ impl Adoption {
         }
 
         let volumes = existing_volumes(plan, &imports).await?;
-        request.adoption = Some(v1::Adoption { node_id: self.node.clone(), volumes, hostnames });
+        request.adoption = Some(v1::Adoption {
+            node_id: self.node.clone(),
+            volumes,
+            hostnames,
+            images: self.pins.clone(),
+        });
         self.imports = imports;
         Ok(())
     }

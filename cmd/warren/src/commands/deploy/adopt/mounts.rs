@@ -53,7 +53,7 @@ pub(super) fn compare(
         let is_mounted = spec.template.mounts.iter().any(|new| is_at(old, &new.target));
         if !is_mounted && !spec.template.has_mount_at(&old.destination) {
             return Err(format!(
-                "{name} has {} at {}, but the file doesn't",
+                "{name} mounts {} at {}, but the file has no such mount",
                 old.origin(),
                 old.destination
             ));
