@@ -238,6 +238,11 @@ impl Run for Rollback {
         let response = match client.apps().rollback_app(change(message.clone())?).await {
             Err(status) if ApiError::from(status.clone()).reason == DOWNGRADE => {
                 output::say(Error::from(status).message);
+                if !self.with_data {
+                    output::say(
+                        "with --with-data, volumes would return to their snapshots from before the release",
+                    );
+                }
                 confirm(false, "Roll back anyway?")?;
                 message.force = true;
                 client.apps().rollback_app(change(message)?).await?
@@ -315,7 +320,22 @@ impl Run for Rm {
             summary += &format!("; kept the volumes {}", volumes_to_keep.join(", "));
         }
         output::say(summary);
+        mention_renamed(&client, &volumes_to_keep).await;
         Ok(())
+    }
+}
+
+/// Whoever returns to Compose would find outdated data under a volume's own name.
+async fn mention_renamed(client: &Client, names: &[String]) {
+    let Ok(listed) = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await else {
+        return;
+    };
+    for v1::Volume { name, docker_volume, .. } in listed.into_inner().volumes {
+        if names.contains(&name) && docker_volume != name {
+            output::say(format_args!(
+                "outside Warren, use the Docker volume {docker_volume}: that has the current data of {name}"
+            ));
+        }
     }
 }
 

@@ -22,7 +22,8 @@ pub async fn preview_restore(client: &Client, rollback: &v1::RollbackAppRequest)
     }
 
     output::say(
-        "the app won't see what was written since; `warren volume history` will list that data as replaced",
+        "the app loses what it wrote since, and what it only had in memory then, as Redis does by default. Bind mounts \
+         stay as they are, and `warren volume history` keeps the replaced data",
     );
     Ok(format!("Stop {}, and return to release {} with this data?", rollback.app, plan.restores()))
 }

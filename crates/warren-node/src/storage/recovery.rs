@@ -74,6 +74,11 @@ pub fn check_empty(path: &Path) -> Result {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(Error::new(Kind::Failed, format!("{shown}: {error}"))),
     };
+
+    if let Ok(Some(_)) = running_process(path) {
+        return Err(Error::new(Kind::Failed, format!("{shown} is not empty, and Warren is running on it")).hint("if you don't need that cluster, stop it with `warren down` before you rename the directory"));
+    }
+
     let mut names = items.filter_map(|item| Some(item.ok()?.file_name()));
     match names.find(|name| name != LOST_AND_FOUND) {
         None => Ok(()),

@@ -227,6 +227,7 @@ impl State {
             return Ok(Applied::Release { number, changed });
         }
 
+        self.check_mounts_are_back(name)?;
         self.check_writers(name, &release)?;
         self.check_volumes(name, &release)?;
         self.check_driver_opts(&release)?;

@@ -53,6 +53,8 @@ impl State {
         service: &Service,
         by: &Actor,
     ) -> Result<(), Rejection> {
+        self.stored.backups.without_mounts.remove(&service.id);
+
         let record = self.service_mut(service.id)?;
         record.stopped = false;
         record.round += 1;

@@ -18,7 +18,7 @@ use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
 use crate::objects::transfer::DataSource;
 use crate::objects::volume_copy::{DataOwner, EngineVolume};
-use crate::spec::{Keep, VolumeName};
+use crate::spec::{AppName, Keep, VolumeName};
 use crate::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +115,7 @@ impl State {
                     ids.into_iter().filter_map(|id| self.service(id).cloned()).collect();
                 for service in services {
                     self.stop_service(now, &service, by)?;
+                    self.stored.backups.without_mounts.insert(service.id);
                 }
             }
             BackupChange::Pause => {
@@ -161,6 +162,22 @@ impl State {
         if self.backup_target().is_some() {
             self.stored.backups.state_request = Some(now.index);
         }
+    }
+
+    /// Refuses a release that would start a service on the empty directory that Docker creates for a lost bind mount.
+    pub(super) fn check_mounts_are_back(&self, app: &AppName) -> Result<(), Rejection> {
+        let lacking = &self.stored.backups.without_mounts;
+        let Some(service) = self
+            .services_of(app)
+            .find(|service| lacking.contains(&service.id) && !service.deleting)
+        else {
+            return Ok(());
+        };
+        Err(Rejection::NotNow(format!(
+            "the cluster was restored without the bind mounts of {0}. Bring those back and run `warren app start \
+             {app}`, or run `warren service rm {0}` to deploy it without their data",
+            service.spec.name
+        )))
     }
 
     pub(super) fn check_backups_enabled(&self) -> Result<(), Rejection> {

@@ -186,7 +186,10 @@ impl Adoption {
         {
             text += &format!("\n  docker update {} {}", container.restart_flag(), container.name());
         }
-        format!("{text}\n  docker start {}", self.stages.concat().join(" "))
+        format!(
+            "{text}\n  docker start {}  # repeat this while a port is still in use",
+            self.stages.concat().join(" ")
+        )
     }
 }
 

@@ -80,7 +80,8 @@ impl Output {
                     .to_owned()
             }
             Exit::WrongPassword => {
-                "its backups have another key: pass that with --key-file, or choose another path"
+                "its backups have another key: `warren cluster restore` needs that in --key-file, and new backups \
+                 need another path"
                     .to_owned()
             }
             Exit::Timeout(limit) => format!("gave up after {}: {detail}", Span(limit)),
