@@ -413,7 +413,7 @@ async fn run_result(client: &Client, step: &v1::ReleaseStep) -> String {
 async fn update_result(client: &Client, step: &v1::ReleaseStep) -> Option<StepLine> {
     let service = client.service(&step.service).await.ok()?.service?;
     if service.spec.as_ref()?.mode == "job" {
-        return None;
+        return Some(StepLine::new('·', "not run"));
     }
     match service.status() {
         ServiceStatus::Completed => return Some(StepLine::new('✓', "exited with 0")),

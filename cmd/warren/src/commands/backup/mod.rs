@@ -82,7 +82,9 @@ impl Run for Setup {
         }
 
         run::back_up(&client, None).await?;
-        output::say("backups now run every night; `warren backup ls` shows them");
+        output::say(
+            "backups now run on schedule, by default every night; `warren backup ls` shows them",
+        );
         Ok(())
     }
 }

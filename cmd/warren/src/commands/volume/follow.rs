@@ -89,8 +89,15 @@ pub(super) async fn await_services(client: &Client, names: &[String]) -> Result 
     };
     for name in names {
         let service = client.service(name).await?.service.unwrap_or_default();
-        if service.desired > 0 {
-            Box::pin(progress::wait(client, name, Goal::of(&service), &wait)).await?;
+        if service.desired == 0 {
+            continue;
+        }
+
+        Box::pin(progress::wait(client, name, Goal::of(&service), &wait)).await?;
+        if service.spec.is_some_and(|spec| spec.health.is_none()) {
+            output::say(format_args!(
+                "note: {name} has no health check in its spec, so it may still be loading its data"
+            ));
         }
     }
     Ok(())
