@@ -15,14 +15,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Options {
     pub(super) node: Option<String>,
+    pub(super) consent: Consent,
+    pub(super) format: Format,
+}
+
+/// What the user has agreed to with `--accept-loss` and `--yes`.
+#[derive(Clone, Copy)]
+pub(super) struct Consent {
     pub(super) accept_loss: bool,
     pub(super) yes: bool,
-    pub(super) format: Format,
 }
 
 /// Restores as many of the lost volumes as it can.
 pub(super) async fn restore(client: &Client, options: &Options) -> Result {
-    let mut groups = find_lost(client, options).await?;
+    let mut groups = find_lost(client, options.consent).await?;
     if groups.is_empty() {
         output::say("every volume has its data, so there is nothing to restore");
     }
@@ -33,7 +39,7 @@ pub(super) async fn restore(client: &Client, options: &Options) -> Result {
     }
     groups.retain(|group| !group.backups.is_empty());
     if !groups.is_empty() {
-        confirm_loss(&groups, options)?;
+        confirm_loss(&groups, options.consent)?;
     }
 
     let mut restored = Vec::new();
@@ -64,7 +70,21 @@ pub(super) async fn restore(client: &Client, options: &Options) -> Result {
     Ok(())
 }
 
-async fn find_lost(client: &Client, options: &Options) -> Result<Vec<v1::LostVolumes>> {
+/// If `node` is silent, waits until it's back or down, because only then can its volumes be replaced.
+pub(super) async fn await_node_verdict(client: &Client, node: &str, consent: Consent) -> Result {
+    let found =
+        client.backups().find_lost_volumes(failover_request(v1::FindLostVolumesRequest {})).await;
+
+    // Tokens that are limited to apps may not ask, and the transfer makes its own checks.
+    if let Ok(found) = found
+        && found.get_ref().silent_nodes.iter().any(|silent| silent == node)
+    {
+        find_lost(client, consent).await?;
+    }
+    Ok(())
+}
+
+async fn find_lost(client: &Client, consent: Consent) -> Result<Vec<v1::LostVolumes>> {
     let mut deadline = Instant::now() + SILENCE_TIMEOUT;
     let mut announced = String::new();
     loop {
@@ -79,7 +99,7 @@ async fn find_lost(client: &Client, options: &Options) -> Result<Vec<v1::LostVol
 
         let names = found.silent_nodes.join(", ");
         if found.held_node_ids.len() == found.silent_nodes.len() {
-            give_up(client, &names, found.held_node_ids, options).await?;
+            give_up(client, &names, found.held_node_ids, consent).await?;
             deadline = Instant::now() + SILENCE_TIMEOUT;
         } else if Instant::now() > deadline {
             return Err(Error::new(Exit::Failed, format!("neither connected nor down: {names}"))
@@ -93,11 +113,11 @@ async fn find_lost(client: &Client, options: &Options) -> Result<Vec<v1::LostVol
 }
 
 /// When many nodes fail at once, the leader suspects its own network, and moves nothing until they're drained.
-async fn give_up(client: &Client, names: &str, ids: Vec<String>, options: &Options) -> Result {
-    if !options.accept_loss {
+async fn give_up(client: &Client, names: &str, ids: Vec<String>, consent: Consent) -> Result {
+    if !consent.accept_loss {
         return Err(unaccepted_loss(names));
     }
-    confirm(options.yes, &format!("Give up {names}, and run their tasks on the other nodes?"))?;
+    confirm(consent.yes, &format!("Give up {names}, and run their tasks on the other nodes?"))?;
 
     for node_id in ids {
         let message = v1::SetNodeAvailabilityRequest {
@@ -136,13 +156,13 @@ fn describe(group: &v1::LostVolumes) {
     }
 }
 
-fn confirm_loss(groups: &[v1::LostVolumes], options: &Options) -> Result {
-    if !options.accept_loss
+fn confirm_loss(groups: &[v1::LostVolumes], consent: Consent) -> Result {
+    if !consent.accept_loss
         && let Some(down) = groups.iter().find(|group| !group.node_up)
     {
         return Err(unaccepted_loss(&down.node));
     }
-    confirm(options.yes, "Restore these backups?")
+    confirm(consent.yes, "Restore these backups?")
 }
 
 async fn restore_group(
@@ -154,7 +174,7 @@ async fn restore_group(
         copy_ids: group.backups.into_iter().map(|backup| (backup.volume, backup.id)).collect(),
         new_name: String::new(),
         node_id: options.node.clone().unwrap_or_default(),
-        accept_loss: options.accept_loss,
+        accept_loss: options.consent.accept_loss,
     };
     let started = client.volumes().restore_volume(change(message)?).await?;
     await_success(client, &started.into_inner().transfer.unwrap_or_default()).await

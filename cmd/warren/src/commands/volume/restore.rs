@@ -44,11 +44,9 @@ impl Run for Restore {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         if self.all {
-            let ReplaceArgs { accept_loss, yes } = self.replace;
             let options = lost::Options {
                 node: self.node,
-                accept_loss,
-                yes,
+                consent: self.replace.consent(),
                 format: self.follow.output.output,
             };
             return lost::restore(&client, &options).await;
@@ -134,6 +132,10 @@ struct ReplaceArgs {
 }
 
 impl ReplaceArgs {
+    fn consent(&self) -> lost::Consent {
+        lost::Consent { accept_loss: self.accept_loss, yes: self.yes }
+    }
+
     async fn confirm(&self, client: &Client, name: &str) -> Result {
         let message = request(v1::GetVolumeRequest { name: name.to_owned() });
         let volume = match client.volumes().get_volume(message).await {
@@ -145,6 +147,11 @@ impl ReplaceArgs {
         if !volume.tasks.is_empty() {
             question += &format!(", and restart {}", volume.tasks.join(", "));
         }
-        confirm(self.yes, &format!("{question}?"))
+        confirm(self.yes, &format!("{question}?"))?;
+
+        if self.accept_loss {
+            lost::await_node_verdict(client, &volume.node, self.consent()).await?;
+        }
+        Ok(())
     }
 }
