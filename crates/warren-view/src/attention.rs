@@ -1,9 +1,9 @@
-//! Everything in the cluster that needs attention, as shown on the home page and in `warren top`.
+//! Everything in the cluster that needs attention, for the home page, `warren top` and `warren status --check`.
 
 use crate::format::{counted, version_change};
 use crate::summary::{RolloutState, Summary};
 use std::collections::BTreeSet;
-use warren_wire::v1::{self, NodeStatus, RunStatus, ServiceStatus};
+use warren_wire::v1::{self, NodeStatus, RunStatus, ServiceStatus, SourceState};
 
 /// The cluster data that the list is derived from.
 #[derive(Clone, Debug, Default)]
@@ -16,6 +16,12 @@ pub struct ClusterData {
     pub certificates: Vec<v1::HostCertificate>,
     /// All jobs, each with its last run.
     pub jobs: Vec<v1::Job>,
+    /// All volumes.
+    pub volumes: Vec<v1::Volume>,
+    /// The backups of the cluster's state.
+    pub state_backup: Option<v1::BackupStatus>,
+    /// All Git sources.
+    pub sources: Vec<v1::Source>,
 }
 
 /// Something that needs attention.
@@ -40,8 +46,31 @@ pub enum About {
     Job(String),
     /// The node with this ID.
     Node(String),
-    /// The certificate of a route.
-    Certificate,
+    /// The certificate of this hostname.
+    Certificate(String),
+    /// The backups of the volume with this name, or else of the cluster's state.
+    Backup(Option<String>),
+    /// The Git source of the app with this name.
+    Source(String),
+}
+
+impl AttentionItem {
+    fn new(subject: &str, about: About, text: String) -> Self {
+        Self { subject: subject.to_owned(), about, text }
+    }
+
+    /// The command that shows more.
+    #[must_use]
+    pub fn command(&self) -> String {
+        match &self.about {
+            About::Rollout(name) | About::Service(name) => format!("warren why {name}"),
+            About::Source(_) => "warren source ls".to_owned(),
+            About::Job(name) => format!("warren job runs {name}"),
+            About::Node(id) => format!("warren node inspect {id}"),
+            About::Certificate(_) => "warren certificate ls".to_owned(),
+            About::Backup(_) => "warren backup ls".to_owned(),
+        }
+    }
 }
 
 impl ClusterData {
@@ -70,8 +99,11 @@ impl ClusterData {
         items.extend(suspicious);
         items.extend(self.services.iter().filter_map(of_alert));
         items.extend(self.jobs.iter().filter_map(of_job));
-        items.extend(self.nodes.iter().filter_map(of_node));
+        items.extend(self.nodes.iter().flat_map(of_node));
         items.extend(self.certificates.iter().filter_map(of_certificate));
+        items.extend(self.volumes.iter().filter_map(of_volume));
+        items.extend(self.state_backup.iter().filter_map(of_state_backup));
+        items.extend(self.sources.iter().filter_map(of_source));
         items
     }
 
@@ -82,7 +114,7 @@ impl ClusterData {
         for node in self.nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
             for (name, text) in node.problems.iter().filter_map(|problem| service_problem(problem))
             {
-                if seen.insert(name) {
+                if self.should_serve(name) && seen.insert(name) {
                     items.push(AttentionItem {
                         subject: name.to_owned(),
                         about: About::Service(name.to_owned()),
@@ -92,6 +124,14 @@ impl ClusterData {
             }
         }
         items
+    }
+
+    /// Whether a service exists and isn't stopped. A node could make up any name, and it would end up in a command.
+    fn should_serve(&self, name: &str) -> bool {
+        self.services.iter().any(|service| {
+            service.spec.as_ref().is_some_and(|spec| spec.name == name)
+                && !matches!(service.status(), ServiceStatus::Stopped | ServiceStatus::Deleting)
+        })
     }
 
     /// A sentence about the cluster's size, shown when nothing needs attention.
@@ -105,12 +145,18 @@ impl ClusterData {
 
 fn of_rollout(rollout: &v1::Rollout, text: String) -> AttentionItem {
     let subject = format!("{} {}", rollout.service, version_change(rollout));
-    AttentionItem { subject, about: About::Rollout(rollout.service.clone()), text }
+    AttentionItem::new(&subject, About::Rollout(rollout.service.clone()), text)
 }
 
 /// Flags a service that is missing tasks with no rollout to explain it.
 fn of_service(service: &v1::Service) -> Option<AttentionItem> {
-    if service.active_rollout().is_some() {
+    // A rollout that's standing still doesn't explain why the old version is down too.
+    let is_parked = service
+        .active_rollout()
+        .is_some_and(|rollout| rollout.needs_action() || service.freeze.is_some());
+    let is_down = service.desired > 0 && service.ready == Some(0);
+    let is_unexplained = service.active_rollout().is_none() || (is_parked && is_down);
+    if !is_unexplained {
         return None;
     }
     let problem = match service.status() {
@@ -119,13 +165,15 @@ fn of_service(service: &v1::Service) -> Option<AttentionItem> {
         ServiceStatus::Pending if service.ready() < service.desired => {
             "Tasks are missing or not ready"
         }
+        _ if is_parked => "Its rollout is waiting, and it's down",
         _ => return None,
     };
 
     let name = service.spec.as_ref()?.name.clone();
     let tasks = counted(service.desired as usize, "task");
     let text = format!("{problem}: {} of {tasks} ready.", service.ready());
-    Some(AttentionItem { subject: name.clone(), about: About::Service(name), text })
+
+    Some(AttentionItem::new(&name, About::Service(name.clone()), text))
 }
 
 /// Flags a service that has got worse since its latest update was accepted.
@@ -152,7 +200,7 @@ fn of_job(job: &v1::Job) -> Option<AttentionItem> {
         return None;
     }
     let text = format!("Run {} {status}: {}", run.number, run.detail);
-    Some(AttentionItem { subject: job.name.clone(), about: About::Job(job.name.clone()), text })
+    Some(AttentionItem::new(&job.name, About::Job(job.name.clone()), text))
 }
 
 /// Splits a node problem of the form `service NAME: TEXT` into name and text.
@@ -160,13 +208,11 @@ fn service_problem(problem: &str) -> Option<(&str, &str)> {
     problem.strip_prefix("service ")?.split_once(": ")
 }
 
-fn of_node(node: &v1::Node) -> Option<AttentionItem> {
+fn of_node(node: &v1::Node) -> Vec<AttentionItem> {
     let text = match node.status() {
-        // For example, its disk is nearly full.
         NodeStatus::Up => {
-            let problem =
-                node.problems.iter().find(|problem| service_problem(problem).is_none())?;
-            format!("The node is up, but {problem}.")
+            let own = node.problems.iter().filter(|problem| service_problem(problem).is_none());
+            return own.map(|problem| of_node_problem(node, problem)).collect();
         }
         NodeStatus::Down => {
             "The node is down. Warren has moved its tasks if they fit elsewhere.".to_owned()
@@ -176,11 +222,13 @@ fn of_node(node: &v1::Node) -> Option<AttentionItem> {
             None => "The node is not responding.".to_owned(),
         },
     };
-    Some(AttentionItem {
-        subject: node.hostname.clone(),
-        about: About::Node(node.id.clone()),
-        text,
-    })
+    vec![AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text)]
+}
+
+/// Flags something that a node reports about itself, such as a full disk.
+fn of_node_problem(node: &v1::Node, problem: &str) -> AttentionItem {
+    let text = format!("The node is up, but {problem}.");
+    AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text)
 }
 
 fn of_certificate(certificate: &v1::HostCertificate) -> Option<AttentionItem> {
@@ -189,7 +237,31 @@ fn of_certificate(certificate: &v1::HostCertificate) -> Option<AttentionItem> {
         return None;
     }
     let text = format!("Certificate: {problem}");
-    Some(AttentionItem { subject: host.clone(), about: About::Certificate, text })
+    Some(AttentionItem::new(host, About::Certificate(host.clone()), text))
+}
+
+fn of_volume(volume: &v1::Volume) -> Option<AttentionItem> {
+    of_backup(&volume.name, About::Backup(Some(volume.name.clone())), volume.backup.as_ref()?)
+}
+
+fn of_state_backup(status: &v1::BackupStatus) -> Option<AttentionItem> {
+    of_backup("the cluster's state", About::Backup(None), status)
+}
+
+fn of_backup(subject: &str, about: About, status: &v1::BackupStatus) -> Option<AttentionItem> {
+    if status.problem.is_empty() {
+        return None;
+    }
+    Some(AttentionItem::new(subject, about, format!("Backup: {}", status.problem)))
+}
+
+/// Flags a source that can't be synced. Git's error is left out, because it can name private hosts.
+fn of_source(source: &v1::Source) -> Option<AttentionItem> {
+    if source.state() != SourceState::Error {
+        return None;
+    }
+    let text = "Its Git source can't be synced.".to_owned();
+    Some(AttentionItem::new(&source.name, About::Source(source.name.clone()), text))
 }
 
 #[cfg(test)]
@@ -213,8 +285,13 @@ mod tests {
             ..Default::default()
         };
         let disk = vec!["the disk is nearly full".into()];
+        let overdue = v1::BackupStatus { problem: "it is overdue".into(), ..Default::default() };
         let data = ClusterData {
-            jobs: Vec::new(),
+            volumes: vec![
+                v1::Volume { backup: Some(overdue), ..Default::default() },
+                v1::Volume::default(),
+            ],
+            sources: vec![v1::Source { state: SourceState::Error.into(), ..Default::default() }],
             services: vec![
                 service(None, ServiceStatus::Running),
                 v1::Service { desired: 4, ready: Some(1), ..service(None, ServiceStatus::Pending) },
@@ -228,6 +305,7 @@ mod tests {
                 v1::Node { problems: disk, ..node("c", NodeStatus::Up) },
             ],
             certificates: vec![certificate, v1::HostCertificate::default()],
+            ..ClusterData::default()
         };
         let texts: Vec<String> = data.items().into_iter().map(|item| item.text).collect();
         let expected = [
@@ -238,6 +316,8 @@ mod tests {
             "is down",
             "is up, but the disk is nearly full.",
             "3 days",
+            "overdue",
+            "synced",
         ];
         assert_eq!(texts.len(), expected.len(), "{texts:?}");
         assert!(texts.iter().zip(expected).all(|(text, part)| text.contains(part)), "{texts:?}");
@@ -245,7 +325,10 @@ mod tests {
 
     #[test]
     fn a_service_whose_requests_fail_is_listed_once() {
-        let problems = vec!["service web: about 100% of its requests failed".to_owned()];
+        let problems = vec![
+            "service web: about 100% of its requests failed".to_owned(),
+            "service web; rm -rf ~: down".to_owned(),
+        ];
         let node = v1::Node {
             status: NodeStatus::Up.into(),
             hostname: "m1".into(),
@@ -253,7 +336,7 @@ mod tests {
             ..Default::default()
         };
         let data = ClusterData {
-            services: Vec::new(),
+            services: vec![service(None, ServiceStatus::Running)],
             nodes: vec![node; 2],
             certificates: Vec::new(),
             ..ClusterData::default()

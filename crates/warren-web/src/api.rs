@@ -123,6 +123,8 @@ impl Api {
         events: events_client::EventsClient,
         /// Tasks.
         tasks: tasks_client::TasksClient,
+        /// Backups.
+        backups: backups_client::BackupsClient,
         /// Volumes.
         volumes: volumes_client::VolumesClient,
     }

@@ -1,9 +1,9 @@
 //! `warren status`
 
-use crate::client::{ClientArgs, StaleArgs, request};
+use crate::client::{Client, ClientArgs, StaleArgs, request};
 use crate::commands::{Run, backup};
-use crate::error::Result;
-use crate::output::{self, OutputArgs};
+use crate::error::{Error, Exit, Result};
+use crate::output::{self, Format, OutputArgs};
 use clap::Args;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -16,7 +16,11 @@ const PROBLEMS_MAX: usize = 10;
 
 /// Show the state of the cluster
 #[derive(Args, Debug)]
+#[command(after_help = examples!("warren status", "warren status --check"))]
 pub struct Status {
+    /// Only list what needs attention, and exit with 1 if anything does
+    #[arg(long, conflicts_with = "stale")]
+    check: bool,
     #[command(flatten)]
     stale: StaleArgs,
     #[command(flatten)]
@@ -37,6 +41,9 @@ struct Overview {
 impl Run for Status {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
+        if self.check {
+            return Box::pin(check(&client, self.output.output)).await;
+        }
 
         // Each concurrent call borrows a client of its own.
         let mut clusters = client.clusters();
@@ -66,6 +73,33 @@ impl Run for Status {
         };
         output::print(self.output.output, &overview, table)
     }
+}
+
+/// A line of `status --check`.
+#[derive(Serialize)]
+struct Problem {
+    subject: String,
+    text: String,
+    command: String,
+}
+
+async fn check(client: &Client, format: Format) -> Result {
+    let mut found = Vec::new();
+    for item in crate::problems::read(client).await?.items() {
+        found.push(Problem { command: item.command(), subject: item.subject, text: item.text });
+    }
+
+    let line = |problem: &Problem| {
+        format!("{}: {}\n  see `{}`\n", problem.subject, problem.text, problem.command)
+    };
+    let printed = output::print(format, &found, |found| found.iter().map(line).collect());
+    output::ignore_broken_pipe(printed)?;
+
+    if !found.is_empty() {
+        return Err(Error::code(Exit::Failed as u8));
+    }
+    output::say("nothing needs attention");
+    Ok(())
 }
 
 fn table(overview: &Overview) -> String {

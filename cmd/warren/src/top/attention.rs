@@ -4,7 +4,7 @@ use super::page::Page;
 use super::rollouts::in_progress;
 use super::sheet::{FAINT, PLAIN, STRONG, Sheet};
 use ratatui::style::Color;
-use warren_view::attention::{About, AttentionItem, ClusterData};
+use warren_view::attention::{About, ClusterData};
 use warren_view::format::counted;
 
 /// Renders the page.
@@ -17,17 +17,15 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
         sheet.text("", &format!("{} to look at.", counted(items.len(), "thing")), PLAIN);
     }
 
-    for AttentionItem { subject, about, text } in items {
-        let (opens, command) = match about {
-            About::Rollout(name) => (Some(Page::Rollout(name)), None),
-            About::Service(name) => (None, Some(format!("warren why {name}"))),
-            About::Job(name) => (None, Some(format!("warren job runs {name}"))),
-            About::Node(id) => (None, Some(format!("warren node inspect {id}"))),
-            About::Certificate => (None, Some("warren certificate ls".to_owned())),
+    for item in items {
+        let (opens, command) = match &item.about {
+            About::Rollout(name) => (Some(Page::Rollout(name.clone())), None),
+            _ => (None, Some(item.command())),
         };
+
         sheet.gap();
-        sheet.selectable(&subject, opens);
-        sheet.text("  ", &text, PLAIN);
+        sheet.selectable(&item.subject, opens);
+        sheet.text("  ", &item.text, PLAIN);
         if let Some(command) = command {
             sheet.text("  ", &format!("More: {command}"), FAINT);
         }

@@ -63,8 +63,8 @@ impl Page {
 
     async fn read(&self, client: &Client) -> Result<Content> {
         match self {
-            Self::Attention => cluster(client).await.map(Content::Attention),
-            Self::Usage => cluster(client).await.map(Content::Usage),
+            Self::Attention => crate::problems::read(client).await.map(Content::Attention),
+            Self::Usage => crate::problems::read(client).await.map(Content::Usage),
             Self::Rollouts => {
                 let message = request(v1::ListServicesRequest {});
                 let services = client.services().list_services(message).await?;
@@ -100,22 +100,4 @@ impl Page {
             }
         }
     }
-}
-
-async fn cluster(client: &Client) -> Result<attention::ClusterData> {
-    let mut services = client.services();
-    let mut nodes = client.nodes();
-    let mut certificates = client.certificates();
-    let (services, nodes, certificates) = tokio::try_join!(
-        services.list_services(request(v1::ListServicesRequest {})),
-        nodes.list_nodes(request(v1::ListNodesRequest {})),
-        certificates.list_certificates(request(v1::ListCertificatesRequest {})),
-    )?;
-
-    Ok(attention::ClusterData {
-        services: services.into_inner().services,
-        nodes: nodes.into_inner().nodes,
-        certificates: certificates.into_inner().certificates,
-        jobs: client.jobs().list_jobs(request(v1::ListJobsRequest {})).await?.into_inner().jobs,
-    })
 }

@@ -38,12 +38,18 @@ impl Page for Attention {
             certificates.list_certificates(read(v1::ListCertificatesRequest {})),
         );
         let (apps, jobs) = tokio::try_join!(apps::all(api), jobs::all(api))?;
+        let volumes = api.volumes().list_volumes(read(v1::ListVolumesRequest {})).await?;
+        let backups = api.backups().get_backups(read(v1::GetBackupsRequest {})).await;
+        let sources = api.sources().list_sources(read(v1::ListSourcesRequest {})).await;
 
         let data = ClusterData {
             services: services?.into_inner().services,
             nodes: if_permitted(nodes)?.nodes,
             certificates: if_permitted(certificates)?.certificates,
             jobs,
+            volumes: volumes.into_inner().volumes,
+            state_backup: if_permitted(backups)?.state,
+            sources: if_permitted(sources)?.sources,
         };
         let mut parts = parts(&data);
         parts.push(Part::new("releases", apps::releases("Recent releases", &apps, RELEASES_SHOWN)));
@@ -159,7 +165,9 @@ fn page(about: &About) -> String {
         About::Service(name) => format!("services/{name}"),
         About::Job(name) => format!("jobs/{name}"),
         About::Node(id) => format!("nodes/{id}"),
-        About::Certificate => "routes".to_owned(),
+        About::Certificate(_) => "routes".to_owned(),
+        About::Backup(_) => "nodes".to_owned(),
+        About::Source(_) => "apps".to_owned(),
     }
 }
 

@@ -92,6 +92,7 @@ impl Shop {
             }
             "ListJobs" => v1::ListJobsResponse { jobs: vec![self.job()] }.encode_to_vec(),
             "ListRuns" => v1::ListRunsResponse { runs: self.runs() }.encode_to_vec(),
+            "GetBackups" => Vec::new(),
             "ListAudit" => self.audit().encode_to_vec(),
             _ => return Err(Status::unimplemented(format!("the shop has no answer to {call}"))),
         };
