@@ -26,11 +26,24 @@ function spell(seconds) {
   return h > 0 ? pair(h, "h", m % 60, "m") : m > 0 ? pair(m, "m", seconds % 60, "s") : `${seconds}s`;
 }
 
+// Log lines keep their exact times, because people match them against other logs.
+function showAges(part) {
+  for (const time of part.querySelectorAll("time[datetime]:not([data-clock], .log time)")) {
+    const minutes = Math.trunc((Date.now() - new Date(time.dateTime)) / 60000);
+    const length = minutes === 0 ? "under 1m" : spell(Math.abs(minutes) * 60);
+    const text = new Date(time.dateTime) > Date.now() + 5000 ? `in ${length}` : `${length} ago`;
+    if (time.textContent !== text) time.textContent = text;
+  }
+}
+setInterval(() => showAges(document), 5000);
+
 function prepare(part) {
   for (const time of part.querySelectorAll("time[datetime]")) {
     const at = new Date(time.dateTime);
-    time.textContent = "clock" in time.dataset ? at.toLocaleTimeString() : at.toLocaleString();
+    time.title = at.toLocaleString();
+    time.textContent = "clock" in time.dataset ? at.toLocaleTimeString() : time.title;
   }
+  showAges(part);
   for (const left of part.querySelectorAll("[data-left]")) {
     left.due = Date.now() + Number(left.dataset.left);
   }

@@ -100,7 +100,8 @@ impl Confirmation {
                     input #(CONFIRMED) name=(CONFIRMED) required autocomplete="off";
                 }
                 p.actions {
-                    button.primary type="submit" disabled[!is_allowed] { (self.verb) }
+                    @let class = if is_destructive(&visit.here) { "danger" } else { "primary" };
+                    button.(class) type="submit" disabled[!is_allowed] { (self.verb) }
                     " "
                     a href=(self.back) { "Cancel" }
                 }
@@ -123,12 +124,18 @@ fn request_id(visit: &Visit, problem: Option<&Failure>) -> Result<RequestId, Tru
 pub(crate) fn action(visit: &Visit, address: &str, verb: &str, permission: Permission) -> Markup {
     html! {
         @if visit.caller().may(permission) {
-            a.button href=(address) { (verb) }
+            a.button.danger[is_destructive(address)] href=(address) { (verb) }
         } @else {
             button type="button" disabled { (verb) }
             (missing_role(visit, permission))
         }
     }
+}
+
+/// Whether the action at this address takes something out of service. Its link and its form's button are then red.
+fn is_destructive(address: &str) -> bool {
+    let path = address.split('?').next().unwrap_or_default();
+    matches!(path.rsplit('/').next(), Some("delete" | "drain" | "rollback"))
 }
 
 fn missing_role(visit: &Visit, permission: Permission) -> Markup {

@@ -98,7 +98,7 @@ pub(crate) fn reload() -> Response {
 /// Serializes markup. Names, messages and log lines can contain invisible or bidi control characters, which are shown
 /// as escapes such as `\u{202e}`.
 pub(crate) fn text(content: Markup) -> String {
-    safe_text::lines(&content.into_string()).into_owned()
+    safe_text::lines(&crate::code_spans::convert(&content.0)).into_owned()
 }
 
 fn html_response(status: StatusCode, page: Markup) -> Response {

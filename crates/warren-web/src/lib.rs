@@ -20,6 +20,7 @@ mod assets;
 mod auth;
 mod caller;
 mod chart;
+mod code_spans;
 mod connection_limiter;
 mod failure;
 #[cfg(test)]

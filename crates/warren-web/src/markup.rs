@@ -100,7 +100,7 @@ pub(crate) fn clock(unix_ms: u64) -> Markup {
     html! { time datetime=(exact) data-clock { (time_of_day(unix_ms)) } }
 }
 
-/// A date and time, which the script converts to the visitor's time zone.
+/// A date and time, which the script shows relative to now.
 pub(crate) fn moment(unix_ms: u64) -> Markup {
     let exact = timestamp(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ");
     html! { time datetime=(exact) { (utc(unix_ms)) } }

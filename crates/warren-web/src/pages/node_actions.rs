@@ -209,7 +209,7 @@ mod tests {
             let visit = visit("nodes/n3", &[permission]);
             buttons(&visit, &node(availability, 0)).into_string()
         };
-        let drain = r#"<a class="button" href="nodes/n3/drain">Drain</a>"#;
+        let drain = r#"<a class="button danger" href="nodes/n3/drain">Drain</a>"#;
         assert_eq!(shown("admin", NodeAvailability::Active), drain);
         let activate = shown("admin", NodeAvailability::Drain);
         assert!(activate.contains("nodes/n3/activate"), "{activate}");

@@ -196,7 +196,7 @@ fn state(certificate: Option<&v1::HostCertificate>) -> Markup {
     let v1::HostCertificate { secret, problem, expires_unix_ms, issuer, .. } = certificate;
     html! {
         @if *expires_unix_ms != 0 {
-            "valid until " (moment(*expires_unix_ms))
+            "expires " (moment(*expires_unix_ms))
         } @else if certificate.ordering {
             "Warren orders a certificate now"
         } @else {

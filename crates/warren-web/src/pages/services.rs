@@ -16,6 +16,9 @@ use warren_wire::v1::{self, ServiceStatus};
 /// The field with a part of the name.
 const NAME: &str = "name";
 
+/// The share of failed requests from which a service is failing, as for the proxy's problems.
+const FAILING_SHARE: f64 = 0.2;
+
 struct Services;
 
 /// How a service is doing.
@@ -61,6 +64,9 @@ pub(super) fn name_of(service: &v1::Service) -> &str {
 /// How a service is doing.
 pub(super) fn state(service: &v1::Service) -> ServiceState {
     let (label, class) = match service.status() {
+        ServiceStatus::Running if fails_requests(service) => ("Failing requests", "failed"),
+        ServiceStatus::Running if !service.closed_ports.is_empty() => ("Port closed", "suspicious"),
+        ServiceStatus::Running if !service.alert.is_empty() => ("Needs attention", "suspicious"),
         ServiceStatus::Running => ("Running", "fine"),
         ServiceStatus::Completed => ("Completed", "fine"),
         ServiceStatus::Stopped => ("Stopped", "ended"),
@@ -76,6 +82,13 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     let tasks = counted(service.desired as usize, "task");
     let tasks = format!("{} of {tasks} ready", service.ready().min(service.desired));
     ServiceState { label: label.to_owned(), class, tasks }
+}
+
+fn fails_requests(service: &v1::Service) -> bool {
+    service.traffic.is_some_and(|traffic| {
+        traffic.errors_per_second > 0.0
+            && traffic.errors_per_second >= traffic.requests_per_second * FAILING_SHARE
+    })
 }
 
 /// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
@@ -159,5 +172,16 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(table(&[]).into_string().contains("There are no services here."));
+    }
+
+    #[test]
+    fn running_service_whose_requests_fail_is_not_green() {
+        let class = |errors_per_second| {
+            let traffic =
+                Some(v1::Traffic { requests_per_second: 0.1, errors_per_second, p95_ms: None });
+            state(&v1::Service { traffic, ..crate::fixture::service(None, ServiceStatus::Running) })
+                .class
+        };
+        assert_eq!([0.0, 0.05].map(class), ["fine", "failed"]);
     }
 }

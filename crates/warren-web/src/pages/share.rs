@@ -125,7 +125,7 @@ async fn invite(visit: &Visit) -> Result<Invitation, Failure> {
 fn created(visit: &Visit, Invitation { link, until_unix_ms }: &Invitation) -> Markup {
     html! {
         p { code { a href=(link) { (link) } } }
-        p { "It works until " (moment(*until_unix_ms)) ", or until you log out." }
+        p { "It expires " (moment(*until_unix_ms)) ", or when you log out." }
         p { a href={ "./" (visit.fields.get(PAGE)) } { "Back" } }
     }
 }

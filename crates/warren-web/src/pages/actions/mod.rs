@@ -385,7 +385,7 @@ mod tests {
     fn each_button_links_to_its_form_or_names_the_role() {
         let operator = visit("rollouts/web", &["rollback"]);
         let shown = buttons(&operator, &canary()).into_string();
-        let back = r#"<a class="button" href="rollouts/web/rollback">Roll back</a>"#;
+        let back = r#"<a class="button danger" href="rollouts/web/rollback">Roll back</a>"#;
         assert!(shown.contains(back), "{shown}");
         assert!(shown.contains(r#"disabled>Pause</button>"#), "{shown}");
         let to = rollback_button(&operator, "web", 3).into_string();

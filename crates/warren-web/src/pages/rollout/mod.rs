@@ -224,7 +224,7 @@ fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Markup {
         @if !changes.is_empty() { h2 { "What changed" } (version_diff::diff(changes)) }
         h2 { "Timeline" }
         p {
-            (rollout.started_by) " started it at " (moment(rollout.started_unix_ms))
+            (rollout.started_by) " started it " (moment(rollout.started_unix_ms))
             @if !rollout.cause.is_empty() { ": " (rollout.cause) }
         }
         ol.moments {
