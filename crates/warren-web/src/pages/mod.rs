@@ -8,6 +8,7 @@ mod events;
 mod export;
 mod history;
 mod jobs;
+mod last_lines;
 mod log_text;
 mod logs;
 mod newest;

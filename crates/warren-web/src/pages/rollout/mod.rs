@@ -3,11 +3,10 @@
 
 mod compare;
 mod endpoints;
-mod last_lines;
 mod tasks;
 pub(super) mod verdicts;
 
-use super::{actions, version_diff};
+use super::{actions, last_lines, version_diff};
 use crate::api::read;
 use crate::chart;
 use crate::failure::Failure;

@@ -1,6 +1,6 @@
 //! The tasks of a service during a rollout: one row for each slot, with the old and the new task side by side.
 
-use super::last_lines::LinesByTask;
+use crate::pages::last_lines::LinesByTask;
 use maud::{Markup, html};
 use warren_view::format::task_state;
 use warren_view::slots::{Slot, is_faulty, is_unhealthy, rest};
@@ -126,7 +126,7 @@ fn last_lines(slot: &Slot<'_>, lines_by_task: &LinesByTask, columns: u8) -> Mark
 mod tests {
     use super::*;
     use crate::fixture::canary;
-    use crate::pages::rollout::last_lines::LastLines;
+    use crate::pages::last_lines::LastLines;
     use warren_wire::v1::DesiredState;
 
     fn task(id: &str, slot: u32, version: u32, phase: TaskPhase) -> v1::Task {
