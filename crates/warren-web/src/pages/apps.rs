@@ -1,6 +1,6 @@
 //! Apps, with their releases and Git sources.
 
-use super::{services, volumes};
+use super::{app_rollback, last_lines, services, volumes};
 use crate::api::{Api, if_permitted, read};
 use crate::failure::Failure;
 use crate::live;
@@ -15,17 +15,24 @@ use std::cmp::Reverse;
 use warren_view::format::images;
 use warren_wire::v1::{self, StepProgress};
 
+/// For how many services the page shows log lines. The others only get a link.
+const LOGS_SHOWN: usize = 8;
+
 /// The page of one app, or the list of all.
-struct Apps(Option<String>);
+#[derive(Default)]
+struct Apps {
+    name: Option<String>,
+    last_lines: last_lines::Reader,
+}
 
 /// Shows all apps.
 pub(super) async fn list(Extension(visit): Extension<Visit>) -> Response {
-    live::respond(visit, Apps(None)).await
+    live::respond(visit, Apps::default()).await
 }
 
 /// Shows one app.
 pub(super) async fn show(Extension(visit): Extension<Visit>, Path(app): Path<String>) -> Response {
-    live::respond(visit, Apps(Some(app))).await
+    live::respond(visit, Apps { name: Some(app), ..Apps::default() }).await
 }
 
 impl Page for Apps {
@@ -33,9 +40,9 @@ impl Page for Apps {
         let api = visit.api();
         let sources = api.sources().list_sources(read(v1::ListSourcesRequest {})).await;
         let sources = if_permitted(sources)?.sources;
-        match &self.0 {
+        match &self.name {
             None => list_view(visit, &sources).await,
-            Some(name) => app_view(visit, name, sources).await,
+            Some(name) => app_view(visit, name, sources, &self.last_lines).await,
         }
     }
 
@@ -62,6 +69,7 @@ async fn app_view(
     visit: &Visit,
     name: &str,
     mut sources: Vec<v1::Source>,
+    reader: &last_lines::Reader,
 ) -> Result<View, Failure> {
     let api = visit.api();
     let app = api.apps().get_app(read(v1::GetAppRequest { app: name.to_owned() })).await?;
@@ -73,16 +81,58 @@ async fn app_view(
     sources.retain(|source| source.name == name);
 
     let volumes = volumes::table(api, Some(name)).await?;
+    let logs = logs(api, &members, reader).await;
     let urls = html! {
         @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
     };
     let parts = vec![
+        Part::new("actions", app_rollback::button(visit, &app)),
         Part::new("services", html! { (urls) (services::table(&members)) }),
         Part::new("volumes", volumes),
+        Part::new("logs", logs),
         Part::new("sources", table(visit, &sources)),
         Part::new("releases", releases("Releases", std::slice::from_ref(&app), usize::MAX)),
     ];
     Ok(View { title: app.name, parts, ..View::default() })
+}
+
+/// The last lines of one task of each service. What's failing comes first.
+async fn logs(api: &Api, members: &[v1::Service], reader: &last_lines::Reader) -> Markup {
+    if members.is_empty() {
+        return Markup::default();
+    }
+    let mut members: Vec<_> = members.iter().collect();
+    members.sort_by_key(|service| services::state(service).class != "failed");
+
+    let mut tasks = Vec::new();
+    for service in members.iter().take(LOGS_SHOWN) {
+        let request = v1::ListTasksRequest {
+            service_id: services::name_of(service).to_owned(),
+            ..Default::default()
+        };
+        // It may have just been deleted.
+        let Ok(listed) = api.tasks().list_tasks(read(request)).await else { continue };
+        tasks.extend(
+            listed
+                .into_inner()
+                .tasks
+                .into_iter()
+                .min_by_key(|task| (task.has_ended(), task.ready(), task.phase_age_ms)),
+        );
+    }
+    let lines = reader.read(api, &tasks.iter().collect::<Vec<_>>()).await;
+
+    html! {
+        h2 { "Logs" }
+        @for name in members.into_iter().map(services::name_of) {
+            p { a href={ "logs/" (name) } { "All logs of " (name) } }
+            @let task = tasks.iter().find(|task| task.service == name);
+            @if let Some(output) = task.and_then(|task| lines.get(&task.id)) {
+                @if !output.lines.is_empty() { pre.log { (output.lines.join("\n")) } }
+                @if !output.problem.is_empty() { p { small { (output.problem) } } }
+            }
+        }
+    }
 }
 
 /// All apps, each with its last release.

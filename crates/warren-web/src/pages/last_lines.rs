@@ -1,4 +1,4 @@
-//! The last log lines of dead tasks, which usually say why they died.
+//! The last log lines of tasks, which for a dead one usually say why it died.
 
 use crate::api::Api;
 use crate::pages::log_text::{plain, shortened};
@@ -27,7 +27,7 @@ pub(super) struct LastLines {
     pub(super) problem: String,
 }
 
-/// The last lines of dead tasks, by the ID of the task.
+/// The last lines of tasks, by the ID of the task.
 pub(super) type LinesByTask = BTreeMap<String, LastLines>;
 
 /// One run of a task, between two restarts by its node.

@@ -1,6 +1,7 @@
 //! The page router.
 
 mod actions;
+mod app_rollback;
 mod apps;
 mod attention;
 mod audit;
@@ -41,6 +42,7 @@ pub(crate) fn all() -> Router {
         .route("/", get(attention::show))
         .route("/apps", get(apps::list))
         .route("/apps/{app}", get(apps::show))
+        .route("/apps/{app}/rollback", get(app_rollback::show).post(app_rollback::submit))
         .route("/jobs", get(jobs::list))
         .route("/jobs/{job}", get(jobs::show))
         .route("/rollouts", get(rollouts::show))

@@ -19,10 +19,11 @@ use tonic::Status;
 
 /// The pages with golden files in `tests/golden`, so that every change gets reviewed. `UPDATE_EXPECT=1` regenerates
 /// them.
-const PAGES: [(&str, &str); 23] = [
+const PAGES: [(&str, &str); 24] = [
     ("attention", ""),
     ("apps", "apps"),
     ("app", "apps/shop"),
+    ("app-rollback", "apps/shop/rollback"),
     ("jobs", "jobs"),
     ("job", "jobs/backup"),
     ("rollouts", "rollouts"),

@@ -47,7 +47,7 @@ impl Shop {
                 let caller = caller(self.granted).0;
                 v1::GetCallerResponse { name: self.text("ann"), ..caller }.encode_to_vec()
             }
-            "RecordShare" => Vec::new(),
+            "RecordShare" | "GetBackups" => Vec::new(),
             "WatchEvents" => return Ok(self.if_open(self.events())),
             "Logs" => return Ok(self.if_open(self.logs())),
             // An empty protobuf message encodes to zero bytes.
@@ -92,7 +92,14 @@ impl Shop {
             }
             "ListJobs" => v1::ListJobsResponse { jobs: vec![self.job()] }.encode_to_vec(),
             "ListRuns" => v1::ListRunsResponse { runs: self.runs() }.encode_to_vec(),
-            "GetBackups" => Vec::new(),
+            "PlanRollback" => {
+                let release = self
+                    .app(1)
+                    .releases
+                    .pop()
+                    .map(|release| v1::Release { restores: Some(16), ..release });
+                v1::PlanRollbackResponse { release }.encode_to_vec()
+            }
             "ListAudit" => self.audit().encode_to_vec(),
             _ => return Err(Status::unimplemented(format!("the shop has no answer to {call}"))),
         };

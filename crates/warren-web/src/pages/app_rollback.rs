@@ -1,0 +1,118 @@
+//! Rolls an app back. Whatever puts data at risk is left to the CLI, which can restore that too.
+
+use crate::api::read;
+use crate::caller::Permission;
+use crate::failure::Failure;
+use crate::form::{self, Confirmation};
+use crate::frame;
+use crate::visit::Visit;
+use axum::Extension;
+use axum::extract::Path;
+use axum::http::StatusCode;
+use axum::response::Response;
+use maud::{Markup, html};
+use warren_view::format::images;
+use warren_wire::v1::{self, StepProgress};
+
+/// The field with the release that the visitor was shown, so that a deploy in the meantime doesn't change the target.
+const TARGET: &str = "to";
+
+/// The button, if the app has an earlier release.
+pub(super) fn button(visit: &Visit, app: &v1::App) -> Markup {
+    if app.releases.len() < 2 {
+        return Markup::default();
+    }
+    let address = format!("apps/{}/rollback", app.name);
+    html! { p.actions { (form::action(visit, &address, "Roll back", Permission::Rollback)) } }
+}
+
+/// Shows the confirmation form.
+pub(super) async fn show(Extension(visit): Extension<Visit>, Path(app): Path<String>) -> Response {
+    match confirmation(&visit, &app).await {
+        Ok(confirmation) => confirmation.show(&visit),
+        Err(failure) => refuse(&visit, &app, failure),
+    }
+}
+
+/// Starts the rollback.
+pub(super) async fn submit(
+    Extension(visit): Extension<Visit>,
+    Path(app): Path<String>,
+) -> Response {
+    match roll_back(&visit, &app).await {
+        Ok(()) => visit.redirect(&format!("apps/{app}")),
+        Err(failure) => refuse(&visit, &app, failure),
+    }
+}
+
+fn refuse(visit: &Visit, app: &str, failure: Failure) -> Response {
+    let hint =
+        format!("`warren app rollback {app}` can choose another release, and can restore data too");
+    frame::failure(
+        visit,
+        &if failure.status == StatusCode::CONFLICT { failure.hint(hint) } else { failure },
+    )
+}
+
+async fn confirmation(visit: &Visit, app: &str) -> Result<Confirmation, Failure> {
+    check_no_migration(visit, app).await?;
+    let request = v1::RollbackAppRequest { app: app.to_owned(), ..Default::default() };
+    let plan = visit.api().apps().plan_rollback(read(request)).await?.into_inner();
+    let release = plan.release.ok_or_else(unchanged)?;
+    let target = release.restores.unwrap_or_default();
+
+    let mut effects = Vec::new();
+    for step in release.steps.iter().filter(|step| step.progress() != StepProgress::Unchanged) {
+        effects.push(format!(
+            "{} gets its earlier settings, with `{}`.",
+            step.service,
+            images(&step.old_image, &step.image)
+        ));
+    }
+    for service in &release.removed {
+        effects.push(format!("{service} is deleted."));
+    }
+    effects.push("Data stays as it is, so migrations aren't undone.".to_owned());
+
+    Ok(Confirmation {
+        title: format!("Roll {app} back to release {target}"),
+        effects,
+        verb: "Roll back",
+        permission: Permission::Rollback,
+        has_reason: false,
+        name_to_type: None,
+        choices: html! { input type="hidden" name=(TARGET) value=(target); },
+        back: format!("apps/{app}"),
+    })
+}
+
+async fn roll_back(visit: &Visit, app: &str) -> Result<(), Failure> {
+    check_no_migration(visit, app).await?;
+    let request = v1::RollbackAppRequest {
+        app: app.to_owned(),
+        to: Some(visit.fields.number(TARGET)?),
+        ..Default::default()
+    };
+    let response = visit.api().apps().rollback_app(visit.change(request)?).await?;
+    if response.into_inner().changed { Ok(()) } else { Err(unchanged()) }
+}
+
+fn unchanged() -> Failure {
+    Failure::new(StatusCode::CONFLICT, "the app already runs as in its last good release")
+}
+
+async fn check_no_migration(visit: &Visit, app: &str) -> Result<(), Failure> {
+    let listed = visit.api().services().list_services(read(v1::ListServicesRequest {})).await?;
+    let members = listed.into_inner().services.into_iter().filter(|service| service.app == app);
+    let Some(rollout) =
+        members.filter_map(|service| service.rollout).find(|rollout| rollout.may_be_migrating)
+    else {
+        return Ok(());
+    };
+
+    let why = format!(
+        "{} may be migrating its data, and stopping it could leave that half converted",
+        rollout.service
+    );
+    Err(Failure::new(StatusCode::CONFLICT, why))
+}
