@@ -1,5 +1,6 @@
 //! Good and bad releases of an ordinary compose file: one replica, a plain `ports:` and no health check.
 
+mod dashboard;
 mod data;
 mod ports;
 mod probation;
