@@ -15,7 +15,10 @@ pub const PROBLEMS_MAX: usize = 8;
 /// The sliding window in which failures count.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// A service is failing if this many requests and this percentage of them failed within [`WINDOW`].
+/// A quiet service has too few requests in that window, so its last [`FAILURES_MIN`] count for up to this long.
+const QUIET_WINDOW: Duration = Duration::from_secs(3_600);
+
+/// A service is failing if this many requests and this percentage of its recent ones failed.
 const FAILURES_MIN: u64 = 5;
 const PERCENT_MIN: u64 = 20;
 
@@ -32,6 +35,8 @@ pub(crate) struct Problems {
     /// The counters of the last report. A service's refusals have no task.
     counted: BTreeMap<(ServiceName, Option<TaskId>, &'static str), u64>,
     recent: BTreeMap<ServiceName, VecDeque<Sample>>,
+    /// The tasks of each service in the last report.
+    tasks: BTreeMap<ServiceName, Vec<TaskId>>,
     shed: u64,
     overloaded: Option<Overload>,
 }
@@ -40,6 +45,12 @@ pub(crate) struct Problems {
 struct Sample {
     at: Instant,
     outcomes: Outcomes,
+}
+
+impl Sample {
+    fn requests(&self) -> u64 {
+        self.outcomes.values().sum()
+    }
 }
 
 /// When the proxy last shed a connection, and which client it belonged to.
@@ -65,7 +76,8 @@ impl Problems {
                 "the proxy is overloaded, and closes connections of its heaviest client, {client}"
             )
         });
-        let failing = self.recent.iter().filter_map(|(service, recent)| failing(service, recent));
+        let failing =
+            self.recent.iter().filter_map(|(service, recent)| failing(service, recent, now));
         let ejected = report.services.iter().flat_map(|(service, tasks)| {
             tasks.iter().filter(|(_, task)| task.is_ejected).map(move |(task, _)| {
                 format!(
@@ -109,10 +121,31 @@ impl Problems {
         for (service, outcomes) in deltas {
             self.recent.entry(service).or_default().push_back(Sample { at: now, outcomes });
         }
-        self.recent.retain(|_, recent| {
-            recent.retain(|sample| now - sample.at < WINDOW);
-            !recent.is_empty()
-        });
+        self.forget_old_samples(report, now);
+    }
+
+    fn forget_old_samples(&mut self, report: &Report, now: Instant) {
+        let old_tasks = std::mem::take(&mut self.tasks);
+        for (service, tasks) in &report.services {
+            self.tasks.insert(service.clone(), tasks.keys().copied().collect());
+        }
+
+        for (service, recent) in &mut self.recent {
+            // Old failures say nothing about new tasks, and the next visitor may be a long time coming.
+            let has_same_tasks = old_tasks.get(service) == self.tasks.get(service);
+            let age_max = if has_same_tasks { QUIET_WINDOW } else { WINDOW };
+
+            let mut requests: u64 = recent.iter().map(Sample::requests).sum();
+            while let Some(oldest) = recent.front() {
+                let age = now - oldest.at;
+                requests -= oldest.requests();
+                if age < WINDOW || (age < age_max && requests < FAILURES_MIN) {
+                    break;
+                }
+                recent.pop_front();
+            }
+        }
+        self.recent.retain(|_, recent| !recent.is_empty());
     }
 }
 
@@ -130,7 +163,7 @@ fn class(label: &'static str) -> Option<&'static str> {
     }
 }
 
-fn failing(service: &ServiceName, recent: &VecDeque<Sample>) -> Option<String> {
+fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Option<String> {
     let clean = recent.iter().rev().take_while(|sample| sample.outcomes.keys().eq([&OK]));
     let since_failure: u64 = clean.map(|sample| sample.outcomes[OK]).sum();
 
@@ -149,8 +182,15 @@ fn failing(service: &ServiceName, recent: &VecDeque<Sample>) -> Option<String> {
         return None;
     }
 
+    let is_quiet = recent.front().is_some_and(|oldest| now - oldest.at >= WINDOW);
+    let when = if is_quiet { "lately" } else { "in the last minute" };
+    // An old sample may have many failures, but one success since then is the better evidence.
+    if is_quiet && since_failure > 0 {
+        return None;
+    }
+
     Some(format!(
-        "service {service}: about {percent}% of its requests failed in the last minute, \
+        "service {service}: about {percent}% of its requests failed {when}, \
          mostly with `{mostly}`; see `warren service logs {service}`"
     ))
 }
@@ -171,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_service_is_reported_until_it_recovers_or_a_minute_has_passed() {
+    fn a_failing_service_is_reported_until_it_recovers() {
         let (mut problems, start) = (Problems::default(), Instant::now());
         let mut at = |seconds, ok, connect| {
             problems.update(&report(ok, connect), start + Duration::from_secs(seconds)).concat()
@@ -182,7 +222,23 @@ mod tests {
         assert_ne!(at(102, 1005, 110), "");
         assert_eq!(at(104, 1030, 110), "");
         assert_ne!(at(106, 1030, 120), "");
-        assert_eq!(at(170, 1030, 120), "");
+        assert_ne!(at(170, 1030, 120), "", "nothing shows that it works again");
+        assert_eq!(at(172, 1031, 120), "");
+    }
+
+    #[test]
+    fn broken_site_with_a_visitor_every_five_minutes_is_reported() {
+        let (mut problems, start) = (Problems::default(), Instant::now());
+        let mut at = |minutes: u64, report: &Report| {
+            problems.update(report, start + Duration::from_secs(60 * minutes)).concat()
+        };
+        at(0, &report(50, 0));
+        for failures in 1..FAILURES_MIN {
+            assert_eq!(at(5 * failures, &report(50, failures)), "");
+        }
+        assert!(at(25, &report(50, 5)).contains("100% of its requests failed lately"));
+        assert_ne!(at(40, &report(50, 5)), "");
+        assert_eq!(at(41, &Report::default()), "", "its task is gone");
     }
 
     #[test]
