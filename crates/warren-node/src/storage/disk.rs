@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes a minute before it is full.
+/// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes five minutes before it is full.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum free space. With less, a large cluster's log and snapshots may not fit.
-const FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+/// Minimum free space. Snapshots and pushes stop at 2 GiB, so the warning has to come before that.
+const FREE_BYTES_MIN: u64 = 3 * 1024 * 1024 * 1024;
 /// On a small disk, this fraction (one in N) is enough free space.
-const FREE_PART_MIN: u64 = 20;
+const FREE_PART_MIN: u64 = 10;
 
 /// Reports on `problems` while free space at `path` is low, until `shutdown`.
 pub(crate) async fn watch(
@@ -72,9 +72,9 @@ mod tests {
     #[tokio::test]
     async fn low_disk_space_is_reported() {
         let path = Path::new("/var/lib/warren");
-        assert_eq!(problem(path, 2 * GIB, 1_000 * GIB), None, "2 GiB is room");
+        assert_eq!(problem(path, 4 * GIB, 1_000 * GIB), None, "4 GiB is room");
         assert_eq!(problem(path, GIB / 2, 5 * GIB), None, "so is a tenth of a small disk");
-        for (left, all) in [(GIB / 2, 1_000 * GIB), (GIB / 10, 5 * GIB), (0, GIB)] {
+        for (left, all) in [(2 * GIB, 1_000 * GIB), (GIB / 10, 5 * GIB), (0, GIB)] {
             let told = problem(path, left, all).unwrap();
             assert!(told.contains("/var/lib/warren is nearly full"), "{told}");
         }
