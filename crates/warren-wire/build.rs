@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use tonic_prost_build::Builder;
 
 /// Messages with secret content. They implement `Debug` themselves.
-const SILENT: [&str; 12] = [
+const SILENT: [&str; 13] = [
+    "AddChannelRequest",
     "SetUpBackupsRequest",
     "SetUpBackupsResponse",
     "RunRestic",

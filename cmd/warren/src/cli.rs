@@ -5,8 +5,8 @@ use crate::client::ClientArgs;
 use crate::commands::{
     Run, analysis, app, apply, audit, backup, certificate, cluster, completion, config, context,
     dashboard, data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node,
-    pause, rebalance, reference, registry, rollout, route, run, secret, service, source, status,
-    supervise, token, top, traffic, up, version, volume, why,
+    notify, pause, rebalance, reference, registry, rollout, route, run, secret, service, source,
+    status, supervise, token, top, traffic, up, version, volume, why,
 };
 use crate::error::{EXIT_CODES, Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -82,6 +82,9 @@ enum Command {
     /// Set up, run and check off-site backups
     #[command(subcommand)]
     Backup(backup::Backup),
+    /// Get a message when something needs attention
+    #[command(subcommand)]
+    Notify(notify::Notify),
     /// Temporarily block rollouts
     #[command(subcommand)]
     Freeze(freeze::Freeze),
@@ -136,6 +139,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         &[
             "cluster",
             "node",
+            "notify",
             "rebalance",
             "events",
             "audit",
@@ -268,6 +272,7 @@ pub fn run() -> Result {
         Command::Secret(command) => block_on(command.run(&client)),
         Command::Config(command) => block_on(command.run(&client)),
         Command::Backup(command) => block_on(command.run(&client)),
+        Command::Notify(command) => block_on(command.run(&client)),
         Command::Volume(command) => block_on(command.run(&client)),
         Command::Freeze(command) => block_on(command.run(&client)),
         Command::Cluster(command) => block_on(command.run(&client)),
@@ -588,6 +593,7 @@ mod tests {
             &["analysis", "template", "test"],
             &["freeze", "status"],
             &["node", "ls"],
+            &["notify", "ls"],
             &["cluster", "backup"],
             &["node", "inspect"],
             &["route", "ls"],

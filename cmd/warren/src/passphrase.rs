@@ -29,6 +29,17 @@ pub struct PassphraseArgs {
     passphrase_file: Option<PathBuf>,
 }
 
+/// Reads a secret that's piped in, without its line ending.
+///
+/// # Errors
+/// Standard input can't be read, or isn't UTF-8.
+pub fn read_stdin() -> Result<String> {
+    let mut text = String::new();
+    std::io::stdin().take(1 << 20).read_to_string(&mut text)?;
+    text.truncate(text.trim_end_matches(['\r', '\n']).len());
+    Ok(text)
+}
+
 impl PassphraseArgs {
     /// Reads the passphrase.
     ///

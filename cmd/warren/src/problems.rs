@@ -24,6 +24,8 @@ pub async fn read(client: &Client) -> Result<ClusterData> {
     let volumes = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;
     let backups = client.backups().get_backups(request(v1::GetBackupsRequest {})).await?;
     let sources = client.sources().list_sources(request(v1::ListSourcesRequest {})).await?;
+    let channels =
+        client.notifications().list_channels(request(v1::ListChannelsRequest {})).await?;
 
     Ok(ClusterData {
         services: services.into_inner().services,
@@ -33,5 +35,6 @@ pub async fn read(client: &Client) -> Result<ClusterData> {
         volumes: volumes.into_inner().volumes,
         state_backup: backups.into_inner().state,
         sources: sources.into_inner().sources,
+        channels: channels.into_inner().channels,
     })
 }

@@ -65,6 +65,10 @@ id!(
     RolloutId, u64, "r", "a rollout"
 );
 id!(
+    /// One notification. Printed `m5`.
+    NotificationId, u64, "m", "a notification"
+);
+id!(
     /// One webhook call in the outbox. Printed `h9`.
     HookCallId, u64, "h", "a hook call"
 );

@@ -95,6 +95,12 @@ impl Timings {
         self.smoke / 4
     }
 
+    /// How long a problem must last for a notification. By then, Warren has replaced a task that could be replaced.
+    #[must_use]
+    pub fn notify_after(&self) -> Duration {
+        self.smoke / 2
+    }
+
     /// Whether rollouts skip the comparison of revisions, which is only safe in tests.
     #[must_use]
     pub const fn is_short(&self) -> bool {

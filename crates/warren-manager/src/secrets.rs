@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock};
 use warren_core::State;
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::backup::BackupTarget;
+use warren_core::objects::notification::Channel;
 use warren_core::objects::registry::{RegistryLogin, RegistryPrefix};
 use warren_core::objects::secret::{StoredContent, StoredFile};
-use warren_core::spec::{FileKind, FileName, FileVersion};
+use warren_core::spec::{ChannelName, FileKind, FileName, FileVersion};
+use warren_outbound::notify::Destination;
 use warren_wire::backup::{BucketAccess, BucketSecrets};
 use warren_wire::convert::{file, text};
 use warren_wire::internal;
@@ -90,6 +92,29 @@ impl Secrets {
         };
         let secrets = BucketSecrets::decode(&self.unseal(BackupTarget::PURPOSE, &target.secrets)?)?;
         Ok(BucketAccess { bucket: target.bucket.clone(), image: target.image.clone(), secrets })
+    }
+
+    /// Encrypts where the messages of the channel `name` go.
+    pub(crate) fn seal_destination(
+        &self,
+        name: &ChannelName,
+        destination: &Destination,
+    ) -> Result<StoredContent, ApiError> {
+        let plain = serde_json::to_vec(destination)
+            .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
+        self.seal(&Channel::purpose(name), &Zeroizing::new(plain))
+    }
+
+    /// Decrypts what [`Self::seal_destination`] has encrypted.
+    pub(crate) fn destination(
+        &self,
+        name: &ChannelName,
+        channel: &Channel,
+    ) -> Result<Destination, ApiError> {
+        let plain = self.unseal(&Channel::purpose(name), &channel.destination)?;
+        // serde's error could quote the secret.
+        serde_json::from_slice(&plain)
+            .map_err(|_| ApiError::new(Code::DataLoss, format!("channel {name} is unreadable")))
     }
 
     /// Decrypts a registry login.

@@ -7,10 +7,16 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use warren_core::analysis::request_counts::RequestOutcome;
 use warren_core::id::TaskId;
+use warren_core::objects::notification::MORE_SERVICES_FAIL;
 use warren_core::spec::ServiceName;
 
 /// Maximum number of problems per report. A node has room for 16, including its own.
 pub const PROBLEMS_MAX: usize = 8;
+
+/// How many failing services get a problem of their own. That leaves room for an overload, and for one about the rest.
+const DESCRIBED_MAX: usize = PROBLEMS_MAX - 2;
+/// How many of the rest are named.
+const NAMED_MAX: usize = 20;
 
 /// The sliding window in which failures count.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -76,8 +82,7 @@ impl Problems {
                 "the proxy is overloaded, and closes connections of its heaviest client, {client}"
             )
         });
-        let failing =
-            self.recent.iter().filter_map(|(service, recent)| failing(service, recent, now));
+        let failing = self.failing_services(now);
         let ejected = report.services.iter().flat_map(|(service, tasks)| {
             tasks.iter().filter(|(_, task)| task.is_ejected).map(move |(task, _)| {
                 format!(
@@ -87,6 +92,25 @@ impl Problems {
         });
 
         overloaded.into_iter().chain(failing).chain(ejected).take(PROBLEMS_MAX).collect()
+    }
+
+    /// Describes the failing services that fit beside an overload. The others are named, so that none can be hidden.
+    fn failing_services(&self, now: Instant) -> Vec<String> {
+        let mut problems = Vec::new();
+        let mut others = Vec::new();
+        for (service, recent) in &self.recent {
+            let Some(problem) = failing(service, recent, now) else { continue };
+            if problems.len() < DESCRIBED_MAX {
+                problems.push(problem);
+            } else if others.len() < NAMED_MAX {
+                others.push(service.to_string());
+            }
+        }
+
+        if !others.is_empty() {
+            problems.push(format!("{MORE_SERVICES_FAIL}, including {}", others.join(", ")));
+        }
+        problems
     }
 
     fn count(&mut self, report: &Report, now: Instant) {
@@ -239,6 +263,19 @@ mod tests {
         assert!(at(25, &report(50, 5)).contains("100% of its requests failed lately"));
         assert_ne!(at(40, &report(50, 5)), "");
         assert_eq!(at(41, &Report::default()), "", "its task is gone");
+    }
+
+    #[test]
+    fn many_failing_services_do_not_hide_another() {
+        let mut all = report(0, 10);
+        for index in 0..PROBLEMS_MAX {
+            let (_, tasks) = report(0, 10).services.pop_first().unwrap();
+            all.services.insert(ServiceName::parse(&format!("a{index}")).unwrap(), tasks);
+        }
+
+        let found = Problems::default().update(&all, Instant::now());
+        let last = found.last().unwrap();
+        assert!(last.starts_with(MORE_SERVICES_FAIL) && last.ends_with("web"), "{found:?}");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Everything in the cluster that needs attention, for the home page, `warren top` and `warren status --check`.
+//! Everything in the cluster that needs attention, for the home page, `warren top`, `warren status --check` and
+//! notifications.
 
 use crate::format::{counted, version_change};
 use crate::summary::{RolloutState, Summary};
@@ -22,6 +23,8 @@ pub struct ClusterData {
     pub state_backup: Option<v1::BackupStatus>,
     /// All Git sources.
     pub sources: Vec<v1::Source>,
+    /// All notification channels.
+    pub channels: Vec<v1::Channel>,
 }
 
 /// Something that needs attention.
@@ -33,6 +36,21 @@ pub struct AttentionItem {
     pub about: About,
     /// What is wrong or wanted, and what to do.
     pub text: String,
+    /// The cause, if it may name private hosts, which guests of the dashboard shouldn't see. Otherwise empty.
+    pub detail: String,
+    /// When it's worth a notification.
+    pub notify: Notify,
+}
+
+/// When an item is worth a notification.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Notify {
+    /// As soon as it's clear that Warren can't fix it right away.
+    Soon,
+    /// If it lasts for minutes. It's normal for a moment, or users don't notice it yet.
+    IfItLasts,
+    /// Never, because the rollout that it's about has messages of its own.
+    Never,
 }
 
 /// What an item is about, and where to find its details.
@@ -40,8 +58,10 @@ pub struct AttentionItem {
 pub enum About {
     /// The rollout of the service with this name.
     Rollout(String),
-    /// The service with this name, which has no rollout now.
+    /// The service with this name.
     Service(String),
+    /// The failing requests of the service with this name, which any visitor can cause.
+    Requests(String),
     /// The job with this name.
     Job(String),
     /// The node with this ID.
@@ -52,23 +72,51 @@ pub enum About {
     Backup(Option<String>),
     /// The Git source of the app with this name.
     Source(String),
+    /// The notification channel with this name.
+    Channel(String),
 }
 
 impl AttentionItem {
     fn new(subject: &str, about: About, text: String) -> Self {
-        Self { subject: subject.to_owned(), about, text }
+        Self {
+            subject: subject.to_owned(),
+            about,
+            text,
+            detail: String::new(),
+            notify: Notify::Soon,
+        }
+    }
+
+    fn notifying(self, notify: Notify) -> Self {
+        Self { notify, ..self }
+    }
+
+    fn because(self, detail: &str) -> Self {
+        Self { detail: detail.to_owned(), ..self }
+    }
+
+    /// The text with its detail.
+    #[must_use]
+    pub fn full_text(&self) -> String {
+        match self.detail.as_str() {
+            "" => self.text.clone(),
+            detail => format!("{} Cause: {detail}", self.text),
+        }
     }
 
     /// The command that shows more.
     #[must_use]
     pub fn command(&self) -> String {
         match &self.about {
-            About::Rollout(name) | About::Service(name) => format!("warren why {name}"),
+            About::Rollout(name) | About::Service(name) | About::Requests(name) => {
+                format!("warren why {name}")
+            }
             About::Source(_) => "warren source ls".to_owned(),
             About::Job(name) => format!("warren job runs {name}"),
             About::Node(id) => format!("warren node inspect {id}"),
             About::Certificate(_) => "warren certificate ls".to_owned(),
             About::Backup(_) => "warren backup ls".to_owned(),
+            About::Channel(name) => format!("warren notify test {name}"),
         }
     }
 }
@@ -89,7 +137,7 @@ impl ClusterData {
             if summary.state == RolloutState::Waiting {
                 waiting.push(of_rollout(rollout, summary.to_do));
             } else if summary.state == RolloutState::Suspicious {
-                suspicious.push(of_rollout(rollout, summary.health));
+                suspicious.push(of_rollout(rollout, summary.health).notifying(Notify::Never));
             }
         }
 
@@ -104,6 +152,7 @@ impl ClusterData {
         items.extend(self.volumes.iter().filter_map(of_volume));
         items.extend(self.state_backup.iter().filter_map(of_state_backup));
         items.extend(self.sources.iter().filter_map(of_source));
+        items.extend(self.channels.iter().filter_map(of_channel));
         items
     }
 
@@ -115,11 +164,8 @@ impl ClusterData {
             for (name, text) in node.problems.iter().filter_map(|problem| service_problem(problem))
             {
                 if self.should_serve(name) && seen.insert(name) {
-                    items.push(AttentionItem {
-                        subject: name.to_owned(),
-                        about: About::Service(name.to_owned()),
-                        text: format!("On {}, {text}.", node.hostname),
-                    });
+                    let text = format!("On {}, {text}.", node.hostname);
+                    items.push(AttentionItem::new(name, About::Requests(name.to_owned()), text));
                 }
             }
         }
@@ -148,32 +194,46 @@ fn of_rollout(rollout: &v1::Rollout, text: String) -> AttentionItem {
     AttentionItem::new(&subject, About::Rollout(rollout.service.clone()), text)
 }
 
-/// Flags a service that is missing tasks with no rollout to explain it.
+/// Flags a service that is missing tasks. A rollout may explain that, but not that it has none.
 fn of_service(service: &v1::Service) -> Option<AttentionItem> {
-    // A rollout that's standing still doesn't explain why the old version is down too.
-    let is_parked = service
-        .active_rollout()
-        .is_some_and(|rollout| rollout.needs_action() || service.freeze.is_some());
     let is_down = service.desired > 0 && service.ready == Some(0);
-    let is_unexplained = service.active_rollout().is_none() || (is_parked && is_down);
-    if !is_unexplained {
+    let rollout = service.active_rollout();
+    let is_parked =
+        rollout.is_some_and(|rollout| rollout.needs_action() || service.freeze.is_some());
+    let is_moving = rollout.is_some() && !is_parked;
+    let is_first_deploy = rollout.is_some_and(|rollout| rollout.from_version == 0);
+    if (rollout.is_some() && !is_down) || (is_moving && is_first_deploy) {
         return None;
     }
+
     let problem = match service.status() {
         ServiceStatus::CrashLooping => "Tasks keep crashing",
         ServiceStatus::Failed => "Tasks have failed",
+        ServiceStatus::Pending | ServiceStatus::Updating if is_moving => {
+            "It's down during its rollout"
+        }
         ServiceStatus::Pending if service.ready() < service.desired => {
             "Tasks are missing or not ready"
+        }
+        ServiceStatus::Updating if is_down && !is_parked => {
+            "It's down while its tasks are replaced"
         }
         _ if is_parked => "Its rollout is waiting, and it's down",
         _ => return None,
     };
 
+    // A database is down during every update, and a service that still has tasks still serves.
+    let is_transient = match service.status() {
+        ServiceStatus::Updating => !is_parked,
+        ServiceStatus::Pending => is_moving || !is_down,
+        _ => is_moving,
+    };
+    let notify = if is_transient { Notify::IfItLasts } else { Notify::Soon };
+
     let name = service.spec.as_ref()?.name.clone();
     let tasks = counted(service.desired as usize, "task");
     let text = format!("{problem}: {} of {tasks} ready.", service.ready());
-
-    Some(AttentionItem::new(&name, About::Service(name.clone()), text))
+    Some(AttentionItem::new(&name, About::Service(name.clone()), text).notifying(notify))
 }
 
 /// Flags a service that has got worse since its latest update was accepted.
@@ -182,16 +242,13 @@ fn of_alert(service: &v1::Service) -> Option<AttentionItem> {
         return None;
     }
     let name = service.spec.as_ref()?.name.clone();
-    Some(AttentionItem {
-        subject: name.clone(),
-        about: About::Service(name),
-        text: service.alert.clone(),
-    })
+    let item = AttentionItem::new(&name, About::Service(name.clone()), service.alert.clone());
+    Some(item.notifying(Notify::Never))
 }
 
-/// Flags a job whose last run didn't succeed.
+/// Flags a job whose last run didn't succeed, even if the next one has begun.
 fn of_job(job: &v1::Job) -> Option<AttentionItem> {
-    let run = job.last.as_ref()?;
+    let run = job.last_result.as_ref()?;
     let status = run.status();
     if !matches!(
         status,
@@ -209,20 +266,23 @@ fn service_problem(problem: &str) -> Option<(&str, &str)> {
 }
 
 fn of_node(node: &v1::Node) -> Vec<AttentionItem> {
-    let text = match node.status() {
+    let item = |text| AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text);
+    match node.status() {
         NodeStatus::Up => {
             let own = node.problems.iter().filter(|problem| service_problem(problem).is_none());
-            return own.map(|problem| of_node_problem(node, problem)).collect();
+            own.map(|problem| of_node_problem(node, problem)).collect()
         }
         NodeStatus::Down => {
-            "The node is down. Warren has moved its tasks if they fit elsewhere.".to_owned()
+            vec![item("The node is down. Warren has moved its tasks if they fit elsewhere.".into())]
         }
-        NodeStatus::Suspect | NodeStatus::Unspecified => match node.problems.first() {
-            Some(silence) => format!("The node is not responding: {silence}."),
-            None => "The node is not responding.".to_owned(),
-        },
-    };
-    vec![AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text)]
+        NodeStatus::Suspect | NodeStatus::Unspecified => {
+            let text = match node.problems.first() {
+                Some(silence) => format!("The node is not responding: {silence}."),
+                None => "The node is not responding.".to_owned(),
+            };
+            vec![item(text).notifying(Notify::IfItLasts)]
+        }
+    }
 }
 
 /// Flags something that a node reports about itself, such as a full disk.
@@ -252,16 +312,28 @@ fn of_backup(subject: &str, about: About, status: &v1::BackupStatus) -> Option<A
     if status.problem.is_empty() {
         return None;
     }
-    Some(AttentionItem::new(subject, about, format!("Backup: {}", status.problem)))
+    let text = "There's a problem with its backups.".to_owned();
+    Some(AttentionItem::new(subject, about, text).because(&status.problem))
 }
 
-/// Flags a source that can't be synced. Git's error is left out, because it can name private hosts.
+/// Flags a source that can't be synced.
 fn of_source(source: &v1::Source) -> Option<AttentionItem> {
     if source.state() != SourceState::Error {
         return None;
     }
     let text = "Its Git source can't be synced.".to_owned();
-    Some(AttentionItem::new(&source.name, About::Source(source.name.clone()), text))
+    let item = AttentionItem::new(&source.name, About::Source(source.name.clone()), text);
+    // One failed poll says little.
+    Some(item.because(&source.detail).notifying(Notify::IfItLasts))
+}
+
+fn of_channel(channel: &v1::Channel) -> Option<AttentionItem> {
+    if channel.failure.is_empty() {
+        return None;
+    }
+    let text = "Warren can't reach this notification channel.".to_owned();
+    let item = AttentionItem::new(&channel.name, About::Channel(channel.name.clone()), text);
+    Some(item.because(&channel.failure).notifying(Notify::IfItLasts))
 }
 
 #[cfg(test)]
@@ -307,7 +379,7 @@ mod tests {
             certificates: vec![certificate, v1::HostCertificate::default()],
             ..ClusterData::default()
         };
-        let texts: Vec<String> = data.items().into_iter().map(|item| item.text).collect();
+        let texts: Vec<String> = data.items().iter().map(AttentionItem::full_text).collect();
         let expected = [
             "not ready: 1 of 4 tasks ready.",
             "keep crashing",
@@ -321,6 +393,20 @@ mod tests {
         ];
         assert_eq!(texts.len(), expected.len(), "{texts:?}");
         assert!(texts.iter().zip(expected).all(|(text, part)| text.contains(part)), "{texts:?}");
+    }
+
+    #[test]
+    fn rollout_explains_missing_tasks_but_not_an_outage() {
+        let items = |from_version, ready| {
+            let rollout = v1::Rollout { from_version, ..canary() };
+            let updating = service(Some(rollout), ServiceStatus::Updating);
+            let services = vec![v1::Service { desired: 2, ready: Some(ready), ..updating }];
+            ClusterData { services, ..ClusterData::default() }.items()
+        };
+        assert_eq!(items(1, 1), []);
+        assert_eq!(items(0, 0), [], "a first deploy was never up");
+        let [down] = &items(1, 0)[..] else { panic!("{:?}", items(1, 0)) };
+        assert_eq!(down.notify, Notify::IfItLasts);
     }
 
     #[test]
@@ -342,6 +428,6 @@ mod tests {
             ..ClusterData::default()
         };
         let [item] = &data.items()[..] else { panic!("{:?}", data.items()) };
-        assert_eq!(item.about, About::Service("web".into()));
+        assert_eq!(item.about, About::Requests("web".into()));
     }
 }

@@ -138,6 +138,7 @@ fn code_of(rejection: &Rejection) -> Code {
         | Rejection::AccessNameTaken(_)
         | Rejection::FileTaken { .. }
         | Rejection::VolumeTaken(_)
+        | Rejection::ChannelTaken(_)
         | Rejection::PortTaken { .. }
         | Rejection::RouteTaken { .. } => Code::AlreadyExists,
         Rejection::NoService(_)
@@ -148,6 +149,7 @@ fn code_of(rejection: &Rejection) -> Code {
         | Rejection::NoFileVersion { .. }
         | Rejection::NoVolume(_)
         | Rejection::NoLogin(_)
+        | Rejection::NoChannel(_)
         | Rejection::NoApp(_)
         | Rejection::NoImage(_)
         | Rejection::NoRun(..)

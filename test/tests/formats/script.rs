@@ -22,6 +22,7 @@ use warren_core::objects::certificate::{AcmeAccount, CertificateChange};
 use warren_core::objects::credentials::{AccessToken, JoinToken, Trust};
 use warren_core::objects::image::{Blob, Digest, PushedImage};
 use warren_core::objects::node::{Availability, NodeFacts, Role};
+use warren_core::objects::notification::{Channel, ChannelKind, NotificationChange, Problem};
 use warren_core::objects::policy::{
     Attestation, Effect, ImagePolicy, PolicyChange, PolicyRule, Severity, Verified,
 };
@@ -128,9 +129,27 @@ impl Log {
         self.ok(ChangeCertificate(CertificateChange::Account(account)));
         let change = LoginChange::Set { username: "ci".to_owned(), password: sealed(2) };
         self.ok(ChangeLogin { prefix: parse("registry.example/shop"), change, by: ann() });
+        self.notify();
         let proxies = ClusterProxies { trusted: vec![parse("192.0.2.0/24")], proxy_protocol: true };
         self.ok(UpdateCluster { name: Some(parse("production")), proxies, by: ann() });
         self.refused(ChangeAnalysisTemplate { name: parse("jobs"), template: None, by: ann() });
+    }
+
+    fn notify(&mut self) {
+        let channel = Channel {
+            kind: ChannelKind::Ntfy,
+            host: "ntfy.example".to_owned(),
+            destination: sealed(2),
+            delivered: None,
+            failure: None,
+        };
+        let problem = Problem::new("m2", "It's down.", "warren node ls".to_owned());
+        for change in [
+            NotificationChange::Add(parse("phone"), channel),
+            NotificationChange::Raise([("node/n2".to_owned(), problem)].into()),
+        ] {
+            self.ok(ChangeNotifications { change, by: ann() });
+        }
     }
 
     fn change_volumes(&mut self, node: NodeId) {

@@ -33,6 +33,7 @@ const OURS: &[(&str, &[&str])] = &[
             "warren-outbound",
             "warren-manifest",
             "warren-compose",
+            "warren-view",
         ],
     ),
     ("warren-view", &["warren-wire"]),

@@ -289,6 +289,8 @@ impl Client {
         jobs: jobs_client::JobsClient,
         /// Backups.
         backups: backups_client::BackupsClient,
+        /// Notification channels.
+        notifications: notifications_client::NotificationsClient,
         /// Registry logins.
         registries: registries_client::RegistriesClient,
         /// Sources.

@@ -45,6 +45,7 @@ pub mod install;
 pub mod job;
 pub mod login;
 pub mod node;
+pub mod notify;
 pub mod pause;
 pub mod policy;
 pub mod rebalance;

@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::output::{self, OutputArgs};
 use crate::passphrase;
 use clap::{Args, Subcommand};
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::time::Duration;
 use warren_core::objects::registry::RegistryPrefix;
 use warren_wire::v1;
@@ -49,8 +49,7 @@ impl Run for Login {
     async fn run(self, client: &ClientArgs) -> Result {
         let mut password = String::new();
         if self.password_stdin {
-            std::io::stdin().take(1 << 20).read_to_string(&mut password)?;
-            password.truncate(password.trim_end_matches(['\r', '\n']).len());
+            password = passphrase::read_stdin()?;
         } else if std::io::stdin().is_terminal() {
             password.push_str(&passphrase::prompt_hidden("Password: ")?);
         } else {

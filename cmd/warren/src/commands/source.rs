@@ -8,14 +8,11 @@ use crate::output::{self, Format, OutputArgs};
 use crate::progress::WaitArgs;
 use crate::release;
 use clap::{Args, Subcommand};
-use std::io::Read as _;
 use std::path::PathBuf;
 use std::time::Duration;
 use warren_core::time::millis;
 use warren_wire::v1::{self, SourceAction, SourceState};
 
-/// The maximum size of a password on standard input, in case the wrong file is piped in.
-const PASSWORD_BYTES_MAX: u64 = 1 << 20;
 /// How long a poll may take, with the pulls of its images.
 const POLL_TIMEOUT: Duration = Duration::from_secs(16 * 60);
 
@@ -207,8 +204,7 @@ impl Add {
     fn read_login(&self) -> Result<String> {
         let mut login = self.username.as_ref().map(|user| format!("{user}:")).unwrap_or_default();
         if self.password_stdin {
-            std::io::stdin().take(PASSWORD_BYTES_MAX).read_to_string(&mut login)?;
-            login.truncate(login.trim_end_matches(['\r', '\n']).len());
+            login += &crate::passphrase::read_stdin()?;
         }
         Ok(login)
     }

@@ -1,7 +1,7 @@
 //! `warren status`
 
 use crate::client::{Client, ClientArgs, StaleArgs, request};
-use crate::commands::{Run, backup};
+use crate::commands::{Run, backup, notify};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format, OutputArgs};
 use clap::Args;
@@ -36,6 +36,7 @@ struct Overview {
     waits: Vec<v1::Wait>,
     freezes: Vec<v1::Freeze>,
     backups: backup::Overview,
+    channels: Vec<v1::Channel>,
 }
 
 impl Run for Status {
@@ -70,6 +71,7 @@ impl Run for Status {
             waits: waits.into_inner().waits,
             freezes: freezes.into_inner().freezes,
             backups: backup::Overview::read(&client).await?,
+            channels: notify::channels(&client).await?,
         };
         output::print(self.output.output, &overview, table)
     }
@@ -86,7 +88,11 @@ struct Problem {
 async fn check(client: &Client, format: Format) -> Result {
     let mut found = Vec::new();
     for item in crate::problems::read(client).await?.items() {
-        found.push(Problem { command: item.command(), subject: item.subject, text: item.text });
+        found.push(Problem {
+            command: item.command(),
+            text: item.full_text(),
+            subject: item.subject,
+        });
     }
 
     let line = |problem: &Problem| {
@@ -120,6 +126,7 @@ fn table(overview: &Overview) -> String {
         ("tasks", tasks(&overview.tasks)),
         ("dns", dns(cluster)),
         ("backups", overview.backups.headline()),
+        ("notify", notify::headline(&overview.channels)),
         ("frozen", frozen(&overview.freezes)),
         ("state", output::detail(format!("entry {} in {}", cluster.applied_index, cluster.store))),
         ("version", cluster.version.clone()),

@@ -25,7 +25,7 @@ pub fn write(sheet: &mut Sheet, data: &ClusterData) {
 
         sheet.gap();
         sheet.selectable(&item.subject, opens);
-        sheet.text("  ", &item.text, PLAIN);
+        sheet.text("  ", &item.full_text(), PLAIN);
         if let Some(command) = command {
             sheet.text("  ", &format!("More: {command}"), FAINT);
         }

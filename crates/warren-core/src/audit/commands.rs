@@ -12,6 +12,7 @@ use crate::id::ServiceId;
 use crate::objects::app::{self, AppChange};
 use crate::objects::certificate::CertificateChange;
 use crate::objects::node::Availability;
+use crate::objects::notification::NotificationChange;
 use crate::objects::policy::PolicyChange;
 use crate::objects::registry::{LoginChange, RegistryPrefix};
 use crate::objects::run::RunChange;
@@ -210,9 +211,8 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::ChangeBackups { change, by } => return of_backups(change, by),
         Command::ChangeCopy { volume, id, change, by } => return of_copy(volume, *id, *change, by),
         Command::ChangeTransfer { change, by } => return of_transfer(change, by),
-        Command::ChangeCertificate(CertificateChange::Requested { host, by }) => {
-            AuditAction::new(by, "certificate renew", host)
-        }
+        Command::ChangeNotifications { change, by } => return of_notifications(change, by),
+        Command::ChangeCertificate(change) => return of_certificate(change),
         Command::Witness { by, action, target, detail } => {
             AuditAction::new(by, action.action_name(), target).with(detail.clone())
         }
@@ -234,7 +234,6 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         | Command::RegisterNode { .. }
         | Command::SetNodeUp { .. }
         | Command::SettleHookCalls { .. }
-        | Command::ChangeCertificate(_)
         | Command::ResealSecrets { .. } => return None,
         // The functions above handle these.
         Command::InitCluster { .. }
@@ -270,6 +269,11 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         | Command::ChangeSource { .. }
         | Command::SetFreeze { .. } => return None,
     })
+}
+
+fn of_certificate(change: &CertificateChange) -> Option<AuditAction> {
+    let CertificateChange::Requested { host, by } = change else { return None };
+    Some(AuditAction::new(by, "certificate renew", host))
 }
 
 fn of_file_update(file: &NewVersion, version: FileVersion) -> AuditAction {
@@ -371,6 +375,20 @@ fn of_login(prefix: &RegistryPrefix, change: &LoginChange, by: &Actor) -> Option
         }
         LoginChange::Removed => Some(AuditAction::new(by, "registry logout", prefix)),
         LoginChange::Resealed(_) => None,
+    }
+}
+
+fn of_notifications(change: &NotificationChange, by: &Actor) -> Option<AuditAction> {
+    match change {
+        NotificationChange::Add(name, channel) => {
+            let detail = format!("{} host={}", channel.kind, channel.host);
+            Some(AuditAction::new(by, "notify add", name).with(detail))
+        }
+        NotificationChange::Remove(name) => Some(AuditAction::new(by, "notify rm", name)),
+        NotificationChange::Resealed(..)
+        | NotificationChange::Raise(_)
+        | NotificationChange::Clear(_)
+        | NotificationChange::Attempted { .. } => None,
     }
 }
 

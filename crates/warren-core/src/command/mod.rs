@@ -26,6 +26,7 @@ use crate::objects::certificate::CertificateChange;
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
 use crate::objects::image::PushedImage;
 use crate::objects::node::{Availability, NodeFacts, Role};
+use crate::objects::notification::NotificationChange;
 use crate::objects::registry::{LoginChange, RegistryPrefix};
 use crate::objects::run::RunChange;
 use crate::objects::scaling::ScaleChange;
@@ -477,6 +478,13 @@ pub enum Command {
     ChangeBackups {
         /// The change.
         change: Box<BackupChange>,
+        /// Who sent the command.
+        by: Actor,
+    },
+    /// Adds or deletes a notification channel, announces problems, or records a delivery.
+    ChangeNotifications {
+        /// The change.
+        change: NotificationChange,
         /// Who sent the command.
         by: Actor,
     },

@@ -5,8 +5,8 @@ use crate::objects::registry::RegistryPrefix;
 use crate::objects::service::Actor;
 use crate::rollout::Phase;
 use crate::spec::{
-    AppName, FileKind, FileName, FileVersion, Image, MetricName, Protocol, RoleName, RouteHost,
-    ServiceName, VolumeName,
+    AppName, ChannelName, FileKind, FileName, FileVersion, Image, MetricName, Protocol, RoleName,
+    RouteHost, ServiceName, VolumeName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -272,6 +272,14 @@ pub enum Rejection {
     /// The registry login does not exist.
     #[error("there is no login for {0}: `warren registry ls` lists all logins")]
     NoLogin(RegistryPrefix),
+    /// The notification channel does not exist.
+    #[error("there is no notification channel {0}: `warren notify ls` lists them")]
+    NoChannel(ChannelName),
+    /// A notification channel has this name.
+    #[error(
+        "there already is a channel {0}: choose another with --name, or delete it with `warren notify rm {0}`"
+    )]
+    ChannelTaken(ChannelName),
     /// The analysis template does not exist.
     #[error("there is no analysis template {0}: `warren analysis template ls` lists all templates")]
     NoAnalysisTemplate(MetricName),
@@ -334,6 +342,8 @@ impl Rejection {
             Self::InMember { why, .. } => why.code(),
             Self::Downgrade(_) => "downgrade",
             Self::NoLogin(_) => "no-login",
+            Self::NoChannel(_) => "no-channel",
+            Self::ChannelTaken(_) => "channel-taken",
             Self::NoSource(_) => "no-source",
             Self::NoAnalysisTemplate(_) => "no-analysis-template",
             Self::AnalysisTemplateInUse { .. } => "analysis-template-in-use",

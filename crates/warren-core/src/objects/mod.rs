@@ -10,6 +10,7 @@ pub mod event;
 pub mod hook_call;
 pub mod image;
 pub mod node;
+pub mod notification;
 pub mod policy;
 pub mod registry;
 pub mod restic;

@@ -90,8 +90,8 @@ pub use metric::{
 pub use metric_check::MetricCheck;
 pub use mount::{Mount, MountKind, Propagation};
 pub use name::{
-    Alias, AppName, ClusterName, FileName, HostName, Image, InvalidName, LabelKey, MetricName,
-    NetworkName, PortName, RoleName, ServiceName, TokenName, VolumeName,
+    Alias, AppName, ChannelName, ClusterName, FileName, HostName, Image, InvalidName, LabelKey,
+    MetricName, NetworkName, PortName, RoleName, ServiceName, TokenName, VolumeName,
 };
 pub use network::{DEFAULT_NETWORK, NetworkSettings};
 pub(crate) use node_ports::NodePorts;

@@ -168,6 +168,13 @@ name!(
     is_dns_label
 );
 name!(
+    /// The name of a notification channel.
+    ChannelName,
+    "a channel name",
+    "1 to 63 of a-z, 0-9 and '-', from a letter to a letter or digit",
+    is_dns_label
+);
+name!(
     /// The name of a metric, or of a template with metrics.
     MetricName,
     "a name of a metric",

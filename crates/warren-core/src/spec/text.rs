@@ -4,12 +4,12 @@ use super::form::{Address, FileMode, Network, Percent, Ratio};
 use super::ingress::RoutePath;
 use super::port_range::{PortRange, TargetRange};
 use super::{
-    AddressMode, Advance, Amount, Analysis, AppProtocol, Baseline, BeforeRelease, Bound, Condition,
-    Confidence, Constraint, FailureAction, FileName, HookFormat, HookPoint, HookUrl, Image,
-    LabelKey, MetricName, MetricSource, OnDisconnect, OnUpdate, Order, PortName, ProfileName,
-    Protocol, ProxyProtocol, PullPolicy, Quantity, RestartCondition, RetryPolicy, RoleName,
-    RouteHost, RouteTls, RuleValue, SPAN_MAX, ServiceName, Signal, Sticky, Strategy, TargetPort,
-    TriggerAction, VolumeName,
+    AddressMode, Advance, Amount, Analysis, AppProtocol, Baseline, BeforeRelease, Bound,
+    ChannelName, Condition, Confidence, Constraint, FailureAction, FileName, HookFormat, HookPoint,
+    HookUrl, Image, LabelKey, MetricName, MetricSource, OnDisconnect, OnUpdate, Order, PortName,
+    ProfileName, Protocol, ProxyProtocol, PullPolicy, Quantity, RestartCondition, RetryPolicy,
+    RoleName, RouteHost, RouteTls, RuleValue, SPAN_MAX, ServiceName, Signal, Sticky, Strategy,
+    TargetPort, TriggerAction, VolumeName,
 };
 use super::{
     Alias, AppName, Device, ExtraHost, Gpus, LinuxCapability, ModeName, Namespace, NetworkMode,
@@ -73,7 +73,7 @@ text! {
         PortName, PortRange, ProfileName, Quantity, Ratio, RoleName, RouteHost, RoutePath, RouteTls,
         RuleValue, ServiceName, Signal, Span, Sticky, TargetPort, TargetRange, TokenName,
         VolumeName, Weight, Device, ExtraHost, Gpus, LinuxCapability, Ulimit, Alias, AppName,
-        NetworkName, Smoke, NetworkMode
+        NetworkName, Smoke, NetworkMode, ChannelName
 }
 
 /// Validates a string of a manifest. `format` is that of its JSON Schema.

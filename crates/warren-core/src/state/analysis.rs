@@ -99,11 +99,12 @@ impl State {
             service.rollout.as_mut().or_else(|| service.past.last_mut()).ok_or_else(stale)?;
         let what = RolloutEvent::Alerted { text: text.clone() };
         let entry = TimelineEntry { at: now.at, wall: now.wall, by: Actor::warren(), what };
-        Arc::make_mut(rollout).alert = Some(text);
+        Arc::make_mut(rollout).alert = Some(text.clone());
         Arc::make_mut(rollout).note(entry.clone());
 
         let rollout = Arc::clone(rollout);
         self.announce(now, &old_service, &rollout, entry);
+        self.notify_of_alert(now, id, &text);
         Ok(Applied::Done)
     }
 

@@ -88,6 +88,7 @@ impl State {
             RemoveFile { kind, name, by } => self.remove_file(now, kind, name, by),
             ChangeVolume { name, change, by } => self.change_volume(now, name, change, by),
             ChangeBackups { change, by } => self.change_backups(now, *change, &by),
+            ChangeNotifications { change, by: _ } => self.change_notifications(now, change),
             ChangeCopy { volume, id, change, by: _ } => self.change_copy(now, &volume, id, change),
             ChangeTransfer { change, by } => self.change_transfer(now, change, by),
             ChangeRuns { service, change } => self.change_runs(now, service, change),
@@ -127,7 +128,7 @@ impl State {
             | ChangeLogin { .. } | ChangePolicy(_) | PushImage(_) | RemoveImage { .. }
             | ChangeRuns { .. } | ChangeApp { .. } | ChangeSource { .. } | ChangeCertificate(_)
             | ChangeAnalysisTemplate { .. } | Autoscale { .. } | ChangeCopy { .. }
-            | ChangeTransfer { .. } | ChangeBackups { .. }
+            | ChangeTransfer { .. } | ChangeBackups { .. } | ChangeNotifications { .. }
             | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
             UpdateService { service, expect, spec, by, cause, freeze_override } => {

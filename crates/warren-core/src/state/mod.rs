@@ -27,6 +27,7 @@ mod logins;
 mod machine;
 mod members;
 mod nodes;
+mod notifications;
 mod outbox;
 mod policy;
 mod ports;

@@ -155,6 +155,7 @@ impl State {
             rollout.to
         );
         self.raise_alert(now, id, text.clone());
+        self.notify_of_alert(now, id, &text);
         self.end_rollout(now, id, Outcome::Completed, text, &Actor::warren());
         Ok(())
     }

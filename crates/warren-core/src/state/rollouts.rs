@@ -127,6 +127,7 @@ impl State {
     ) {
         let what = RolloutEvent::Ended { outcome, reason: reason.clone() };
         self.record_rollout(now, id, by.clone(), what);
+        self.notify_of_rollout(now, id, outcome);
 
         let Ok(service) = self.service_mut(id) else { return };
         let Some(mut ended) = service.rollout.take() else { return };

@@ -13,6 +13,7 @@ use crate::objects::event::Event;
 use crate::objects::hook_call::HookCall;
 use crate::objects::image::{ImageFacts, PushedImage};
 use crate::objects::node::Node;
+use crate::objects::notification::{Channel, Problem, Queue};
 use crate::objects::policy::{ImagePolicy, Verified};
 use crate::objects::registry::{RegistryLogin, RegistryPrefix};
 use crate::objects::secret::StoredFile;
@@ -23,8 +24,8 @@ use crate::objects::transfer::Transfer;
 use crate::objects::volume::Volume;
 use crate::objects::volume_copy::VolumeCopy;
 use crate::spec::{
-    AnalysisTemplate, AppName, ClusterName, ClusterProxies, FileKind, FileName, MetricName,
-    PinnedImage, RoleName, RouteHost, VolumeName,
+    AnalysisTemplate, AppName, ChannelName, ClusterName, ClusterProxies, FileKind, FileName,
+    MetricName, PinnedImage, RoleName, RouteHost, VolumeName,
 };
 use crate::time::{ClusterTime, WallTime};
 use imbl::{OrdMap, Vector};
@@ -68,6 +69,7 @@ pub(super) struct Stored {
     /// The active transfers, and the last that have ended.
     pub(super) transfers: OrdMap<CopyId, Arc<Transfer>>,
     pub(super) backups: Backups,
+    pub(super) notifications: Notifications,
     /// The certificates of hostnames, and the account at their ACME server.
     pub(super) certificates: Certificates,
     /// The allocator for virtual addresses.
@@ -131,4 +133,13 @@ pub(super) struct Backups {
     pub(super) state_request: Option<LogIndex>,
     /// Whether that upload is followed by a full check.
     pub(super) verifies_state: bool,
+}
+
+/// Who is notified, what they were told, and what they have yet to be told.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Notifications {
+    pub(super) channels: OrdMap<ChannelName, Channel>,
+    pub(super) open: OrdMap<String, Problem>,
+    pub(super) queues: OrdMap<ChannelName, Queue>,
 }

@@ -175,9 +175,14 @@ impl Snapshot {
         })
     }
 
-    fn job(&self, service: &Service) -> v1::Job {
+    pub(super) fn job(&self, service: &Service) -> v1::Job {
         let runs = &service.runs;
         let last = runs.kept.iter().rfind(|run| run.cause.is_job());
+        let newest_first = runs.kept.iter().rev().filter(|run| run.cause.is_job());
+        let last_result = newest_first.map(|run| self.run(service, run)).find(|run| {
+            run.ended_unix_ms > 0
+                && !matches!(run.status(), RunStatus::Skipped | RunStatus::Stopped)
+        });
         let success = runs.last_success().and_then(|run| run.end.as_ref());
         v1::Job {
             name: service.spec.name.to_string(),
@@ -186,6 +191,7 @@ impl Snapshot {
             paused_by: runs.paused_by.as_ref().map(ToString::to_string).unwrap_or_default(),
             next_unix_ms: upcoming(service, wall_now(), 3).into_iter().map(|at| at.0).collect(),
             last: last.map(|run| self.run(service, run)),
+            last_result,
             last_success_unix_ms: success.map_or(0, |end| end.wall.0),
         }
     }

@@ -20,6 +20,7 @@ use warren_wire::v1::image_policies_server::ImagePoliciesServer;
 use warren_wire::v1::images_server::ImagesServer;
 use warren_wire::v1::jobs_server::JobsServer;
 use warren_wire::v1::nodes_server::NodesServer;
+use warren_wire::v1::notifications_server::NotificationsServer;
 use warren_wire::v1::registries_server::RegistriesServer;
 use warren_wire::v1::rollouts_server::RolloutsServer;
 use warren_wire::v1::services_server::ServicesServer;
@@ -93,6 +94,7 @@ pub fn router(api: &Api) -> Result<Served, tonic_reflection::server::Error> {
         ImagePoliciesServer::<Api>::NAME,
         RegistriesServer::<Api>::NAME,
         BackupsServer::<Api>::NAME,
+        NotificationsServer::<Api>::NAME,
         TlsCertificatesServer::<Api>::NAME,
         AnalysisTemplatesServer::<Api>::NAME,
     ];
@@ -111,6 +113,7 @@ pub fn router(api: &Api) -> Result<Served, tonic_reflection::server::Error> {
         .add_service(limited!(RegistriesServer, api.clone()))
         .add_service(limited!(AppsServer, api.clone()))
         .add_service(limited!(BackupsServer, api.clone()))
+        .add_service(limited!(NotificationsServer, api.clone()))
         .add_service(limited!(ImagesServer, api.clone()))
         .add_service(limited!(ImagePoliciesServer, api.clone()))
         .add_service(limited!(SourcesServer, api.clone()))

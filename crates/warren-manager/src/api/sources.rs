@@ -287,7 +287,7 @@ impl Api {
         Ok(self.render_source(&snapshot, snapshot.state.source(&name)?))
     }
 
-    fn render_source(&self, snapshot: &Snapshot, source: &Source) -> v1::Source {
+    pub(super) fn render_source(&self, snapshot: &Snapshot, source: &Source) -> v1::Source {
         let Source { name, settings, .. } = source;
         let poll = self.manager.source_poller.last_poll(name);
         let SourceStatus { state, detail } = SourceStatus::of(snapshot, source, poll.error);

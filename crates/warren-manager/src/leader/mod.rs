@@ -9,6 +9,7 @@ mod copy_gc;
 pub(crate) mod freeze;
 mod gauges;
 pub(crate) mod jobs;
+pub(crate) mod notifications;
 pub(crate) mod outbox;
 mod outdated_copies;
 pub(crate) mod raft_membership;
@@ -275,6 +276,8 @@ impl Manager {
         let hooks = Arc::clone(&self.hooks);
         let outbox = Outbox::new(raft.clone(), hooks, self.options.clone());
         loops.spawn(named("outbox", outbox.run(stop.clone())));
+        let couriers = notifications::deliver(raft.clone(), secrets.clone());
+        loops.spawn(named("notifications", until(stop.clone(), couriers)));
         let calendar = Calendar { raft: raft.clone(), windows: self.windows.clone() };
         loops.spawn(named("calendar", until(stop.clone(), calendar.run())));
         let jobs = jobs::run(raft.clone(), self.handle.attached.clone());

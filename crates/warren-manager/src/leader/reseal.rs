@@ -8,6 +8,7 @@ use warren_core::State;
 use warren_core::command::Command;
 use warren_core::objects::backup::{BackupChange, BackupTarget};
 use warren_core::objects::certificate::{AcmeAccount, CertificateChange, IssuedCertificate};
+use warren_core::objects::notification::{Channel, NotificationChange};
 use warren_core::objects::registry::LoginChange;
 use warren_core::objects::secret::Resealed;
 use warren_core::objects::service::Actor;
@@ -85,7 +86,12 @@ impl Reseal {
             );
             Ok(Command::ChangeBackups { change: Box::new(change), by: Actor::warren() })
         });
-        logins.chain(sources).chain(bucket).collect()
+        let channels = state.channels_to_reseal().map(|(name, channel)| {
+            let sealed = self.secrets.reseal(&Channel::purpose(name), &channel.destination)?;
+            let change = NotificationChange::Resealed(name.clone(), sealed);
+            Ok(Command::ChangeNotifications { change, by: Actor::warren() })
+        });
+        logins.chain(sources).chain(bucket).chain(channels).collect()
     }
 
     /// Seals the private keys of certificates and the ACME account with the current key.

@@ -25,6 +25,8 @@ pub(crate) enum BackgroundTask {
     ApiHealth,
     /// Polls Git repositories while this manager leads.
     Sources,
+    /// Queues notifications about problems while this manager leads.
+    Problems,
     /// The network between containers of different nodes.
     Network,
     /// Checks that packets arrive in that network.
@@ -89,6 +91,7 @@ impl BackgroundTask {
             Self::Port => ("port", StopNode, 2),
             Self::Remote => ("remote", StopNode, 2),
             Self::ApiHealth => ("api health", Log, 1),
+            Self::Problems => ("problems", StopNode, 1),
             Self::Sources => ("sources", StopNode, 1),
             Self::Network => ("network", Log, 1),
             Self::Probes => ("probes", Log, 1),

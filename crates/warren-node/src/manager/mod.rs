@@ -245,6 +245,7 @@ impl ManagerServer {
         let served = router(&api).map_err(failed)?;
 
         tasks.spawn_simple(BackgroundTask::ApiHealth, |stop| served.health.run(stop));
+        tasks.spawn_simple(BackgroundTask::Problems, |stop| api.clone().announce_problems(stop));
         let poller = handle.source_poller();
         tasks.spawn_simple(BackgroundTask::Sources, |stop| poller.run(api, stop));
 

@@ -41,6 +41,7 @@ impl Page for Attention {
         let volumes = api.volumes().list_volumes(read(v1::ListVolumesRequest {})).await?;
         let backups = api.backups().get_backups(read(v1::GetBackupsRequest {})).await;
         let sources = api.sources().list_sources(read(v1::ListSourcesRequest {})).await;
+        let channels = api.notifications().list_channels(read(v1::ListChannelsRequest {})).await;
 
         let data = ClusterData {
             services: services?.into_inner().services,
@@ -50,6 +51,7 @@ impl Page for Attention {
             volumes: volumes.into_inner().volumes,
             state_backup: if_permitted(backups)?.state,
             sources: if_permitted(sources)?.sources,
+            channels: if_permitted(channels)?.channels,
         };
         let mut parts = parts(&data);
         parts.push(Part::new("releases", apps::releases("Recent releases", &apps, RELEASES_SHOWN)));
@@ -162,11 +164,11 @@ impl Load {
 fn page(about: &About) -> String {
     match about {
         About::Rollout(name) => format!("rollouts/{name}"),
-        About::Service(name) => format!("services/{name}"),
+        About::Service(name) | About::Requests(name) => format!("services/{name}"),
         About::Job(name) => format!("jobs/{name}"),
         About::Node(id) => format!("nodes/{id}"),
         About::Certificate(_) => "routes".to_owned(),
-        About::Backup(_) => "nodes".to_owned(),
+        About::Backup(_) | About::Channel(_) => "nodes".to_owned(),
         About::Source(_) => "apps".to_owned(),
     }
 }
@@ -179,7 +181,10 @@ fn list(items: &[AttentionItem]) -> Markup {
             @for item in items {
                 li {
                     a href=(page(&item.about)) data-row { (item.subject) }
-                    p { (item.text) }
+                    p {
+                        (item.text)
+                        @if !item.detail.is_empty() { " " code { (item.command()) } " shows why." }
+                    }
                 }
             }
         }

@@ -47,7 +47,7 @@ impl Shop {
                 let caller = caller(self.granted).0;
                 v1::GetCallerResponse { name: self.text("ann"), ..caller }.encode_to_vec()
             }
-            "RecordShare" | "GetBackups" => Vec::new(),
+            "RecordShare" | "GetBackups" | "ListChannels" => Vec::new(),
             "WatchEvents" => return Ok(self.if_open(self.events())),
             "Logs" => return Ok(self.if_open(self.logs())),
             // An empty protobuf message encodes to zero bytes.
@@ -402,6 +402,7 @@ impl Shop {
             name: self.text("backup"),
             next_unix_ms: vec![NOON_MS + 60 * MINUTE_MS],
             last: self.runs().pop(),
+            last_result: self.runs().pop(),
             last_success_unix_ms: NOON_MS,
             ..Default::default()
         }

@@ -80,6 +80,12 @@ impl fmt::Debug for v1::SetRegistryLoginRequest {
     }
 }
 
+impl fmt::Debug for v1::AddChannelRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AddChannelRequest").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
 impl fmt::Debug for v1::SetUpBackupsRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SetUpBackupsRequest").finish_non_exhaustive()

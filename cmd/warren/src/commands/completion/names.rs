@@ -30,6 +30,7 @@ enum Kind {
     /// A hostname with a certificate.
     Host,
     Token,
+    Channel,
     Context,
 }
 
@@ -51,6 +52,7 @@ fn subject(command: &[&str]) -> Option<Kind> {
         ["volume", ..] => Kind::Volume,
         ["analysis", ..] => Kind::AnalysisTemplate,
         ["certificate", ..] => Kind::Host,
+        ["notify", ..] => Kind::Channel,
         ["token", ..] => Kind::Token,
         ["context", ..] => Kind::Context,
         _ => return None,
@@ -135,6 +137,10 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
             let list =
                 client.connect().await?.images().list_images(v1::ListImagesRequest {}).await?;
             Ok(list.into_inner().images.into_iter().map(|image| image.name).collect())
+        }
+        Kind::Channel => {
+            let channels = crate::commands::notify::channels(&client.connect().await?).await?;
+            Ok(channels.into_iter().map(|channel| channel.name).collect())
         }
         Kind::Secret => files(client, v1::FileKind::Secret).await,
         Kind::Config => files(client, v1::FileKind::Config).await,

@@ -98,6 +98,7 @@ impl State {
         release.end = Some((outcome, now.wall));
         let event = AppEvent::Ended(release.number, outcome);
         self.record_app(now, name, Actor::warren(), event);
+        self.notify_of_release(now, name, outcome);
         self.request_state_backup(now);
     }
 

@@ -104,6 +104,7 @@ impl State {
             + self.certificates_to_reseal().count()
             + account
             + self.logins_to_reseal().count()
+            + self.channels_to_reseal().count()
             + self.sources_to_reseal().count()
             + usize::from(self.backup_target_to_reseal().is_some())
     }

@@ -61,6 +61,7 @@ impl World {
             | Command::ChangeVolume { .. }
             | Command::ChangeCopy { .. }
             | Command::ChangeBackups { .. }
+            | Command::ChangeNotifications { .. }
             | Command::ChangeTransfer { .. }
             | Command::ChangeRuns { .. }
             | Command::ChangeApp { .. }

@@ -1,0 +1,226 @@
+//! Watches the list of problems that `warren status --check` shows, and has its changes announced.
+//!
+//! It's part of the API because the list is derived from the API's own messages, so that the two can't disagree.
+
+use super::notifications::render_channels;
+use super::{Api, Snapshot, lookup};
+use crate::wall_clock::wall_now;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use warren_core::command::Command;
+use warren_core::leader::damping::{Damper, Observation, Present, Urgency};
+use warren_core::objects::notification::{MORE_SERVICES_FAIL, OpenProblems, Problem};
+use warren_core::objects::service::Actor;
+use warren_core::report::WaitReason;
+use warren_core::spec::Mode;
+use warren_view::attention::{About, AttentionItem, ClusterData, Notify};
+use warren_wire::v1::{self, NodeStatus};
+
+/// How many rounds there are in the time that a problem must last.
+const ROUNDS_PER_DELAY: u32 = 10;
+/// A round renders the whole cluster. In a huge one, the pauses grow to this many times its duration.
+const PAUSE_PER_WORK: u32 = 20;
+/// How much of a node's problem goes into its key.
+const CLAUSE_CHARS_MAX: usize = 160;
+
+// Prefixes of keys. A message only has room for its first problems, and the digits sort these before all others.
+const NODE: &str = "1 node/";
+const OUTAGE: &str = "2 outage/";
+/// A service that lacks tasks or fails requests. Any visitor can cause that, so it must not stand in for an outage.
+const DEGRADED: &str = "3 degraded/";
+
+impl Api {
+    /// Announces problems whenever this manager leads, until `stop`. Run it once, beside the API.
+    pub async fn announce_problems(self, stop: CancellationToken) {
+        stop.run_until_cancelled(Box::pin(self.watch_problems())).await;
+    }
+
+    async fn watch_problems(&self) {
+        let mut damper = Damper::default();
+        loop {
+            let started_at = Instant::now();
+            let snapshot = self.local_read();
+            let delay = snapshot.state.timings().notify_after();
+
+            let mut changes = Vec::new();
+            if is_informed_leader(&snapshot) && snapshot.state.sends_messages() {
+                let open = snapshot.state.open_problems();
+                let data = self.cluster_data(&snapshot);
+                let seen = observe(&data, open, |name| first_wait(&snapshot, name));
+                changes = damper.round(&seen, open, delay, snapshot.now);
+            } else {
+                damper = Damper::default();
+            }
+            let pause =
+                Duration::max(delay / ROUNDS_PER_DELAY, started_at.elapsed() * PAUSE_PER_WORK);
+            drop(snapshot);
+
+            for change in changes {
+                let command = Command::ChangeNotifications { change, by: Actor::warren() };
+                if let Err(error) = self.commit(command).await {
+                    tracing::warn!(%error, "cannot queue a notification");
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    fn cluster_data(&self, snapshot: &Snapshot) -> ClusterData {
+        let state = &snapshot.state;
+        let sources = snapshot.sources();
+        let jobs = state.services().filter(|service| service.spec.mode == Mode::Job);
+        let now = wall_now();
+
+        ClusterData {
+            services: state.services().map(|service| sources.service(service)).collect(),
+            nodes: state.nodes().map(|node| snapshot.node(node)).collect(),
+            certificates: self.manager.known_certificates.certificates(state),
+            jobs: jobs.map(|service| snapshot.job(service)).collect(),
+            volumes: state.volumes().map(|volume| sources.volume(volume, now)).collect(),
+            state_backup: Some(state.state_backup_status(now).into()),
+            sources: state.sources().map(|source| self.render_source(snapshot, source)).collect(),
+            channels: render_channels(state),
+        }
+    }
+}
+
+/// Whether this manager leads, and no longer waits for the nodes' first reports. Until then it counts no task as ready,
+/// and can't tell what a silent node has taken with it.
+fn is_informed_leader(snapshot: &Snapshot) -> bool {
+    let Some(published) = &snapshot.published else { return false };
+    let mut waits = published.report.services.values().flat_map(|service| &service.waits);
+    !waits.any(|wait| matches!(wait.reason, WaitReason::Listening))
+}
+
+/// The first line of `warren why`, such as how the last task exited.
+fn first_wait(snapshot: &Snapshot, name: &str) -> Option<String> {
+    let service = lookup::service(&snapshot.state, name).ok()?;
+    let wait = snapshot.sources().waits(&service).into_iter().next()?;
+    let mut cause = format!("{}: {}", wait.subject, wait.reason);
+
+    // Its output may have secrets, so it stays out of messages.
+    if snapshot.sources().service(&service).status() == v1::ServiceStatus::CrashLooping {
+        cause += &format!("; see `warren service logs {name}`");
+    }
+    Some(cause)
+}
+
+/// The problems that are worth a message. `open` has those that were announced, and `cause` explains a service's.
+fn observe(
+    data: &ClusterData,
+    open: &OpenProblems,
+    cause: impl Fn(&str) -> Option<String>,
+) -> Observation {
+    let mut seen = Observation::default();
+
+    for mut item in data.items() {
+        let urgency = match item.notify {
+            Notify::Soon => Urgency::High,
+            Notify::IfItLasts => Urgency::Low,
+            Notify::Never => continue,
+        };
+        if let About::Service(name) | About::Requests(name) = &item.about {
+            item.detail = cause(name).unwrap_or_default();
+        }
+
+        // A key can have several items. The first describes it, and the most urgent one times its message.
+        let problem = Problem::new(&item.subject, &item.full_text(), item.command());
+        let entry =
+            seen.present.entry(key(&item, &data.nodes)).or_insert(Present { problem, urgency });
+        if urgency == Urgency::High {
+            entry.urgency = urgency;
+        }
+    }
+
+    // A service that's down also fails requests, which is no news. The reverse is.
+    for key in open.keys().chain(seen.present.keys()) {
+        if let Some(name) = key.strip_prefix(OUTAGE) {
+            seen.unknown.insert(format!("{DEGRADED}{name}"));
+        }
+    }
+    seen.present.retain(|key, _| !seen.unknown.contains(key));
+
+    for node in &data.nodes {
+        if node.status() != NodeStatus::Up {
+            // A silent node no longer reports its full disk, which doesn't mean that there's room.
+            seen.unknown.extend(keys_under(&format!("{NODE}{}/", node.id), open));
+        } else if node.problems.iter().any(|problem| problem.starts_with(MORE_SERVICES_FAIL)) {
+            seen.unknown.extend(keys_under(DEGRADED, open));
+        }
+    }
+    seen
+}
+
+fn keys_under(prefix: &str, open: &OpenProblems) -> impl Iterator<Item = String> {
+    let keys = open.range(prefix.to_owned()..).map(|(key, _)| key.clone());
+    keys.take_while(move |key| key.starts_with(prefix))
+}
+
+/// What identifies an item for as long as it lasts.
+fn key(item: &AttentionItem, nodes: &[v1::Node]) -> String {
+    match &item.about {
+        About::Service(name) if item.notify == Notify::Soon => format!("{OUTAGE}{name}"),
+        About::Service(name) | About::Requests(name) => format!("{DEGRADED}{name}"),
+        About::Rollout(name) => format!("rollout/{name}"),
+        About::Job(name) => format!("job/{name}"),
+        About::Certificate(host) => format!("certificate/{host}"),
+        About::Backup(volume) => format!("backup/{}", volume.as_deref().unwrap_or_default()),
+        About::Source(name) => format!("source/{name}"),
+        About::Channel(name) => format!("channel/{name}"),
+        About::Node(id) => {
+            let is_up = nodes.iter().any(|node| node.id == *id && node.status() == NodeStatus::Up);
+            if !is_up {
+                return format!("{NODE}{id}");
+            }
+
+            // A node's problems are only text. Their first clause says what's wrong, and the rest may change.
+            let problem = item.text.trim_start_matches("The node is up, but ");
+            let clause = problem.split([':', ',', ';']).next().unwrap_or_default();
+            format!("{NODE}{id}/{clause:.CLAUSE_CHARS_MAX$}")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use warren_wire::v1::ServiceStatus;
+
+    const FAILING: &str = "service web: about 100% of its requests failed";
+
+    /// One service, and a node with one problem.
+    fn cluster(status: ServiceStatus, problem: &str) -> ClusterData {
+        let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
+        let service = v1::Service { spec, status: status.into(), ..Default::default() };
+        let problems = vec![problem.to_owned()];
+        let node = v1::Node { status: NodeStatus::Up.into(), problems, ..Default::default() };
+        ClusterData { services: vec![service], nodes: vec![node], ..ClusterData::default() }
+    }
+
+    fn announced(data: &ClusterData) -> OpenProblems {
+        let present = observe(data, &OpenProblems::new(), |_| None).present;
+        present.into_iter().map(|(key, present)| (key, present.problem)).collect()
+    }
+
+    #[test]
+    fn outage_is_news_after_failing_requests_but_not_the_reverse() {
+        let failing = cluster(ServiceStatus::Running, FAILING);
+        let crashing = cluster(ServiceStatus::CrashLooping, FAILING);
+        assert_eq!(announced(&crashing).len(), 1);
+
+        let open = announced(&failing);
+        let seen = observe(&crashing, &open, |_| None);
+        assert!(seen.present.keys().any(|key| !open.contains_key(key)));
+        assert!(open.keys().all(|key| seen.unknown.contains(key)), "it hasn't cleared");
+
+        assert!(observe(&failing, &announced(&crashing), |_| None).present.is_empty());
+    }
+
+    #[test]
+    fn service_that_a_node_has_no_room_to_describe_does_not_clear() {
+        let open = announced(&cluster(ServiceStatus::Running, FAILING));
+        let seen = observe(&cluster(ServiceStatus::Running, MORE_SERVICES_FAIL), &open, |_| None);
+        assert_eq!(seen.unknown, open.keys().cloned().collect());
+    }
+}
