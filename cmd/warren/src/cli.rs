@@ -4,9 +4,9 @@ use crate::block_on::block_on;
 use crate::client::ClientArgs;
 use crate::commands::{
     Run, analysis, app, apply, audit, backup, certificate, cluster, completion, config, context,
-    dashboard, data_plane, deploy, doctor, down, events, freeze, image, install, job, login, node,
-    notify, pause, rebalance, reference, registry, rollout, route, run, secret, service, source,
-    status, supervise, token, top, traffic, up, version, volume, why,
+    dashboard, data_plane, deploy, doctor, down, events, forward, freeze, image, install, job,
+    login, node, notify, pause, rebalance, reference, registry, rollout, route, run, secret,
+    service, source, status, supervise, token, top, traffic, up, version, volume, why,
 };
 use crate::error::{EXIT_CODES, Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -55,6 +55,7 @@ enum Command {
     #[command(subcommand)]
     Job(job::Job),
     Run(run::RunCommand),
+    Forward(forward::Forward),
     /// Manage the logins with which nodes pull images
     #[command(subcommand)]
     Registry(registry::Registry),
@@ -133,7 +134,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "freeze", "secret", "config", "volume", "backup", "image", "registry",
         ],
     ),
-    ("Traffic", &["route", "certificate", "traffic"]),
+    ("Traffic", &["route", "certificate", "forward", "traffic"]),
     (
         "Operate",
         &[
@@ -264,6 +265,7 @@ pub fn run() -> Result {
         Command::Source(command) => block_on(command.run(&client)),
         Command::Job(command) => block_on(command.run(&client)),
         Command::Run(command) => block_on(command.run(&client)),
+        Command::Forward(command) => block_on(command.run(&client)),
         Command::Registry(command) => block_on(command.run(&client)),
         Command::Rollout(command) => block_on(command.run(&client)),
         Command::Analysis(command) => block_on(command.run(&client)),
@@ -356,6 +358,7 @@ fn misplaced(unknown_verb: &str, args: &[OsString]) -> Option<Error> {
     let synonym = match unknown_verb {
         "promote" | "demote" | "rm" if follows("cluster") => Some("see `warren node --help`"),
         "show" if follows("config") => Some("use `warren config inspect` or `warren node config`"),
+        "port-forward" | "proxy" | "tunnel" => Some("use `warren forward`"),
         "apply" => Some("use `warren apply`, which takes every kind of manifest"),
         "abort" | "undo" => Some("use `warren service rollback`"),
         "versions" | "history" => Some("use `warren service history`"),

@@ -94,6 +94,7 @@ fn current_project() -> Result<Project, Vec<Problem>> {
 fn takes_services(path: &[&str]) -> bool {
     match path {
         [.., "create"] | ["rollout", "profile", ..] => false,
+        ["forward", ..] => true,
         ["why" | "events" | "rebalance" | "run" | "job" | "service" | "rollout" | "freeze", ..] => {
             true
         }

@@ -316,6 +316,11 @@ impl Client {
         warren_web::Api::new(BoxCloneSyncService::new(transport), self.auth.0.clone())
     }
 
+    /// Switches to a manager that's reachable, after a stream has broken. Other calls do that by themselves.
+    pub async fn fail_over(&self) {
+        self.connection.fail_over().await;
+    }
+
     /// Gets a service with its tasks and waits.
     ///
     /// # Errors

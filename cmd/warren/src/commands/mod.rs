@@ -39,6 +39,7 @@ pub mod doctor;
 pub mod down;
 pub mod events;
 pub mod files;
+pub mod forward;
 pub mod freeze;
 pub mod image;
 pub mod install;

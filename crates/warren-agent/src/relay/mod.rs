@@ -1,11 +1,12 @@
 //! Requests from the leader to this node: resolving an image, reading task logs or metrics, running a command in a
-//! task, and measuring, copying or deleting a volume.
+//! task or connecting to it, and measuring, copying or deleting a volume.
 //!
 //! They arrive on the session, and each is answered on its own stream. HTTP/2 flow control applies backpressure per
 //! stream, so no request delays another or the session.
 
 mod copy;
 mod exec;
+mod forward;
 mod logs;
 mod restic;
 
@@ -298,6 +299,10 @@ impl Accepted {
             Request::RunRestic(request) => restic::run(&request, &*runtime, replies).await,
             Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,
             Request::Logs(request) => logs::run(request, &runtime, &containers, replies).await,
+            Request::Exec(start) if start.port != 0 => {
+                let session = forward::connect(&start, &assignments, replies).await?;
+                exec::run(session, input, leader, replies).await
+            }
             Request::Exec(start) => {
                 let session = exec::begin(start, &*runtime, containers).await?;
                 exec::run(session, input, leader, replies).await

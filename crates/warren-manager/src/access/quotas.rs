@@ -12,7 +12,7 @@ use warren_wire::status::ApiError;
 pub(super) enum Resource {
     /// Task logs. Each call sends a request to every node that has one of the tasks, and a node serves 128 at once.
     Logs,
-    /// A command in a task. A node runs 64 at once.
+    /// A command in a task, or a forwarded connection. A node runs 64 at once.
     Exec,
     /// Resolving an image or deleting a volume, for which a node asks a registry or its runtime. A node runs 64 of them
     /// at once.
@@ -52,7 +52,7 @@ impl Resource {
     const fn noun(self) -> &'static str {
         match self {
             Self::Logs => "requests for logs",
-            Self::Exec => "commands in tasks",
+            Self::Exec => "commands in tasks or forwarded connections",
             Self::Lookup => "changes that ask a node",
             Self::Watch => "watches",
             Self::Call => "calls",

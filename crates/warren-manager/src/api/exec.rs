@@ -1,5 +1,5 @@
-//! Runs commands in tasks. The node reads the caller's input only as fast as the command does, so backpressure keeps
-//! anything from piling up here.
+//! Runs commands in tasks, and forwards connections to their ports. The node reads the caller's input only as fast as
+//! the command does, so backpressure keeps anything from piling up here.
 
 use super::host::DEFAULT_USER;
 use super::metrics::OpenStream;
@@ -44,6 +44,12 @@ impl Api {
             return Err(ApiError::field("start", "must be in the first message"));
         };
 
+        if start.port != 0 {
+            // Drop everything else, so that what's authorized and audited is all that the node sees.
+            start =
+                v1::ExecStart { task_id: start.task_id, port: start.port, ..Default::default() };
+        }
+
         let snapshot = self.linearizable_read().await?;
         let task = if start.attach {
             let task = attached_task(&snapshot.state, &mut start, &principal)?;
@@ -84,10 +90,13 @@ impl Api {
         self.may_enter(principal, &snapshot.state, &task, &start.user)?;
 
         // Audit only the binary's name, because its arguments may contain secrets.
-        let binary = start.command.first().cloned().unwrap_or_default();
+        let detail = match start.port {
+            0 => start.command.first().cloned().unwrap_or_default(),
+            port => format!("forward port={port}"),
+        };
         let service = snapshot.state.service(task.service);
         let service = service.map(|service| service.spec.name.to_string()).unwrap_or_default();
-        self.audit(principal.actor(), Witnessed::Exec, task.slot.task_name(service), binary)
+        self.audit(principal.actor(), Witnessed::Exec, task.slot.task_name(service), detail)
             .await?;
         Ok(task)
     }
@@ -133,7 +142,10 @@ impl Running {
 }
 
 fn check(start: &v1::ExecStart) -> Result<(), ApiError> {
-    if start.command.first().is_none_or(String::is_empty) {
+    if start.port > u16::MAX.into() {
+        return Err(ApiError::field("start.port", "write 1 to 65535"));
+    }
+    if start.port == 0 && start.command.first().is_none_or(String::is_empty) {
         return Err(ApiError::field(
             "start.command",
             "is empty: write an executable and its arguments",

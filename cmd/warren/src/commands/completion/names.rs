@@ -40,7 +40,7 @@ fn subject(command: &[&str]) -> Option<Kind> {
         [.., "create" | "add"] | ["rollout", "profile", ..] | ["context", "export"] => return None,
         // Its arguments complete as paths.
         ["service", "cp"] => return None,
-        ["why"] | ["service", "logs" | "exec"] => Kind::Task,
+        ["why" | "forward"] | ["service", "logs" | "exec"] => Kind::Task,
         ["rollout", "pause" | "resume" | "promote" | "approve"] => Kind::Rollout,
         ["events" | "rebalance" | "run"]
         | ["job" | "service" | "rollout" | "freeze" | "traffic", ..] => Kind::Service,
