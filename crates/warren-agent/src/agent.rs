@@ -3,6 +3,7 @@
 use crate::blobs::Managers;
 use crate::cache::Cache;
 use crate::connection::{Connection, ConnectionEvent};
+use crate::log_archive::LogArchive;
 use crate::prober::{PROBE_RESULTS_QUEUED, ProbeResult};
 use crate::published::{Acked, Published, Publisher};
 use crate::runtime::OpenRuntime;
@@ -107,6 +108,10 @@ impl Agent {
         let until_stop = stop.clone().run_until_cancelled_owned(meter);
         children.spawn(async { until_stop.await.unwrap_or_default() });
 
+        let expiry = LogArchive::new(&self.options.data_dir).expire();
+        let until_stop = stop.clone().run_until_cancelled_owned(expiry);
+        children.spawn(async { until_stop.await.unwrap_or_default() });
+
         let (connection_events, connection) = mpsc::channel(MESSAGES_QUEUED);
         let link = self.publish.leader.clone();
         let leader_channel = link.subscribe();
@@ -174,6 +179,7 @@ pub(crate) fn task_files(options: &Options, link: watch::Receiver<Option<Channel
         managers: Managers { dialer: options.dialer.clone(), preferred: options.managers.clone() },
         gate: ScopeGate { traffic: watch::channel(Arc::default()).1, acked: None },
         started: crate::started::Started(options.data_dir.join("runs")),
+        logs: LogArchive::new(&options.data_dir),
     }
 }
 

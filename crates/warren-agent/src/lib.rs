@@ -16,6 +16,7 @@ mod heartbeat;
 mod image_gc;
 mod indirect_probe;
 mod load;
+mod log_archive;
 pub mod metrics;
 mod pauses;
 mod prober;

@@ -32,6 +32,7 @@ pub(crate) struct TaskFiles {
     /// Whether tasks are containers with their own users. Files without an owner then belong to root.
     pub(crate) containers: bool,
     pub(crate) started: Started,
+    pub(crate) logs: crate::log_archive::LogArchive,
     pub(crate) managers: crate::blobs::Managers,
     pub(crate) gate: crate::scope_gate::ScopeGate,
 }

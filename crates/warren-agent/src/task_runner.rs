@@ -16,7 +16,7 @@ use warren_core::converge::{ContainerKey, Failure, FailureKind, Fingerprint, Run
 use warren_core::id::TaskId;
 use warren_core::spec::{PinnedImage, PullPolicy, Template};
 use warren_drivers::runtime::{
-    ContainerRuntime, ContainerSpec, Dns, Labels, PullProgress, RuntimeError,
+    Container, ContainerRuntime, ContainerSpec, Dns, Labels, PullProgress, RuntimeError,
 };
 
 use crate::cache::Membership;
@@ -34,6 +34,8 @@ pub(crate) struct TaskRunner {
     pub(crate) steps: Vec<RuntimeStep>,
     /// Absent for a container without an assignment, which is only stopped and removed.
     pub(crate) assignment: Option<Assignment>,
+    /// The task's containers whose output may be archived, as they were last listed.
+    pub(crate) archivable: Vec<Container>,
     pub(crate) membership: Membership,
     pub(crate) network: String,
     /// Whether the container uses the node's DNS server.
@@ -135,6 +137,10 @@ impl TaskRunner {
                 None => Err(moot()),
             },
             RuntimeStep::Start(key) => {
+                if let Some(container) = self.archivable(key) {
+                    self.task_files.logs.before_restart(&**runtime, container).await;
+                }
+
                 // Provide the files and wait for the firewall again: neither the secrets' tmpfs nor the rules survive
                 // a reboot.
                 self.provide_files().await?;
@@ -150,8 +156,17 @@ impl TaskRunner {
                 call_with_timeout("stopping the container", limit, work).await
             }
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
-            RuntimeStep::Remove(key) => call("removing the container", runtime.remove(key)).await,
+            RuntimeStep::Remove(key) => {
+                if let Some(container) = self.archivable(key) {
+                    self.task_files.logs.before_removal(&**runtime, container).await;
+                }
+                call("removing the container", runtime.remove(key)).await
+            }
         }
+    }
+
+    fn archivable(&self, key: &ContainerKey) -> Option<&Container> {
+        self.archivable.iter().find(|container| container.id == *key)
     }
 
     async fn start(&self, container: &ContainerKey) -> Result<(), Failure> {

@@ -1,12 +1,13 @@
 //! Removes the tasks of a node whose agent has exited.
 
 use crate::cache::Cache;
+use crate::log_archive::LogArchive;
 use futures::StreamExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use warren_core::assignment::Assignments;
 use warren_core::spec::Stop;
 use warren_drivers::files::FileStore;
@@ -17,6 +18,8 @@ use warren_drivers::runtime::{Container, ContainerRuntime, ContainerState, Runti
 const STOPS_MAX: usize = 32;
 /// How much of the deadline is reserved for killing and removing tasks that don't stop on their own.
 const REMOVAL_RESERVE: Duration = Duration::from_secs(5);
+/// The time for archiving logs. It has its own, because one stubborn task can use up the deadline.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time for killing and removing containers, however short the deadline is.
 const REMOVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
@@ -25,7 +28,7 @@ const REMOVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 ///
 /// Each task is stopped with its own signal and timeout, and any still running near `deadline` are killed. This then
 /// removes all containers, their files, their network and their image pins, and with `remove_images` also the images
-/// that Warren pulled. Volumes are kept. Returns the number of containers.
+/// that Warren pulled. Volumes and logs are kept. Returns the number of containers.
 ///
 /// # Errors
 /// The runtime isn't responding, or a container couldn't be removed. Other containers may already be gone.
@@ -47,6 +50,17 @@ pub async fn remove_tasks(
     let stopped = futures::stream::iter(stops).buffer_unordered(STOPS_MAX).collect::<Vec<()>>();
     if timeout_at(stop_deadline, stopped).await.is_err() {
         tracing::warn!("killing tasks that did not stop in time");
+    }
+
+    let archive = LogArchive::new(data_dir);
+    let services = containers.iter().filter(|container| !container.labels.slot.is_run());
+    let saves =
+        futures::stream::iter(services.map(|container| archive.before_removal(runtime, container)));
+    if timeout(ARCHIVE_TIMEOUT, saves.buffer_unordered(STOPS_MAX).collect::<Vec<()>>())
+        .await
+        .is_err()
+    {
+        tracing::warn!("cannot archive the logs of all tasks in time");
     }
 
     let removals = containers.iter().map(|container| runtime.remove(&container.id));
@@ -81,9 +95,9 @@ async fn stop(runtime: &dyn ContainerRuntime, container: &Container, assignments
         return;
     }
     let assigned = assignments.get(&container.labels.task);
-    let Stop { signal, timeout } =
+    let Stop { signal, timeout: limit } =
         assigned.map_or_else(Stop::default, |assignment| assignment.template.stop.clone());
-    if let Err(error) = runtime.stop(&container.id, signal, timeout).await {
+    if let Err(error) = runtime.stop(&container.id, signal, limit).await {
         tracing::warn!(task = %container.labels.task, %error, "killing a task that did not stop");
     }
 }

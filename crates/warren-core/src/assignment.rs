@@ -75,6 +75,8 @@ pub struct RunTerms {
     pub timeout: Option<Duration>,
     /// Whether its container only starts once a client has attached to it.
     pub is_attached: bool,
+    /// Whether it's somebody's `warren run`. Its output may be a database dump, so it isn't archived.
+    pub is_command: bool,
 }
 
 /// The tasks of one node.
@@ -135,7 +137,11 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         existing: state.existing_volumes(task),
         copies: state.mounted_copies(task),
         is_scoped: service.spec.network.is_scoped(),
-        run: run.map(|run| RunTerms { timeout: run.timeout(), is_attached: run.attach.is_some() }),
+        run: run.map(|run| RunTerms {
+            timeout: run.timeout(),
+            is_attached: run.attach.is_some(),
+            is_command: matches!(run.cause, Cause::Command(_)),
+        }),
     })
 }
 

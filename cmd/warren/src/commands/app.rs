@@ -8,7 +8,7 @@ use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use crate::progress::{self, Goal, WaitArgs};
 use crate::short_names::AppArg;
-use crate::{release, runs, task_output};
+use crate::{release, task_output};
 use clap::{Args, Subcommand};
 use futures::StreamExt as _;
 use warren_wire::status::{ApiError, DOWNGRADE};
@@ -108,6 +108,9 @@ pub struct Logs {
     /// Number of lines to show from the end of each task's log
     #[arg(long, short = 'n', value_name = "LINES")]
     tail: Option<u32>,
+    /// Show only lines since this time, as in 10m or 2026-01-31T12:00:00Z, including those of removed tasks
+    #[arg(long, value_name = "TIME", value_parser = super::service::logs::since)]
+    since: Option<u64>,
 }
 
 impl Run for Logs {
@@ -121,11 +124,18 @@ impl Run for Logs {
                 service_id,
                 follow: self.follow,
                 tail: self.tail,
+                since_unix_ms: self.since.unwrap_or_default(),
+                archived: self.since.is_some(),
                 ..Default::default()
             };
-            runs::logs(&client, request, |log| {
+            super::service::logs::show(&client, request, |log| {
                 let raw = false;
-                task_output::write_line(format!("{} | ", log.task).into(), log, raw)
+                let prefix = if log.archived {
+                    format!("{}@{} | ", log.task, log.node)
+                } else {
+                    format!("{} | ", log.task)
+                };
+                task_output::write_line(prefix.into(), log, raw)
             })
         });
 
@@ -138,10 +148,7 @@ impl Run for Logs {
             match outcome {
                 // The reader has closed standard output.
                 Err(error) if error.exit == 0 => return Err(error),
-                Err(error) => {
-                    output::say(format_args!("warning: {error}"));
-                    result = Err(Error::new(Exit::Failed, "the logs are incomplete"));
-                }
+                Err(error) => result = result.and(Err(error)),
                 Ok(()) => {}
             }
         }

@@ -1,8 +1,9 @@
 //! Log relay for several tasks: first the existing lines merged by time, then new ones as they're written.
 
-use super::{Replies, TaskContainer, TaskContainers};
+use super::{Replies, TaskContainer, TaskContainers, archived_logs};
+use crate::log_archive::LogArchive;
 use crate::runtime::unix_nanos;
-use futures::future::{join_all, try_join};
+use futures::future::{join_all, try_join, try_join3};
 use futures::stream::{StreamExt, select_all};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -29,6 +30,7 @@ pub(super) async fn run(
     request: internal::RelayLogs,
     runtime: &Arc<dyn ContainerRuntime>,
     containers: &TaskContainers,
+    archive: &LogArchive,
     replies: &Replies,
 ) -> Result<(), Status> {
     if request.task_ids.len() > TASKS_MAX {
@@ -54,8 +56,11 @@ pub(super) async fn run(
 
     // Send the existing lines first, even if the caller follows, so that they can be sorted by time.
     let follow = false;
-    let (queues, fill_queues) = start(&mut readers, follow);
-    try_join(merge_by_time(queues, replies), fill_queues).await?;
+    let (mut queues, fill_queues) = start(&mut readers, follow);
+    let (archived, queue) = mpsc::channel(LINES_QUEUED);
+    queues.push(queue);
+    let fill_archived = archived_logs::send(&request, archive, &**runtime, containers, archived);
+    try_join3(merge_by_time(queues, replies), fill_queues, Box::pin(fill_archived)).await?;
 
     if request.follow {
         replies.send(Reply::Live(internal::RelayLive {})).await?;

@@ -4,12 +4,14 @@
 //! They arrive on the session, and each is answered on its own stream. HTTP/2 flow control applies backpressure per
 //! stream, so no request delays another or the session.
 
+mod archived_logs;
 mod copy;
 mod exec;
 mod forward;
 mod logs;
 mod restic;
 
+use crate::log_archive::LogArchive;
 use crate::metrics;
 use crate::pauses::Pauses;
 use crate::runtime::{TaskContainer, logged_in, login};
@@ -65,6 +67,7 @@ pub(crate) struct Relays {
     execs: Arc<Semaphore>,
     copies: Arc<Semaphore>,
     containers: TaskContainers,
+    archive: LogArchive,
     /// The channel to the leader, while there is a session.
     link: watch::Receiver<Option<Channel>>,
     /// The leader of the latest session.
@@ -86,13 +89,18 @@ struct Accepted {
     request: Request,
     runtime: Arc<dyn ContainerRuntime>,
     containers: TaskContainers,
+    archive: LogArchive,
     assignments: Arc<Assignments>,
     pauses: Pauses,
     permit: OwnedSemaphorePermit,
 }
 
 impl Relays {
-    pub(crate) fn new(containers: TaskContainers, link: watch::Receiver<Option<Channel>>) -> Self {
+    pub(crate) fn new(
+        containers: TaskContainers,
+        archive: LogArchive,
+        link: watch::Receiver<Option<Channel>>,
+    ) -> Self {
         Self {
             handlers: JoinSet::new(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
@@ -100,6 +108,7 @@ impl Relays {
             execs: Arc::new(Semaphore::new(EXECS_MAX)),
             copies: Arc::new(Semaphore::new(COPIES_MAX)),
             containers,
+            archive,
             link,
             leader: None,
         }
@@ -181,6 +190,7 @@ impl Relays {
             request,
             runtime,
             containers: self.containers.clone(),
+            archive: self.archive.clone(),
             assignments: Arc::clone(assignments),
             pauses: pauses.clone(),
             permit,
@@ -252,7 +262,7 @@ impl Accepted {
         input: internal::FetchInputRequest,
         mut leader: SessionsClient<Channel>,
     ) -> Result<(), Status> {
-        let Self { request, runtime, containers, assignments, pauses, permit } = self;
+        let Self { request, runtime, containers, archive, assignments, pauses, permit } = self;
         match request {
             Request::Resolve(request) => resolve(request, &runtime, replies).await,
             Request::CheckLogin(request) => {
@@ -298,7 +308,9 @@ impl Accepted {
             }
             Request::RunRestic(request) => restic::run(&request, &*runtime, replies).await,
             Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,
-            Request::Logs(request) => logs::run(request, &runtime, &containers, replies).await,
+            Request::Logs(request) => {
+                logs::run(request, &runtime, &containers, &archive, replies).await
+            }
             Request::Exec(start) if start.port != 0 => {
                 let session = forward::connect(&start, &assignments, replies).await?;
                 exec::run(session, input, leader, replies).await

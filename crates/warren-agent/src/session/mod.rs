@@ -9,6 +9,7 @@ use crate::heartbeat::{OpenSession, beat_every};
 use crate::image_gc::{self, Recent};
 use crate::indirect_probe::IndirectProbe;
 use crate::load::LoadMeter;
+use crate::log_archive::LogArchive;
 use crate::published::{Acked, Publisher, publish};
 use crate::relay::Relays;
 use crate::runtime::TaskContainer;
@@ -92,6 +93,7 @@ impl LeaderSession {
         publish.traffic.send_replace(Arc::clone(&cached.traffic));
         publish.membership.send_replace(cached.membership.clone());
 
+        let archive = LogArchive::new(&options.data_dir);
         let session = Self {
             indirect_probe: IndirectProbe::new(options.dialer.clone()),
             options,
@@ -110,7 +112,7 @@ impl LeaderSession {
             link: None,
             last_contact: Tick::default(),
             traffic_lease: TrafficLease::default(),
-            relays: Relays::new(containers_rx, leader_channel),
+            relays: Relays::new(containers_rx, archive, leader_channel),
             task_meter: TaskMeter::default(),
             load: LoadMeter::default(),
             recent: cached.images.clone(),

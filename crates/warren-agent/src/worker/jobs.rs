@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use warren_core::assignment::{Assignments, Want};
 use warren_core::converge::RuntimeStep;
 use warren_core::id::TaskId;
+use warren_drivers::runtime::Container;
 
 /// Maximum number of concurrent task starts, and separately of restarts. A container engine works on about four at a
 /// time, and twice that keeps it busy.
@@ -61,6 +62,28 @@ impl Worker {
         }
     }
 
+    /// Remembers which runs belong to jobs. Their assignments are gone by the time their containers are removed.
+    pub(super) fn note_public_runs(&mut self, assignments: &Assignments) {
+        if let Some(listing) = &self.listing {
+            self.public_runs.retain(|task| listing.by_task.contains_key(task));
+        }
+        for assignment in assignments.values() {
+            if assignment.run.is_some_and(|run| !run.is_command) {
+                self.public_runs.insert(assignment.task);
+            }
+        }
+    }
+
+    /// The containers of a task, unless it may be somebody's `warren run`.
+    fn archivable(&self, task: TaskId) -> Vec<Container> {
+        let containers = self.listing.iter().flat_map(|listing| &listing.all);
+        let is_archivable = |container: &&Container| {
+            let labels = &container.labels;
+            labels.task == task && (!labels.slot.is_run() || self.public_runs.contains(&task))
+        };
+        containers.filter(is_archivable).cloned().collect()
+    }
+
     /// Starts a task runner for each job, up to the limits. The rest are reconsidered when one finishes.
     pub(super) fn start_jobs(
         &mut self,
@@ -91,6 +114,7 @@ impl Worker {
                 task,
                 steps,
                 assignment: assignments.get(&task).cloned(),
+                archivable: self.archivable(task),
                 membership: membership.clone(),
                 network: network.clone(),
                 resolver: options.resolver,

@@ -77,6 +77,8 @@ pub(super) struct WorkerState {
 #[derive(Default)]
 struct Listing {
     containers: Vec<converge::Container>,
+    /// The same, as the runtime describes them.
+    all: Vec<Container>,
     /// The running containers, with what their probes need.
     running: BTreeMap<TaskId, Container>,
     by_task: Arc<BTreeMap<TaskId, TaskContainer>>,
@@ -84,7 +86,7 @@ struct Listing {
 
 impl Listing {
     fn new(containers: &[Container]) -> Self {
-        let mut listing = Self::default();
+        let mut listing = Self { all: containers.to_vec(), ..Self::default() };
         let mut by_task = BTreeMap::new();
         for container in containers {
             let observed = runtime::container(container);
@@ -149,6 +151,8 @@ pub(super) struct Worker {
     pauses: Pauses,
     smoke: SmokeTester,
     resolved: BTreeMap<TaskId, PinnedImage>,
+    /// The tasks of runs whose output is part of their service's logs.
+    public_runs: BTreeSet<TaskId>,
     wake_at: Option<Tick>,
     cleaned_for: Option<CleanupInputs>,
     clean_at: Option<Tick>,
@@ -193,6 +197,7 @@ impl Worker {
             pauses,
             smoke: SmokeTester::default(),
             resolved: BTreeMap::new(),
+            public_runs: BTreeSet::new(),
             wake_at: None,
             cleaned_for: None,
             clean_at: None,
@@ -418,6 +423,7 @@ impl Worker {
         let assignments = self.disconnect.assignments(desired, now);
         self.resolved.retain(|task, _| assignments.contains_key(task));
         self.cancel_starts(&assignments);
+        self.note_public_runs(&assignments);
         self.clean_images(desired, now);
 
         let (Some(membership), Some(listing)) = (desired.membership, &self.listing) else {

@@ -28,6 +28,8 @@ use warren_wire::v1::{self, LogsResponse};
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum tasks per request to a node. Agents reject more.
 const TASKS_OF_REQUEST_MAX: usize = 256;
+/// Maximum nodes whose archives one request reads. The cluster doesn't record where removed tasks ran.
+const ARCHIVES_MAX: usize = 100;
 
 /// The tasks whose output is read.
 enum Subject {
@@ -64,7 +66,14 @@ impl Api {
         principal: Principal,
     ) -> Result<BoxStream<'static, Result<LogsResponse, Status>>, ApiError> {
         let state = self.linearizable_read().await?.state;
-        let (subject, tasks) = select_tasks(&state, &request)?;
+        let archive = archive_query(&state, &request);
+        let (subject, tasks) = match select_tasks(&state, &request) {
+            // A slot that was scaled away only has archived lines.
+            Err(error) if archive.is_some() && error.code == Code::NotFound => {
+                (Subject::Tasks, Vec::new())
+            }
+            selected => selected?,
+        };
 
         for task in tasks.iter().filter(|task| is_command(&state, task)) {
             if !principal.may(Permission::Deploy) {
@@ -92,7 +101,7 @@ impl Api {
             _open: OpenStream::new("Logs"),
         };
         let tail = lines.request.tail;
-        lines.add(&state, &tasks, tail);
+        lines.add(&state, &tasks, tail, archive.as_ref());
 
         let lines = stream::try_unfold(lines, |mut lines| async move {
             Ok::<_, Status>(lines.next().await?.map(|line| (line, lines)))
@@ -137,7 +146,7 @@ impl Lines {
         let Subject::Service(id) = self.subject else { return };
         let state = Arc::clone(&self.states.borrow_and_update());
         let tasks = public_tasks(&state, id);
-        self.add(&state, &tasks, None);
+        self.add(&state, &tasks, None, None);
     }
 
     /// Whether the request asks for the output of this task.
@@ -146,7 +155,13 @@ impl Lines {
         (revision == 0 || revision == task.revision.0) && self.node.is_none_or(|id| id == task.node)
     }
 
-    fn add(&mut self, state: &State, tasks: &[Arc<Task>], tail: Option<u32>) {
+    fn add(
+        &mut self,
+        state: &State,
+        tasks: &[Arc<Task>],
+        tail: Option<u32>,
+        archive: Option<&internal::ArchiveQuery>,
+    ) {
         let mut writers_by_node = BTreeMap::<NodeId, Vec<(TaskId, LogsResponse)>>::new();
         for task in tasks.iter().filter(|task| task.phase >= TaskPhase::Running) {
             if !self.wants(task) || !self.known.insert(task.id) {
@@ -165,33 +180,114 @@ impl Lines {
             writers_by_node.entry(task.node).or_default().push((task.id, writer));
         }
 
+        let mut archives = BTreeSet::new();
+        if let Some(query) = archive {
+            archives = self.archive_nodes(state, query, writers_by_node.keys().copied().collect());
+        }
+
         let mut sources = Vec::new();
         for (node, writers) in writers_by_node {
             for part in writers.chunks(TASKS_OF_REQUEST_MAX) {
-                sources.push(self.source(node, part.iter().cloned().collect(), tail));
+                let archive = if archives.remove(&node) { archive } else { None };
+                sources.push(self.source(
+                    state,
+                    node,
+                    part.iter().cloned().collect(),
+                    tail,
+                    archive,
+                ));
             }
         }
+        for node in archives {
+            sources.push(self.source(state, node, Writers::new(), tail, archive));
+        }
+
         if !sources.is_empty() {
             self.nodes.push(merged(sources));
         }
     }
 
-    fn source(&self, node: NodeId, writers: Writers, tail: Option<u32>) -> Source {
+    /// The nodes whose archives are read: those that are asked anyway, and as many others as the limit allows. If that
+    /// leaves some out, the stream says so.
+    fn archive_nodes(
+        &mut self,
+        state: &State,
+        query: &internal::ArchiveQuery,
+        mut nodes: BTreeSet<NodeId>,
+    ) -> BTreeSet<NodeId> {
+        if let Some(node) = self.node {
+            return [node].into();
+        }
+
+        for node in state.nodes() {
+            if nodes.len() < ARCHIVES_MAX {
+                nodes.insert(node.id);
+            }
+        }
+
+        if nodes.len() < state.nodes().len() {
+            let problem = format!(
+                "only {} nodes were asked for the logs of removed tasks: name another with --node",
+                nodes.len()
+            );
+            let task = query.service.clone();
+            let line = LogsResponse { task, problem, archived: true, ..LogsResponse::default() };
+            self.nodes.push(stream::iter([line]).boxed());
+        }
+        nodes
+    }
+
+    fn source(
+        &self,
+        state: &State,
+        node: NodeId,
+        writers: Writers,
+        tail: Option<u32>,
+        archive: Option<&internal::ArchiveQuery>,
+    ) -> Source {
         let request = internal::RelayLogs {
             task_ids: writers.keys().map(ToString::to_string).collect(),
             follow: self.request.follow,
             tail,
             since_unix_ms: self.request.since_unix_ms,
+            archive: archive.cloned(),
         };
+        let archive = archive.map(|query| LogsResponse {
+            task: query.service.clone(),
+            node: state.host(node),
+            archived: true,
+            ..LogsResponse::default()
+        });
         Source {
             node_access: Arc::clone(&self.node_access),
             node,
             by: Arc::clone(&self.by),
             backlog_timeout: self.backlog_timeout,
             writers,
+            archive,
             stage: Stage::Request(request),
         }
     }
+}
+
+/// What to read from the nodes' archives, if anything.
+fn archive_query(state: &State, request: &v1::LogsRequest) -> Option<internal::ArchiveQuery> {
+    if !request.archived {
+        return None;
+    }
+
+    let name = if request.task_id.is_empty() { &request.service_id } else { &request.task_id };
+    let (name, slot) = match name.rsplit_once('.') {
+        Some((name, slot)) => (name, slot.parse().ok()?),
+        None => (name.as_str(), 0),
+    };
+    let service = lookup::service(state, name).ok()?;
+    Some(internal::ArchiveQuery {
+        service_id: service.id.to_string(),
+        service: service.spec.name.to_string(),
+        slot,
+        version: request.version,
+    })
 }
 
 /// Finds the tasks that a request names.
@@ -296,6 +392,8 @@ struct Source {
     /// Timeout for the node's next backlog line.
     backlog_timeout: Duration,
     writers: Writers,
+    /// If the node's archive is read: a template response with the service's name and the node.
+    archive: Option<LogsResponse>,
     stage: Stage,
 }
 
@@ -357,6 +455,15 @@ impl Source {
 
     /// Adds the task's metadata to a line. Returns `None` if the node wasn't asked for that task.
     fn with_metadata(&self, line: LogsResponse) -> Option<LogsResponse> {
+        if line.archived {
+            // Nothing confirms that this node ever ran the task, so its name has to stay with the line.
+            let LogsResponse { task: service, node, .. } = self.archive.as_ref()?;
+            let (name, slot) = line.task.split_once('.')?;
+            let is_of_service = name == service && (slot == "run" || slot.parse::<u32>().is_ok());
+            let is_task = line.task_id.parse::<TaskId>().is_ok();
+            return (is_of_service && is_task).then(|| LogsResponse { node: node.clone(), ..line });
+        }
+
         let writer = self.writers.get(&line.task_id.parse().ok()?)?;
         let task = writer.task.clone();
         let revision = writer.version;
@@ -367,7 +474,7 @@ impl Source {
     fn failed(&self, problem: &str) -> Stage {
         let problem =
             |writer: &LogsResponse| LogsResponse { problem: problem.to_owned(), ..writer.clone() };
-        Stage::End(self.writers.values().map(problem).collect())
+        Stage::End(self.writers.values().chain(&self.archive).map(problem).collect())
     }
 }
 
@@ -435,6 +542,7 @@ mod tests {
                 by: "ann".into(),
                 backlog_timeout: Duration::from_secs(2),
                 writers: Writers::from([(TaskId(id), writer)]),
+                archive: None,
                 stage: Stage::Request(request),
             }
         };

@@ -1,19 +1,21 @@
 //! `warren service logs`
 
 use super::inspect::version;
-use crate::client::{ClientArgs, service_error};
+use crate::client::{Client, ClientArgs, service_error};
 use crate::commands::Run;
-use crate::error::{Error, Result};
+use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
 use crate::output;
 use crate::task_output::write_line;
 use clap::Args;
 use std::time::{Duration, SystemTime};
 use warren_core::time::millis;
-use warren_core::units::counted;
 use warren_wire::v1;
 
 /// Show the logs of a service
+///
+/// With --since, this includes tasks that were removed in the last seven days, and the first failure of a crash loop.
+/// Their lines are marked with their node, as in `db.1@m1`. Once a service is deleted, its logs can't be read.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service logs web --tail 100 --follow",
@@ -47,7 +49,7 @@ pub struct Logs {
 }
 
 /// Reads a duration or a time as milliseconds since the Unix epoch.
-fn since(text: &str) -> Result<u64, String> {
+pub fn since(text: &str) -> Result<u64, String> {
     let moment = match parse::duration(text) {
         Ok(length) => SystemTime::now() - length,
         Err(_) => humantime::parse_rfc3339_weak(text)
@@ -60,27 +62,32 @@ fn since(text: &str) -> Result<u64, String> {
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let request = self.request();
-        let mut stream = client.tasks().logs(request).await.map_err(service_error)?.into_inner();
+        show(&client, self.request(), |log| self.print(log)).await
+    }
+}
 
-        let mut problems = 0_usize;
-        while let Some(log) = output::while_read(stream.message()).await?? {
-            if log.problem.is_empty() {
-                self.print(&log)?;
-            } else {
-                problems += 1;
-                output::say(format_args!("{}: {}", writer(&log), log.problem));
-            }
-        }
+/// Prints the lines that `request` selects. If some can't be read, it says so and carries on with the others.
+///
+/// # Errors
+/// The request is refused, or the logs were incomplete.
+pub async fn show(
+    client: &Client,
+    request: v1::LogsRequest,
+    print: impl Fn(&v1::LogsResponse) -> Result,
+) -> Result {
+    let mut stream = client.tasks().logs(request).await.map_err(service_error)?.into_inner();
 
-        match problems {
-            0 => Ok(()),
-            count => Err(Error::new(
-                crate::error::Exit::Failed,
-                format!("the logs of {} are incomplete", counted(count, "task")),
-            )),
+    let mut is_complete = true;
+    while let Some(log) = output::while_read(stream.message()).await?? {
+        if log.problem.is_empty() {
+            print(&log)?;
+        } else {
+            is_complete = false;
+            output::say(format_args!("{}: {}", writer(&log), log.problem));
         }
     }
+
+    if is_complete { Ok(()) } else { Err(Error::new(Exit::Failed, "the logs are incomplete")) }
 }
 
 impl Logs {
@@ -92,6 +99,7 @@ impl Logs {
             follow: self.follow,
             tail: self.tail,
             since_unix_ms: self.since.unwrap_or_default(),
+            archived: self.since.is_some(),
             node_id: self.node.clone().unwrap_or_default(),
             version: self.version.unwrap_or_default(),
             ..Default::default()
@@ -112,7 +120,17 @@ impl Logs {
 
 /// The task that wrote a line. Its version and its id tell the tasks of a slot apart.
 fn writer(log: &v1::LogsResponse) -> String {
-    format!("{} v{} {}", log.task, log.version, log.task_id)
+    let v1::LogsResponse { task, version, task_id, node, .. } = log;
+    if !log.archived {
+        format!("{task} v{version} {task_id}")
+    } else if !task_id.is_empty() {
+        // `service ps` no longer says where it ran.
+        format!("{task} v{version} {task_id}@{node}")
+    } else if !node.is_empty() {
+        format!("removed tasks of {task} on {node}, if any")
+    } else {
+        task.clone()
+    }
 }
 
 fn moment(unix_ns: u64) -> String {

@@ -72,7 +72,11 @@ proptest! {
     ) {
         let (task, service, slot, revision) = ids;
         let assignment = Assignment { is_scoped: false,
-            run: (slot == 0).then_some(warren_core::assignment::RunTerms { timeout: None, is_attached: true }),
+            run: (slot == 0).then_some(warren_core::assignment::RunTerms {
+                timeout: None,
+                is_attached: true,
+                is_command: true,
+            }),
             task: TaskId(task),
             service: ServiceId(service),
             slot: Slot(slot),
