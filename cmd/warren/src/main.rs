@@ -13,6 +13,7 @@ mod flags;
 mod manifest;
 mod output;
 mod passphrase;
+mod private_file;
 mod problems;
 mod progress;
 mod project;

@@ -96,7 +96,7 @@ impl FileTree for LocalFiles {
     }
 
     fn pack(&self, directory: &Path, files: &[PathBuf], empty: &[PathBuf]) -> io::Result<Vec<u8>> {
-        warren_drivers::archive::pack(directory, files, empty)
+        warren_archive::pack(directory, files, empty)
     }
 }
 

@@ -10,6 +10,11 @@ use crate::spec::Strategy;
 use crate::units::Weight;
 use std::collections::BTreeMap;
 
+/// The container label with the service's name. It's here because the client looks for it too.
+pub const SERVICE_LABEL: &str = "warren.service";
+/// The container label with the task's ID.
+pub const TASK_LABEL: &str = "warren.task";
+
 impl Service {
     /// The version, the strategy that rolled it out, and its current state: `active`, `standby`, `canary`, `rolling`,
     /// `failed`, `rolled-back` or `inactive`.

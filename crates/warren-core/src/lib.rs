@@ -76,7 +76,7 @@ pub mod cluster;
 pub mod codec;
 pub mod command;
 pub mod converge;
-mod deployment_labels;
+pub mod deployment_labels;
 pub mod feature_level;
 pub mod host_access;
 pub mod id;

@@ -3,8 +3,8 @@
 //!
 //! Secrets are never written to disk. If a tmpfs can't be mounted, Warren refuses them and says why.
 
+use crate::private;
 use crate::remove::remove_tree;
-use crate::{archive, private};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::stat;
@@ -238,7 +238,7 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
         }
 
         if file.is_archive {
-            archive::unpack(&file.content, &path)?;
+            warren_archive::unpack(&file.content, &path)?;
             continue;
         }
 
@@ -346,7 +346,8 @@ mod tests {
         std::os::unix::fs::symlink("kept", dir.path().join("link")).unwrap();
         std::os::unix::fs::symlink(".", dir.path().join("here")).unwrap();
         let packed =
-            archive::pack(dir.path(), &["kept", "link", "here"].map(PathBuf::from), &[]).unwrap();
+            warren_archive::pack(dir.path(), &["kept", "link", "here"].map(PathBuf::from), &[])
+                .unwrap();
 
         let store = FileStore::new(dir.path().join("files"), 0o711);
         let write = |target| {

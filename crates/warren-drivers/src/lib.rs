@@ -7,7 +7,6 @@
 //! The cluster, Raft, the wire protocol, and why a task runs. The caller says what to run, and this crate reports what
 //! runs.
 
-pub mod archive;
 mod disk_usage;
 pub mod files;
 mod fingerprint;

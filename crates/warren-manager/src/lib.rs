@@ -32,7 +32,7 @@ mod wall_clock;
 
 pub use crate::dispatcher::metric_client::MetricClient;
 pub use crate::dispatcher::watched::Watched;
-pub use crate::internal::node_ca::{NodeCa, new_trust, open_authority};
+pub use crate::internal::node_ca::{NodeCa, new_trust};
 pub use crate::internal::raft_transport::{RaftService, RaftTransport};
 pub use crate::internal::sessions::Sessions;
 pub use crate::leader::freeze::{FreezeWindow, FreezeWindowError};

@@ -4,7 +4,8 @@ use crate::secrets::Secrets;
 use crate::wall_clock::wall_now;
 use std::sync::Arc;
 use warren_core::State;
-use warren_raft::{Raft, encode_state};
+use warren_core::codec;
+use warren_raft::Raft;
 use warren_wire::backup::{self, BackupError};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
@@ -40,7 +41,10 @@ impl StateBackup {
         let internal_error = |why: String| ApiError::new(Code::Internal, why);
         // Encoding tens of megabytes is slow, so keep it off the async workers.
         let to_encode = Arc::clone(state);
-        let encoded = tokio::task::spawn_blocking(move || encode_state(&to_encode)).await;
+        let encoded = tokio::task::spawn_blocking(move || {
+            codec::encode(&*to_encode).map_err(|error| error.to_string())
+        })
+        .await;
         let encoded =
             encoded.map_err(|error| internal_error(error.to_string()))?.map_err(internal_error)?;
 

@@ -51,9 +51,7 @@ pub use logging::start as start_logging;
 pub use network::clear_network;
 pub use priority::raise_priority;
 pub use runtime::tasks_dir;
-
-/// The socket in the data directory for the command line.
-pub const API_SOCKET: &str = "warren.sock";
+pub use warren_wire::channel::API_SOCKET;
 
 /// The socket in the data directory to which the agent of a manager connects.
 pub const AGENT_SOCKET: &str = "agent.sock";

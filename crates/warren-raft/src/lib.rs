@@ -48,9 +48,7 @@ pub use incarnation::DuplicateNode;
 pub use options::{Options, SNAPSHOTS, SnapshotPolicy, StoreKind, TIMERS, Timers, UnknownStore};
 pub use proposer::Proposer;
 pub use raft::{Raft, Status};
-pub use recovery::{
-    LogContent, NewLog, create_log, decode_state, encode_state, read_log, replace_log, store_of,
-};
+pub use recovery::{LogContent, NewLog, create_log, read_log, replace_log, store_of};
 pub use shared::Leadership;
 pub use start::{open_engine, start};
 pub use transport::{Rpc, SingleNodeTransport, Transport, TransportError};

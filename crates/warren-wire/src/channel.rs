@@ -47,6 +47,9 @@ pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of a Unix socket path: the kernel's `sun_path`, leaving room for the trailing NUL.
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
+/// The socket in a node's data directory for the command line.
+pub const API_SOCKET: &str = "warren.sock";
+
 /// The address of a manager.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {

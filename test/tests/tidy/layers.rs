@@ -13,13 +13,14 @@ use super::refuse;
 /// Our crates, and which of ours each may import outside its tests.
 const OURS: &[(&str, &[&str])] = &[
     ("warren-core", &[]),
+    ("warren-archive", &[]),
     ("warren-copier", &[]),
     ("warren-sim", &["warren-core"]),
     ("warren-manifest", &["warren-core"]),
     ("warren-compose", &["warren-core", "warren-manifest", "warren-wire"]),
     ("warren-wire", &["warren-core"]),
     ("warren-outbound", &["warren-core"]),
-    ("warren-drivers", &["warren-core", "warren-outbound"]),
+    ("warren-drivers", &["warren-archive", "warren-core", "warren-outbound"]),
     ("warren-dns", &["warren-core"]),
     ("warren-proxy", &["warren-core", "warren-wire", "warren-dns"]),
     ("warren-raft", &["warren-core", "warren-wire"]),
@@ -60,6 +61,7 @@ const OURS: &[(&str, &[&str])] = &[
 ];
 
 const EVERY_LIBRARY: &[&str] = &[
+    "warren-archive",
     "warren-core",
     "warren-sim",
     "warren-manifest",

@@ -3,9 +3,7 @@
 use crate::error::{Error, Exit, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use warren_core::cluster::known_managers::KnownManager;
 
@@ -114,19 +112,11 @@ impl Contexts {
     }
 }
 
-/// Atomically replaces a file with one that only the user can read.
 fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     if let Some(directory) = path.parent() {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     }
-
-    // Concurrent commands must not write to the same temporary file.
-    let temporary = path.with_extension(format!("{}.new", std::process::id()));
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, path)
+    crate::private_file::replace(path, text.as_bytes())
 }
 
 /// The path of the file.

@@ -13,11 +13,11 @@ pub mod label {
     /// another epoch.
     pub const EPOCH: &str = "warren.epoch";
     /// The service's name.
-    pub const SERVICE: &str = "warren.service";
+    pub const SERVICE: &str = warren_core::deployment_labels::SERVICE_LABEL;
     /// The service's id.
     pub const SERVICE_ID: &str = "warren.service.id";
     /// The task's id.
-    pub const TASK: &str = "warren.task";
+    pub const TASK: &str = warren_core::deployment_labels::TASK_LABEL;
     /// The slot that the task fills.
     pub const SLOT: &str = "warren.slot";
     /// The node that runs it.

@@ -31,9 +31,6 @@ use warren_wire::status::ApiError;
 use warren_wire::v1;
 use zeroize::Zeroizing;
 
-/// The purpose for which the CA's key is sealed.
-const AUTHORITY: &str = "authority";
-
 /// The purpose for which a new seal key is sealed with the previous one.
 const SEAL_KEY: &str = "seal key";
 
@@ -88,20 +85,10 @@ pub fn new_trust(
     let keys = SealKeys::new(key);
     let trust = Trust {
         authority: authority.certificate().to_vec(),
-        sealed_key: keys.seal(AUTHORITY, authority.key().as_bytes())?,
+        sealed_key: keys.seal(Authority::PURPOSE, authority.key().as_bytes())?,
         seal_key: seal_key.transpose()?.unwrap_or_default(),
     };
     Ok((trust, keys))
-}
-
-/// Decrypts the CA in `trust` with a manager's seal keys.
-///
-/// # Errors
-/// The keys belong to another cluster, or the sealed data is damaged.
-pub fn open_authority(trust: &Trust, keys: &SealKeys) -> Result<Authority, TrustError> {
-    let key = keys.open(AUTHORITY, &trust.sealed_key)?;
-    let key = std::str::from_utf8(&key).map_err(|_| TrustError::Sealed)?;
-    Authority::open(&trust.authority, key)
 }
 
 impl NodeCa {
@@ -188,7 +175,7 @@ impl NodeCa {
 
     fn authority(&self) -> Result<Option<Authority>, TrustError> {
         let state = self.state();
-        state.trust().map(|trust| open_authority(trust, &self.keys)).transpose()
+        state.trust().map(|trust| Authority::unseal(trust, &self.keys)).transpose()
     }
 
     fn state(&self) -> Arc<State> {

@@ -15,8 +15,8 @@ use warren_core::spec::MountKind;
 use warren_core::time::{WallTime, millis};
 use warren_core::units::counted;
 use warren_core::{Cluster, State, next_epoch_start};
-use warren_manager::open_authority;
 use warren_raft::{LogContent, NewLog, StoreKind, create_log, read_log, replace_log, store_of};
+use warren_wire::pki::Authority;
 use warren_wire::pki::{
     CERTIFICATE_LIFETIME, CertificateRequest, SealKey, SealKeys, Subject, to_pem,
 };
@@ -123,7 +123,7 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
         .then(|| StoredRuntime { runtime: "process".to_owned(), subnet: Some(stored_node.subnet) });
 
     let seal_keys = SealKeys::new(options.seal_key);
-    let authority = open_authority(&trust, &seal_keys).map_err(failed)?;
+    let authority = Authority::unseal(&trust, &seal_keys).map_err(failed)?;
 
     // Nothing has been written so far. The node first needs a key and a certificate.
     let dir = DataDir::claim(path).await?;

@@ -19,30 +19,11 @@ use std::path::{Path, PathBuf};
 use warren_core::State;
 use warren_core::id::{LogIndex, NodeId};
 
-/// The place of a state outside a log, which is part of its checksum.
-const STATE_PLACE: u64 = 1;
-
 /// The number of entries that are applied per batch while a log is read.
 const READ_ENTRIES: u64 = 1_024;
 
 /// The directory in which a replacement log is created.
 const STAGING_DIR: &str = "recovering";
-
-/// Encodes a state, with a version and a checksum.
-///
-/// # Errors
-/// The state cannot be encoded, which is a bug in Warren.
-pub fn encode_state(state: &State) -> Result<Vec<u8>, String> {
-    record::seal(STATE_PLACE, state).map_err(|error| error.to_string())
-}
-
-/// Decodes a state that [`encode_state`] encoded.
-///
-/// # Errors
-/// The bytes are damaged, or were written by a build that is too new or too old.
-pub fn decode_state(bytes: &[u8]) -> Result<State, String> {
-    record::open(STATE_PLACE, bytes).map_err(|error| error.to_string())
-}
 
 /// What a stopped manager has on its disk.
 #[derive(Clone, Debug)]

@@ -4,7 +4,6 @@ use super::*;
 use crate::Options;
 use crate::tests::local_network::LocalNetwork;
 use crate::tests::support::{ME, Manager, found, join, label, options, set_label, three};
-use proptest::prelude::*;
 use warren_core::command::{Command, Entry};
 use warren_core::next_epoch_start;
 use warren_core::objects::service::Actor;
@@ -35,8 +34,7 @@ async fn seeded_log_resumes_from_its_state_in_each_engine() {
         agreed(&manager, vec![set_label("a", "1")]).await;
         let state = manager.raft.state().borrow().as_ref().clone();
         let term = manager.raft.status().term + 1;
-        let bytes = encode_state(&state).unwrap();
-        let (last, state) = (state.applied(), decode_state(&bytes).unwrap());
+        let last = state.applied();
         let state = next_epoch(state, last);
         let new_log = NewLog { state, node: ME, address: String::new(), term };
         create_log(new.path(), &kind, &new_log).unwrap();
@@ -116,21 +114,4 @@ async fn a_manager_that_joins_the_new_cluster_gets_its_log() {
     agreed(&first, vec![set_label("a", "1")]).await;
     second.until("it has the log", |state| label(state, "a").as_deref() == Some("1")).await;
     assert_eq!(second.raft.state().borrow().cluster().unwrap().epoch, 2);
-}
-
-proptest! {
-    #[test]
-    fn encoded_state_round_trips_or_is_rejected(at in 0_usize..1 << 16, flip in 1_u8..=255, cut in 0_usize..1 << 16) {
-        let mut state = State::default();
-        for (index, command) in (1..).map(LogIndex).zip(found()) {
-            let entry = Entry { index, at: state.time(), wall: WallTime(0), command };
-            state.apply(entry).unwrap();
-        }
-        let bytes = encode_state(&state).unwrap();
-        prop_assert_eq!(decode_state(&bytes), Ok(state));
-        let (mut wrong, at) = (bytes.clone(), at % bytes.len());
-        wrong[at] ^= flip;
-        prop_assert!(decode_state(&wrong).is_err());
-        prop_assert!(decode_state(&bytes[..cut % bytes.len()]).is_err());
-    }
 }

@@ -1,5 +1,6 @@
 //! The certificate authority (CA) of a cluster, which signs the certificates of its nodes.
 
+use super::SealKeys;
 use super::certificate::{CLOCK_SKEW, MANAGER_NAME, key_of, node_name};
 use super::{Fingerprint, NodeKey, TrustError, random};
 use rcgen::{
@@ -9,6 +10,7 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use std::time::{Duration, SystemTime};
+use warren_core::objects::credentials::Trust;
 use zeroize::Zeroizing;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -74,6 +76,19 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
+    /// The purpose for which the CA's key is sealed.
+    pub const PURPOSE: &str = "authority";
+
+    /// Decrypts the CA in `trust` with a manager's seal keys.
+    ///
+    /// # Errors
+    /// The keys belong to another cluster, or the sealed data is damaged.
+    pub fn unseal(trust: &Trust, keys: &SealKeys) -> Result<Self, TrustError> {
+        let key = keys.open(Self::PURPOSE, &trust.sealed_key)?;
+        let key = std::str::from_utf8(&key).map_err(|_| TrustError::Sealed)?;
+        Self::open(&trust.authority, key)
+    }
+
     /// Creates a CA for the cluster with this ID.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format, OutputArgs};
 use crate::passphrase::{PassphraseArgs, Purpose};
+use crate::private_file;
 use clap::Args;
 use serde::Serialize;
 use std::fs::File;
@@ -12,13 +13,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_core::State;
+use warren_core::codec;
 use warren_core::time::millis;
 use warren_core::units::counted;
-use warren_drivers::private;
-use warren_manager::open_authority;
-use warren_raft::decode_state;
 use warren_wire::backup::{self, Contents, FILE_BYTES_MAX, Header};
-use warren_wire::pki::{SealKey, SealKeys};
+use warren_wire::pki::{Authority, SealKey, SealKeys};
 use warren_wire::v1;
 use zeroize::Zeroizing;
 
@@ -85,7 +84,7 @@ impl Run for Backup {
 
         let sealed = backup::seal(header, &contents, passphrase.as_bytes());
         let sealed = sealed.map_err(|error| Error::new(Exit::Failed, error))?;
-        let written = private::replace(&self.file, &sealed, 0o600);
+        let written = private_file::replace(&self.file, &sealed);
         written.map_err(|error| unusable(&self.file, &error))?;
 
         // Read the file back, so that a damaged backup is noticed now and not at the restore.
@@ -183,6 +182,7 @@ async fn fetch(client: &ClientArgs) -> Result<(Header, Contents)> {
 }
 
 /// A decrypted backup.
+#[cfg_attr(not(node), expect(dead_code, reason = "only a node restores"))]
 pub struct Opened {
     pub header: Header,
     pub seal_key: SealKey,
@@ -194,6 +194,7 @@ pub struct Opened {
 ///
 /// # Errors
 /// The file is not a backup or is damaged, or the passphrase is wrong.
+#[cfg(node)]
 pub fn open(path: &Path, passphrase: impl FnOnce() -> Result<Zeroizing<String>>) -> Result<Opened> {
     open_file(path, &read_file(path)?, passphrase)
 }
@@ -210,7 +211,7 @@ fn open_file(
 
     let Contents { seal_key, node_key, .. } = contents;
     if let Some(trust) = state.trust() {
-        let opened = open_authority(trust, &SealKeys::new(seal_key.clone()));
+        let opened = Authority::unseal(trust, &SealKeys::new(seal_key.clone()));
         opened.map_err(|error| unusable(path, &format!("its seal key: {error}")))?;
     }
     Ok(Opened { header: read.header, seal_key, node_key, state })
@@ -222,7 +223,7 @@ fn header_of(path: &Path, file: &[u8]) -> Result<Header> {
 }
 
 fn decode(path: &Path, bytes: &[u8]) -> Result<State> {
-    decode_state(bytes).map_err(|why| unusable(path, &format!("its state: {why}")))
+    codec::decode(bytes).map_err(|why| unusable(path, &format!("its state: {why}")))
 }
 
 fn unusable(path: &Path, why: &dyn std::fmt::Display) -> Error {

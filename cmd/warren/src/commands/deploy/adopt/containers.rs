@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::process::Stdio;
-use warren_drivers::runtime::label;
+use warren_core::deployment_labels::TASK_LABEL;
 
 /// A part of `docker container inspect`.
 #[derive(Deserialize)]
@@ -105,7 +105,7 @@ pub(super) async fn list(project: &str) -> Result<Vec<Container>> {
 
     // Other containers inherit the project's label from an image that Compose has built.
     containers.retain(|container| {
-        container.label("oneoff").is_some() && !container.config.labels.contains_key(label::TASK)
+        container.label("oneoff").is_some() && !container.config.labels.contains_key(TASK_LABEL)
     });
     containers.sort_by_key(|container| {
         container.label("container-number").and_then(|number| number.parse::<u32>().ok())

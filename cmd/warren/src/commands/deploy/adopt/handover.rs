@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
-use warren_drivers::runtime::label;
+use warren_core::deployment_labels::SERVICE_LABEL;
 use warren_wire::v1;
 
 /// How long the app's tasks get to stop before the user has to give the project back.
@@ -211,7 +211,7 @@ async fn remove_app(client: &Client, app: &str, services: &[String]) -> Result {
         await_deletion(client, service, &wait).await?;
 
         // A deletion doesn't wait for a node that's down, and this one may have lost its leader.
-        let filter = format!("--filter=label={}={service}", label::SERVICE);
+        let filter = format!("--filter=label={SERVICE_LABEL}={service}");
         if !docker(&["ps", "--quiet", &filter]).await?.trim().is_empty() {
             return Err(Error::new(Exit::Failed, format!("a task of {service} is still running")));
         }

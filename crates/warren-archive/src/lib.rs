@@ -1,4 +1,8 @@
-//! Packs a directory into a `.tar.gz` archive, and unpacks one for a task.
+//! Packs a directory into a `.tar.gz` archive, and unpacks one for a task. The client does the first, on any
+//! system, and a node the second.
+//!
+//! # What this crate must not know
+//! Containers, the cluster, and anything that only Linux has.
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -44,7 +48,10 @@ pub fn pack(directory: &Path, files: &[PathBuf], directories: &[PathBuf]) -> io:
 }
 
 /// Unpacks an untrusted archive into the new directory `to`. Everybody may read its files, and nobody may write them.
-pub(crate) fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// The archive is damaged, too large or unsafe, or the directory cannot be written.
+pub fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
     make_directory(to)?;
 
     // The limit also bounds long names and extended headers, which the library reads into memory.
