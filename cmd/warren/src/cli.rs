@@ -4,10 +4,12 @@ use crate::block_on::block_on;
 use crate::client::ClientArgs;
 use crate::commands::{
     Run, analysis, app, apply, audit, backup, certificate, cluster, completion, config, context,
-    dashboard, data_plane, deploy, doctor, down, events, forward, freeze, image, install, job,
-    login, node, notify, pause, rebalance, reference, registry, rollout, route, run, secret,
-    service, source, status, supervise, token, top, traffic, up, version, volume, why,
+    dashboard, deploy, events, forward, freeze, image, job, login, node, notify, rebalance,
+    reference, registry, rollout, route, run, secret, service, source, status, token, top, version,
+    volume, why,
 };
+#[cfg(node)]
+use crate::commands::{data_plane, doctor, down, install, pause, supervise, traffic, up};
 use crate::error::{EXIT_CODES, Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -29,10 +31,15 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    #[cfg(node)]
     Up(Box<up::Up>),
+    #[cfg(node)]
     Down(down::Down),
+    #[cfg(node)]
     Doctor(Box<doctor::Doctor>),
+    #[cfg(node)]
     Install(Box<install::Install>),
+    #[cfg(node)]
     Uninstall(install::Uninstall),
     Status(status::Status),
     Why(why::Why),
@@ -105,6 +112,7 @@ enum Command {
     Rebalance(rebalance::Rebalance),
     /// Override this node's traffic weights in an emergency, when no manager is available
     #[command(subcommand)]
+    #[cfg(node)]
     Traffic(traffic::Traffic),
     Events(events::Events),
     Audit(audit::Audit),
@@ -114,10 +122,13 @@ enum Command {
     #[command(name = "__reference", hide = true)]
     Reference(reference::Reference),
     #[command(name = warren_node::SUPERVISE, hide = true)]
+    #[cfg(node)]
     Supervise(supervise::Supervise),
     #[command(name = warren_drivers::runtime::docker::PAUSE_COMMAND, hide = true)]
+    #[cfg(node)]
     Pause(pause::Pause),
     #[command(name = warren_node::DATA_PLANE, hide = true)]
+    #[cfg(node)]
     DataPlane(data_plane::DataPlane),
 }
 
@@ -160,10 +171,12 @@ fn with_groups(command: clap::Command) -> clap::Command {
     for (heading, names) in GROUPS {
         template.push_str(&format!("\n{heading}:\n"));
         for name in names {
-            let about = command.find_subcommand(name).and_then(clap::Command::get_about);
-            // Only `help` comes from clap.
-            let about = about.map(ToString::to_string);
-            let about = about.as_deref().unwrap_or("Print help for a command");
+            let about = match command.find_subcommand(name).and_then(clap::Command::get_about) {
+                Some(about) => about.to_string(),
+                None if *name == "help" => "Print help for a command".to_owned(),
+                // This build is only a client.
+                None => continue,
+            };
             template.push_str(&format!("  {name:<13}{about}\n"));
         }
     }
@@ -244,15 +257,24 @@ pub fn run() -> Result {
 
     match command {
         // These start their own threads, because they run the node and its data plane.
+        #[cfg(node)]
         Command::Up(command) => command.run(&client),
+        #[cfg(node)]
         Command::Cluster(cluster::Cluster::Init(command)) => command.init(&client),
+        #[cfg(node)]
         Command::Supervise(command) => command.run(),
+        #[cfg(node)]
         Command::DataPlane(command) => command.run(),
+        #[cfg(node)]
         Command::Install(command) => command.run(&client, tree()),
         Command::Reference(command) => command.run(tree()),
+        #[cfg(node)]
         Command::Pause(command) => block_on(command.run()),
+        #[cfg(node)]
         Command::Doctor(command) => block_on(command.run(&client)),
+        #[cfg(node)]
         Command::Down(command) => block_on(command.run(&client)),
+        #[cfg(node)]
         Command::Uninstall(command) => block_on(command.run(&client, tree())),
         Command::Status(command) => block_on(command.run(&client)),
         Command::Why(command) => block_on(command.run(&client)),
@@ -283,6 +305,7 @@ pub fn run() -> Result {
         Command::Context(command) => block_on(command.run(&client)),
         Command::Node(command) => block_on(command.run(&client)),
         Command::Rebalance(command) => block_on(command.run(&client)),
+        #[cfg(node)]
         Command::Traffic(command) => block_on(command.run(&client)),
         Command::Events(command) => block_on(command.run(&client)),
         Command::Audit(command) => block_on(command.run(&client)),
@@ -355,6 +378,23 @@ fn misplaced(unknown_verb: &str, args: &[OsString]) -> Option<Error> {
     // People who know other tools look for these verbs.
     let follows =
         |noun: &str| args.windows(2).any(|pair| pair[0] == noun && pair[1] == unknown_verb);
+    let is_for_nodes = match unknown_verb {
+        "up" | "down" | "doctor" | "install" | "uninstall" | "traffic" => {
+            args.get(1).is_some_and(|word| word == unknown_verb)
+        }
+        "init" | "leave" | "restore" | "recover" => follows("cluster"),
+        "config" => follows("node"),
+        _ => false,
+    };
+    if is_for_nodes {
+        let why = format!(
+            "`{unknown_verb}` only works on a Linux server, and this build is only a client"
+        );
+        let hint =
+            "run it there over SSH; to set a server up from here, run `warren node add USER@HOST`";
+        return Some(Error::usage(why).hint(hint));
+    }
+
     let synonym = match unknown_verb {
         "promote" | "demote" | "rm" if follows("cluster") => Some("see `warren node --help`"),
         "show" if follows("config") => Some("use `warren config inspect` or `warren node config`"),

@@ -6,6 +6,7 @@ use std::fmt;
 use tonic::Code;
 use warren_core::spec::FieldError;
 use warren_manifest::ManifestFile;
+#[cfg(node)]
 use warren_node::error::Kind;
 use warren_wire::status::ApiError;
 
@@ -96,6 +97,7 @@ impl From<anyhow::Error> for Error {
     }
 }
 
+#[cfg(node)]
 impl From<warren_node::error::Error> for Error {
     fn from(error: warren_node::error::Error) -> Self {
         let exit = match error.kind {
@@ -151,7 +153,9 @@ impl Error {
 
     fn from_api(status: tonic::Status, describe: impl FnOnce(FieldError) -> String) -> Self {
         if is_disconnect(&status) {
-            return warren_node::error::Error::from(status).into();
+            let why = format!("the connection to Warren was lost: {}", status.message());
+            return Self::new(Exit::Unreachable, why)
+                .hint("if the command changes something, check the result before you repeat it");
         }
 
         let error = ApiError::from(status);

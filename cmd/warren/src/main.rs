@@ -6,7 +6,9 @@ mod block_on;
 mod cli;
 mod client;
 mod commands;
+#[cfg(node)]
 mod config;
+mod config_file;
 mod error;
 mod field_names;
 mod flags;
@@ -30,16 +32,21 @@ use std::process::ExitCode;
 /// Keeps secrets and keys in memory out of core dumps, and hides them from other processes of the same user. This does
 /// not affect child processes. If it fails, Warren works as usual.
 fn disable_core_dumps() {
+    #[cfg(target_os = "linux")]
     let _ = nix::sys::prctl::set_dumpable(false);
+    #[cfg(not(target_os = "linux"))]
+    let _ = nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0);
 }
 
 /// Shows this process as `warren` in `ps` and `top`. A node in the background would be `exe`, because it re-executes
 /// itself through `/proc/self/exe`.
+#[cfg(node)]
 fn name_process() {
     let _ = nix::sys::prctl::set_name(c"warren");
 }
 
 fn main() -> ExitCode {
+    #[cfg(node)]
     name_process();
     disable_core_dumps();
     warren_wire::pki::install_provider();

@@ -26,6 +26,7 @@ pub fn excerpt(output: &str, key: &str) -> String {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn core_dumps_are_disabled() {
     super::disable_core_dumps();
     assert_eq!(nix::sys::prctl::get_dumpable(), Ok(false));

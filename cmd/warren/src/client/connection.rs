@@ -1,12 +1,12 @@
 //! The connection to a manager. If it breaks, the client fails over to another manager and retries the requests that
 //! are safe to retry. Writes carry a request ID, so the cluster executes them only once.
 
+use super::local_node;
 use super::managers::{self, Managers};
 use crate::error::is_disconnect;
 use crate::output;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
-use nix::unistd::geteuid;
 use std::error::Error as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -16,7 +16,6 @@ use tonic::codegen::http::{Request, Response};
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 use tower::{Service, ServiceExt};
-use warren_manager::access::{Principal, vouch};
 use warren_wire::request::REQUEST_ID;
 use warren_wire::status::ApiError;
 
@@ -96,7 +95,7 @@ impl Connection {
     pub async fn fail_over(&self) {
         let (found, as_node) = match &self.shared.managers {
             Managers::Login(context) => (Box::pin(managers::of_login(context)).await.ok(), false),
-            Managers::Node(path) => (Box::pin(managers::of_node(path)).await, true),
+            Managers::Node(path) => (Box::pin(local_node::connect(path)).await, true),
         };
         if let Some(channel) = found {
             *self.current() = Current { channel, as_node };
@@ -107,7 +106,7 @@ impl Connection {
     async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
         let Current { channel, as_node } = self.current().clone();
         if as_node {
-            vouch(&Principal::Local { uid: geteuid().as_raw() }, request.headers_mut());
+            local_node::as_user(request.headers_mut());
         }
         let sent = channel.oneshot(request).await;
         sent.map_err(|error| Status::from_error(Box::new(error)))

@@ -3,11 +3,10 @@
 use super::contexts::{Context, Contexts};
 use crate::error::{Error, Exit, Result};
 use crate::output;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use warren_core::cluster::known_managers::{Conclusion, KnownManager};
-use warren_node::NodeFiles;
 use warren_wire::channel::connect_known;
 use warren_wire::discovery::discover_managers;
 use warren_wire::pki::{Fingerprint, from_pem, to_pem};
@@ -78,21 +77,8 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
         .hint("`warren context ls` shows their last addresses; if they have moved, log in again"))
 }
 
-/// Connects to a manager as the node with the data directory `path`. `None` if no manager has a leader, or if the user
-/// may not read the node's key.
-pub async fn of_node(path: &Path) -> Option<Channel> {
-    let NodeFiles { member, credentials, .. } = NodeFiles::read(path).ok()?;
-    let ca = credentials.borrow().as_ref()?.authority_der().ok()?;
-    let discovery = discover_managers(&member.managers, &ca, &credentials, &[]).await;
-    let trusted = match discovery.conclusion {
-        Conclusion::Changed { managers, .. } => managers,
-        Conclusion::Unchanged | Conclusion::Unconfirmed { .. } => member.managers,
-    };
-    first_trusted(discovery.channels, &trusted)
-}
-
 /// The first connection to one of the `trusted` managers.
-fn first_trusted(
+pub(super) fn first_trusted(
     channels: Vec<(Fingerprint, Channel)>,
     trusted: &[KnownManager],
 ) -> Option<Channel> {

@@ -3,6 +3,7 @@
 
 mod connection;
 pub mod contexts;
+mod local_node;
 mod managers;
 mod stale;
 mod watch;
@@ -10,7 +11,7 @@ mod watch;
 pub use stale::StaleArgs;
 pub use watch::Update;
 
-use crate::config::file::{CONFIG_FILE, data_dir_in};
+use crate::config_file::{CONFIG_FILE, data_dir_in};
 use crate::error::{Error, Exit, Result};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -29,8 +30,7 @@ use tonic::service::interceptor::InterceptedService;
 use tower::ServiceExt;
 use tower::util::BoxCloneSyncService;
 use warren_core::spec::{AnalysisTemplate, FieldError, ServiceSpec};
-use warren_node::API_SOCKET;
-use warren_wire::channel::{self, RESPONSE_BYTES_MAX, SOCKET_PATH_BYTES_MAX, Target};
+use warren_wire::channel::{self, API_SOCKET, RESPONSE_BYTES_MAX, SOCKET_PATH_BYTES_MAX, Target};
 use warren_wire::convert;
 use warren_wire::request::{REQUEST_ID, RequestId};
 use warren_wire::v1;
@@ -39,6 +39,7 @@ use warren_wire::v1;
 pub const DATA_DIR: &str = "/var/lib/warren";
 
 /// The flag for a command that is about the data directory `dir`, after a space. Empty for the default directory.
+#[cfg(node)]
 pub fn data_dir_flag(dir: &Path) -> String {
     if dir == Path::new(DATA_DIR) {
         return String::new();
@@ -120,7 +121,7 @@ impl ClientArgs {
                 let connection = Connection::new(channel, Managers::Node(data_dir));
                 Ok(Client { connection, auth: Auth::default(), age: None })
             }
-            Err(error) => match self.worker_error() {
+            Err(error) => match local_node::why_no_socket(self) {
                 Some(failure) => Err(failure),
                 None => Err(unreachable(&path, &error)),
             },
@@ -163,24 +164,12 @@ impl ClientArgs {
             return Ok(None);
         }
         let socket = self.socket();
-        let process = warren_node::running_process(socket.parent().unwrap_or(&socket))?;
-        Ok(process.and_then(|(_, run)| run).map(|run| run.node_id))
+        local_node::id(socket.parent().unwrap_or(&socket))
     }
+}
 
-    /// The error if the data directory belongs to a running worker, which doesn't serve the API.
-    fn worker_error(&self) -> Option<Error> {
-        if self.socket.is_some() {
-            return None;
-        }
-        let (_, run) = warren_node::running_process(&self.data_dir()).ok()??;
-        let run = run.filter(|run| run.role == "worker")?;
-        let why =
-            format!("this machine is node {}, a worker: only managers serve the API", run.node_id);
-        Some(Error::new(Exit::Unreachable, why).hint(format!(
-            "run the command on a manager: {}",
-            warren_node::managers_of(&self.data_dir()).join(", ")
-        )))
-    }
+fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a dyn std::error::Error {
+    error.source().map_or(error, root_cause)
 }
 
 fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error {
@@ -192,7 +181,7 @@ fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error 
         Some(ErrorKind::NotFound) => (
             format!("Warren is not running here: there is no socket {shown}"),
             "start it with `warren up --detach`, or name its data directory with --data-dir or \
-             WARREN_DATA_DIR",
+             WARREN_DATA_DIR\n  To set up a server from here instead: warren node add USER@HOST",
         ),
         Some(ErrorKind::ConnectionRefused) => (
             format!("Warren is no longer running on {shown}"),
@@ -210,7 +199,7 @@ fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error 
             "choose a shorter path with --data-dir or --socket",
         ),
         _ => (
-            format!("cannot connect to {shown}: {}", warren_outbound::causes::with_causes(error)),
+            format!("cannot connect to {shown}: {}", root_cause(error)),
             "check that this is the socket of a Warren node",
         ),
     };

@@ -62,10 +62,15 @@ fn failed(error: StartError) -> Error {
 /// Opens a link in the browser of this machine. Returns whether there is one: most servers have none.
 fn open(link: &str) -> bool {
     let has_screen = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    if !["DISPLAY", "WAYLAND_DISPLAY"].iter().any(has_screen) {
+    let opener = if cfg!(target_os = "macos") {
+        "open"
+    } else if ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(has_screen) {
+        "xdg-open"
+    } else {
         return false;
-    }
-    let mut browser = Command::new("xdg-open");
+    };
+
+    let mut browser = Command::new(opener);
     browser.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     browser.spawn().is_ok()
 }

@@ -2,12 +2,12 @@
 
 /// Implements `run` for a noun. It runs the given verb.
 macro_rules! run_subcommand {
-    ($noun:ident: $($verb:ident),+) => {
+    ($noun:ident: $($(#[$condition:meta])? $verb:ident),+) => {
         impl $crate::commands::Run for $noun {
             async fn run(self, client: &$crate::client::ClientArgs) -> $crate::error::Result {
                 use $crate::commands::Run;
                 match self {
-                    $(Self::$verb(command) => Box::pin(Run::run(command, client)).await,)+
+                    $($(#[$condition])? Self::$verb(command) => Box::pin(Run::run(command, client)).await,)+
                 }
             }
         }
@@ -33,20 +33,25 @@ pub mod completion;
 pub mod config;
 pub mod context;
 pub mod dashboard;
+#[cfg(node)]
 pub mod data_plane;
 pub mod deploy;
+#[cfg(node)]
 pub mod doctor;
+#[cfg(node)]
 pub mod down;
 pub mod events;
 pub mod files;
 pub mod forward;
 pub mod freeze;
 pub mod image;
+#[cfg(node)]
 pub mod install;
 pub mod job;
 pub mod login;
 pub mod node;
 pub mod notify;
+#[cfg(node)]
 pub mod pause;
 pub mod policy;
 pub mod rebalance;
@@ -59,10 +64,13 @@ pub mod secret;
 pub mod service;
 pub mod source;
 pub mod status;
+#[cfg(node)]
 pub mod supervise;
 pub mod token;
 pub mod top;
+#[cfg(node)]
 pub mod traffic;
+#[cfg(node)]
 pub mod up;
 pub mod version;
 pub mod volume;

@@ -1,7 +1,6 @@
 //! The settings of a node, from defaults, its last start, a file, the environment and flags. Later sources take
 //! precedence. Warren reads all of them once, before it opens any port.
 
-pub mod file;
 mod keys;
 mod node;
 mod saved;
@@ -11,10 +10,10 @@ pub use node::node_config;
 pub use saved::{save_restored, setting_changes};
 
 use crate::client::{ClientArgs, suggest};
+use crate::config_file::{CONFIG_FILE, read_table, refused};
 use crate::error::Result;
 use crate::output;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
-use file::{CONFIG_FILE, read_table, refused};
 use keys::Key;
 use serde::Serialize;
 use std::collections::BTreeMap;

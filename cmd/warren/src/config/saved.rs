@@ -1,7 +1,7 @@
 //! The settings that a node keeps in its data directory for the next start, so that `warren up` needs no flags then.
 
-use super::file::{read_table, refused};
 use super::{KEYS, Setting, Settings, Source, settings_of};
+use crate::config_file::{read_table, refused};
 use crate::error::Result;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

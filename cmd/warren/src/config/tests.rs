@@ -38,7 +38,7 @@ fn last_layer_wins_and_is_reported_as_the_source() {
 
 #[test]
 fn clients_find_the_configured_data_directory() {
-    let data_dir = |text| file::data_dir_in(file(text).0.path());
+    let data_dir = |text| crate::config_file::data_dir_in(file(text).0.path());
     assert_eq!(data_dir("data_dir = \"/srv/warren\"\n"), Some("/srv/warren".into()));
     assert_eq!((data_dir("zone = \"a\"\n"), data_dir("not TOML")), (None, None));
 }

@@ -19,6 +19,7 @@ where
 }
 
 /// The names in a list of named values.
+#[cfg(node)]
 pub fn names<T>(list: &[(&'static str, T)]) -> Vec<&'static str> {
     list.iter().map(|(name, _)| *name).collect()
 }

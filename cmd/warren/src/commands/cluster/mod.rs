@@ -1,11 +1,15 @@
 //! `warren cluster`
 
 pub mod backup;
+#[cfg(node)]
 mod download;
 pub mod info;
+#[cfg(node)]
 pub mod leave;
 pub mod raise_level;
+#[cfg(node)]
 pub mod recover;
+#[cfg(node)]
 pub mod restore;
 pub mod rotate_ca;
 pub mod token;
@@ -24,12 +28,16 @@ pub enum Cluster {
     Token(token::Token),
     /// Create a cluster with this machine as its first manager
     #[command(after_help = examples!("warren cluster init --detach"))]
+    #[cfg(node)]
     Init(Box<super::up::Up>),
+    #[cfg(node)]
     Leave(leave::Leave),
     RotateCa(rotate_ca::RotateCa),
     RaiseLevel(raise_level::RaiseLevel),
     Backup(backup::Backup),
+    #[cfg(node)]
     Restore(restore::Restore),
+    #[cfg(node)]
     Recover(recover::Recover),
 }
 
@@ -39,13 +47,17 @@ impl Run for Cluster {
             Self::Info(command) => command.run(client).await,
             Self::Update(command) => command.run(client).await,
             Self::Token(command) => command.run(client).await,
+            #[cfg(node)]
             Self::Leave(command) => Box::pin(command.run(client)).await,
             // `init` creates its own threads, so `cli.rs` runs it before this function.
+            #[cfg(node)]
             Self::Init(_) => Ok(()),
             Self::RotateCa(command) => Box::pin(command.run(client)).await,
             Self::RaiseLevel(command) => Box::pin(command.run(client)).await,
             Self::Backup(command) => Box::pin(command.run(client)).await,
+            #[cfg(node)]
             Self::Restore(command) => Box::pin(command.run(client)).await,
+            #[cfg(node)]
             Self::Recover(command) => Box::pin(command.run(client)).await,
         }
     }

@@ -48,7 +48,7 @@ impl InstallPaths {
 
     /// The configuration file.
     pub fn config(&self) -> PathBuf {
-        self.at(crate::config::file::CONFIG_FILE)
+        self.at(crate::config_file::CONFIG_FILE)
     }
 
     /// Whether a distribution package installed Warren. This command does not change the files of a package.

@@ -1,5 +1,6 @@
 //! `warren node`. Each large command has a file of its own.
 
+#[cfg(node)]
 pub mod config;
 pub mod drain;
 pub mod inspect;
@@ -27,10 +28,11 @@ pub enum Node {
     Promote(Promote),
     Demote(Demote),
     Rm(Rm),
+    #[cfg(node)]
     Config(Box<config::Config>),
 }
 
-run_subcommand!(Node: Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm, Config);
+run_subcommand!(Node: Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm, #[cfg(node)] Config);
 
 /// Allow tasks on a drained node again
 #[derive(Args, Debug)]

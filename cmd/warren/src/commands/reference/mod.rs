@@ -2,10 +2,12 @@
 
 mod cli;
 
+#[cfg(node)]
 use crate::config::KEYS;
 use crate::error::Result;
 use crate::output;
 use clap::{Args, ValueEnum};
+#[cfg(node)]
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -24,6 +26,7 @@ enum Page {
     /// All commands
     Cli,
     /// All configuration keys
+    #[cfg(node)]
     Config,
     /// One man page for each command, written to the directory
     Man,
@@ -37,6 +40,7 @@ impl Reference {
     pub fn run(self, tree: clap::Command) -> Result {
         match self.page {
             Page::Cli => output::raw(cli::page(tree)),
+            #[cfg(node)]
             Page::Config => output::raw(config()),
             Page::Man => {
                 std::fs::create_dir_all(&self.dir)?;
@@ -73,6 +77,7 @@ pub fn manual(tree: clap::Command) -> Result<Vec<(String, Vec<u8>)>> {
 }
 
 /// What `docs/reference/config.md` says before its table.
+#[cfg(node)]
 const ABOUT_SETTINGS: &str = "\
 # Settings of a node
 
@@ -93,6 +98,7 @@ where each comes from.
 |---|---|---|
 ";
 
+#[cfg(node)]
 fn config() -> String {
     let mut page = ABOUT_SETTINGS.to_owned();
     for key in KEYS {

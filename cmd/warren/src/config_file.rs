@@ -14,11 +14,11 @@ pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
     Some(read_table(file).ok()?.get("data_dir")?.as_str()?.into())
 }
 
-pub(super) fn refused(path: &Path, why: impl std::fmt::Display) -> Error {
+pub fn refused(path: &Path, why: impl std::fmt::Display) -> Error {
     Error::usage(format!("{}: {why}", path.display()))
 }
 
-pub(super) fn read_table(path: &Path) -> Result<toml::Table> {
+pub fn read_table(path: &Path) -> Result<toml::Table> {
     let refuse = |why: String| refused(path, why);
     let size = std::fs::metadata(path).map_err(|e| refuse(e.to_string()))?.len();
     if size > CONFIG_BYTES_MAX {
