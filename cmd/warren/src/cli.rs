@@ -9,7 +9,7 @@ use crate::commands::{
     volume, why,
 };
 #[cfg(node)]
-use crate::commands::{data_plane, doctor, down, install, pause, supervise, traffic, up};
+use crate::commands::{data_plane, doctor, down, install, machine, pause, supervise, traffic, up};
 use crate::error::{EXIT_CODES, Error, Result};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -106,7 +106,7 @@ enum Command {
     /// Switch between clusters
     #[command(subcommand)]
     Context(context::Context),
-    /// List, drain, label, promote and remove nodes
+    /// Add, list, drain, label, promote and remove nodes
     #[command(subcommand)]
     Node(node::Node),
     Rebalance(rebalance::Rebalance),
@@ -119,6 +119,9 @@ enum Command {
     Apply(apply::Apply),
     Completion(completion::Completion),
     Version(version::Version),
+    #[cfg(node)]
+    #[command(name = "__machine", hide = true)]
+    Machine(Box<machine::Machine>),
     #[command(name = "__reference", hide = true)]
     Reference(reference::Reference),
     #[command(name = warren_node::SUPERVISE, hide = true)]
@@ -276,6 +279,8 @@ pub fn run() -> Result {
         Command::Down(command) => block_on(command.run(&client)),
         #[cfg(node)]
         Command::Uninstall(command) => block_on(command.run(&client, tree())),
+        #[cfg(node)]
+        Command::Machine(command) => block_on(command.run(&client)),
         Command::Status(command) => block_on(command.run(&client)),
         Command::Why(command) => block_on(command.run(&client)),
         Command::Dashboard(command) => block_on(command.run(&client)),

@@ -24,6 +24,7 @@ mod release;
 mod rollout;
 mod runs;
 mod short_names;
+mod ssh;
 mod task_output;
 mod top;
 

@@ -34,7 +34,7 @@ pub(crate) fn facts(
 
     NodeFacts {
         hostname,
-        address: address(config, member, |address| UdpSocket::bind((address, 0)).is_ok()),
+        address: own_address(config, member),
         port,
         probe_port: port,
         platform: info.platform.clone(),
@@ -79,7 +79,12 @@ fn host_name(name: &str) -> HostName {
     named.unwrap_or_else(|| unreachable!("`node` is a hostname"))
 }
 
-/// The address at which other nodes reach this machine. In order of preference: the configured address, the specific
+/// The address at which other nodes reach this machine.
+pub(crate) fn own_address(config: &NodeConfig, member: Option<&Member>) -> IpAddr {
+    address(config, member, |address| UdpSocket::bind((address, 0)).is_ok())
+}
+
+/// Chooses that address. In order of preference: the configured address, the specific
 /// address it listens on, the address other nodes last knew this manager by, and the source address for packets to a
 /// manager. Nothing is sent. `is_local` says whether an address is local.
 fn address(

@@ -1,7 +1,7 @@
 //! Connections to managers: addresses, timeouts, message size limits, and Unix socket peer credentials.
 
 use crate::pki::{
-    Credentials, Fingerprint, HANDSHAKE_TIMEOUT, MANAGER_NAME, TrustError, check_alive,
+    Credentials, Fingerprint, HANDSHAKE_TIMEOUT, MANAGER_NAME, TrustError, Via, check_alive,
     connect_by_key, signer_of,
 };
 use hyper_util::rt::TokioIo;
@@ -188,7 +188,7 @@ impl Dialer {
         if keys.is_empty() {
             return Err(DialError::NoManager);
         }
-        let (_, channel) = open(address, keys, self.credentials.clone()).await?;
+        let (_, channel) = open(address, keys, self.credentials.clone(), &Via::Direct).await?;
         Ok(channel)
     }
 
@@ -198,7 +198,13 @@ impl Dialer {
     /// The node is not a known manager.
     pub fn to_manager(&self, node: NodeId, address: &str) -> Result<Channel, DialError> {
         let key = self.key_of(node)?;
-        Ok(reconnecting(address.to_owned(), [key].into(), self.credentials.clone(), None))
+        Ok(reconnecting(
+            address.to_owned(),
+            [key].into(),
+            self.credentials.clone(),
+            Via::Direct,
+            None,
+        ))
     }
 
     /// Connects to the manager `node` immediately. The connection closes when the second value is dropped.
@@ -212,14 +218,14 @@ impl Dialer {
     ) -> Result<(Channel, ShutdownGuard), DialError> {
         let key = self.key_of(node)?;
         let own = self.credentials.borrow().clone();
-        let (_, stream) = connect_by_key(address, [key].into(), own.as_ref()).await?;
+        let (_, stream) = connect_by_key(address, [key].into(), own.as_ref(), &Via::Direct).await?;
 
         let socket = stream.get_ref().0.as_fd().try_clone_to_owned();
         let socket = socket.map_err(|error| TrustError::Handshake(error.to_string()))?;
 
         let address = address.to_owned();
         let credentials = self.credentials.clone();
-        let channel = reconnecting(address, [key].into(), credentials, Some(stream));
+        let channel = reconnecting(address, [key].into(), credentials, Via::Direct, Some(stream));
         Ok((channel, ShutdownGuard(socket.into())))
     }
 
@@ -290,18 +296,23 @@ pub async fn connect_known(
     address: &str,
     known: &[KnownManager],
     credentials: CurrentCredentials,
+    via: &Via,
 ) -> Result<(Fingerprint, Channel), TrustError> {
-    open(address, keys_of(known), credentials).await
+    open(address, keys_of(known), credentials, via).await
 }
 
 async fn open(
     address: &str,
     keys: BTreeSet<Fingerprint>,
     credentials: CurrentCredentials,
+    via: &Via,
 ) -> Result<(Fingerprint, Channel), TrustError> {
     let own = credentials.borrow().clone();
-    let (key, stream) = connect_by_key(address, keys, own.as_ref()).await?;
-    Ok((key, reconnecting(address.to_owned(), [key].into(), credentials, Some(stream))))
+    let (key, stream) = connect_by_key(address, keys, own.as_ref(), via).await?;
+    Ok((
+        key,
+        reconnecting(address.to_owned(), [key].into(), credentials, via.clone(), Some(stream)),
+    ))
 }
 
 /// Returns a channel that uses the connection `first`, and opens a new one whenever it has none.
@@ -309,19 +320,22 @@ fn reconnecting(
     address: String,
     keys: BTreeSet<Fingerprint>,
     credentials: CurrentCredentials,
+    via: Via,
     first: Option<TlsStream<TcpStream>>,
 ) -> Channel {
     let first = Mutex::new(first);
     let connector = tower::service_fn(move |_| {
         let address = address.clone();
         let keys = keys.clone();
+        let via = via.clone();
         let own_credentials = credentials.borrow().clone();
         let first = first.lock().unwrap_or_else(PoisonError::into_inner).take();
         async move {
             match first {
                 Some(stream) => Ok(TokioIo::new(stream)),
                 None => {
-                    let connected = connect_by_key(&address, keys, own_credentials.as_ref()).await;
+                    let connected =
+                        connect_by_key(&address, keys, own_credentials.as_ref(), &via).await;
                     connected.map(|(_, stream)| TokioIo::new(stream))
                 }
             }

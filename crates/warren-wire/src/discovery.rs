@@ -4,7 +4,7 @@ use crate::channel::{CurrentCredentials, connect_known};
 use crate::convert::managers::{ca_hash, parse};
 use crate::internal;
 use crate::internal::membership_client::MembershipClient;
-use crate::pki::{Fingerprint, sha256};
+use crate::pki::{Fingerprint, Via, sha256};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeSet;
@@ -51,11 +51,13 @@ pub async fn discover_managers(
     ca: &[u8],
     credentials: &CurrentCredentials,
     extra_addresses: &[String],
+    via: &Via,
 ) -> Discovery {
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     let mut addresses: BTreeSet<String> = known.iter().map(|known| known.address.clone()).collect();
     addresses.extend(extra_addresses.iter().cloned());
-    let start_query = |address: String| timeout_at(deadline, query(address, known, credentials));
+    let start_query =
+        |address: String| timeout_at(deadline, query(address, known, credentials, via));
     let mut queries: FuturesUnordered<_> = addresses.iter().cloned().map(start_query).collect();
 
     let mut discovery = Discovery {
@@ -105,8 +107,9 @@ async fn query(
     address: String,
     known: &[KnownManager],
     credentials: &CurrentCredentials,
+    via: &Via,
 ) -> Result<ManagerResponse, String> {
-    let connected = connect_known(&address, known, credentials.clone()).await;
+    let connected = connect_known(&address, known, credentials.clone(), via).await;
     let (key, channel) = connected.map_err(|error| error.to_string())?;
 
     let mut client = MembershipClient::new(channel.clone());

@@ -14,9 +14,13 @@ fn is_the_default_registry(file: &tree::File, place: &str) -> bool {
         "crates/warren-core/src/objects/registry.rs",
     ];
     // Debian's package of Docker has the same name.
-    let is_package =
-        ["test/setup", "test/server/build-disk", "cmd/warren/packaging/debian/control"]
-            .contains(&file.path.as_str());
+    let is_package = [
+        "test/setup",
+        "test/server/build-disk",
+        "cmd/warren/packaging/debian/control",
+        "cmd/warren/src/commands/node/add/packages.rs",
+    ]
+    .contains(&file.path.as_str());
     place == ["docker", ".io"].concat()
         && (is_package || knows.iter().any(|known| file.path.starts_with(known)))
 }

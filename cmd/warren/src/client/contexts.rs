@@ -7,6 +7,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use warren_core::cluster::known_managers::KnownManager;
 
+/// The name of a context unless the user chooses one.
+pub const DEFAULT_NAME: &str = "default";
+
 /// The maximum file size, enough for hundreds of clusters with their certificates.
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -22,6 +25,26 @@ pub struct Context {
     pub reached_at: Vec<String>,
     /// The managers, with the keys by which they are recognised.
     pub managers: Vec<KnownManager>,
+    /// The servers through which the managers are reached. If there are none, they're dialed directly.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ssh: Vec<SshHost>,
+}
+
+/// A node that this user reaches over SSH.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SshHost {
+    /// What to pass to `ssh`.
+    pub destination: String,
+    /// The node's ID.
+    pub node: String,
+}
+
+impl Context {
+    /// Whether this is a login to the cluster that has these managers.
+    pub fn is_of(&self, managers: &[KnownManager]) -> bool {
+        self.managers.iter().any(|known| managers.iter().any(|manager| manager.key == known.key))
+    }
 }
 
 impl std::fmt::Debug for Context {
@@ -84,14 +107,14 @@ impl Contexts {
         })
     }
 
-    /// Replaces the login `old` with `new`, which has the current managers and CA of the cluster.
+    /// Changes the saved form of `context`. It's read again first, because another command may have changed it since.
     ///
     /// # Errors
     /// As [`Self::load`] and [`Self::save`].
-    pub fn update(old: &Context, new: &Context) -> Result {
+    pub fn update(context: &Context, change: impl Fn(&mut Context)) -> Result {
         let mut all = Self::load()?;
-        for context in all.contexts.values_mut().filter(|context| *context == old) {
-            context.clone_from(new);
+        for saved in all.contexts.values_mut().filter(|saved| saved.secret == context.secret) {
+            change(saved);
         }
         all.save()
     }
@@ -121,8 +144,13 @@ fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
 
 /// The path of the file.
 fn path() -> Option<PathBuf> {
+    Some(directory()?.join("contexts.toml"))
+}
+
+/// The directory for this user's files. `None` without a home directory.
+pub fn directory() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let directory = set("XDG_CONFIG_HOME").map(PathBuf::from);
     let directory = directory.or_else(|| Some(PathBuf::from(set("HOME")?).join(".config")))?;
-    Some(directory.join("warren/contexts.toml"))
+    Some(directory.join("warren"))
 }

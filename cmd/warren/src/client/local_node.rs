@@ -15,6 +15,7 @@ mod implementation {
     use warren_manager::access::{Principal, vouch};
     use warren_node::NodeFiles;
     use warren_wire::discovery::discover_managers;
+    use warren_wire::pki::Via;
 
     /// The ID of the node that runs in a data directory.
     pub fn id(data_dir: &Path) -> Result<Option<String>> {
@@ -42,7 +43,8 @@ mod implementation {
     pub async fn connect(data_dir: &Path) -> Option<Channel> {
         let NodeFiles { member, credentials, .. } = NodeFiles::read(data_dir).ok()?;
         let ca = credentials.borrow().as_ref()?.authority_der().ok()?;
-        let discovery = discover_managers(&member.managers, &ca, &credentials, &[]).await;
+        let discovery =
+            discover_managers(&member.managers, &ca, &credentials, &[], &Via::Direct).await;
         let trusted = match discovery.conclusion {
             Conclusion::Changed { managers, .. } => managers,
             Conclusion::Unchanged | Conclusion::Unconfirmed { .. } => member.managers,

@@ -3,13 +3,14 @@
 use super::contexts::{Context, Contexts};
 use crate::error::{Error, Exit, Result};
 use crate::output;
+use crate::ssh::Ssh;
 use std::path::PathBuf;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use warren_core::cluster::known_managers::{Conclusion, KnownManager};
 use warren_wire::channel::connect_known;
 use warren_wire::discovery::discover_managers;
-use warren_wire::pki::{Fingerprint, from_pem, to_pem};
+use warren_wire::pki::{Fingerprint, Via, from_pem, to_pem};
 
 /// The source of the list of managers.
 pub enum Managers {
@@ -29,16 +30,21 @@ pub enum Managers {
 pub async fn of_login(context: &Context) -> Result<Channel> {
     let ca = from_pem(&context.authority)
         .map_err(|error| Error::new(Exit::Failed, error).hint("log in again: `warren login`"))?;
+    let via = choose_path(context).await?;
     let no_credentials = watch::channel(None).1;
     let discovery =
-        discover_managers(&context.managers, &ca, &no_credentials, &context.reached_at).await;
+        discover_managers(&context.managers, &ca, &no_credentials, &context.reached_at, &via).await;
 
     let trusted = match discovery.conclusion {
         Conclusion::Changed { managers, .. } => {
             let ca = discovery.ca.map_or_else(|| context.authority.clone(), |ca| to_pem(&ca));
             let updated = Context { managers, authority: ca, ..context.clone() };
+            let save = |saved: &mut Context| {
+                saved.managers.clone_from(&updated.managers);
+                saved.authority.clone_from(&updated.authority);
+            };
             if updated != *context
-                && let Err(failure) = Contexts::update(context, &updated)
+                && let Err(failure) = Contexts::update(context, save)
             {
                 // Only warn: the file may be read-only in a pipeline, and this command doesn't read it again.
                 output::say(format_args!(
@@ -68,13 +74,39 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
     let mut why = discovery.failures.join("; ");
     let addresses = trusted.managers.iter().map(|manager| &manager.address);
     for address in addresses.chain(&trusted.reached_at) {
-        match connect_known(address, &trusted.managers, no_credentials.clone()).await {
+        match connect_known(address, &trusted.managers, no_credentials.clone(), &via).await {
             Ok((_, channel)) => return Ok(channel),
             Err(error) => why = error.to_string(),
         }
     }
-    Err(Error::new(Exit::Unreachable, format!("no manager is reachable: {why}"))
-        .hint("`warren context ls` shows their last addresses; if they have moved, log in again"))
+    let hint = match context.ssh.first() {
+        Some(host) => format!(
+            "check that Warren runs, with `ssh {} systemctl status warren`, and that sshd allows TCP forwarding",
+            host.destination
+        ),
+        None => "`warren context ls` shows their last addresses; if they have moved, log in again"
+            .to_owned(),
+    };
+    Err(Error::new(Exit::Unreachable, format!("no manager is reachable: {why}")).hint(hint))
+}
+
+/// Opens an SSH connection if the context tunnels. Any of its servers will do, since all nodes reach all managers.
+async fn choose_path(context: &Context) -> Result<Via> {
+    let mut first_error = None;
+    for host in &context.ssh {
+        match Ssh::connect(&host.destination).await {
+            Ok(ssh) => {
+                if first_error.is_some() {
+                    // The next command shouldn't wait for a dead server again. If this can't be saved, it does.
+                    let prefer = |saved: &mut Context| saved.ssh.sort_by_key(|other| other != host);
+                    let _ = Contexts::update(context, prefer);
+                }
+                return Ok(ssh.tunnel());
+            }
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    first_error.map_or(Ok(Via::Direct), Err)
 }
 
 /// The first connection to one of the `trusted` managers.

@@ -132,7 +132,7 @@ impl ClientArgs {
 impl ClientArgs {
     /// The login to use. `None` for the node of this machine. A named login comes first, then a named socket or data
     /// directory, and then the login of `warren context use`.
-    fn selected_context(&self) -> Result<Option<Context>> {
+    pub fn selected_context(&self) -> Result<Option<Context>> {
         if let Some(name) = &self.context {
             return Contexts::load()?.named(name).cloned().map(Some);
         }

@@ -37,6 +37,7 @@ struct Shown {
     name: String,
     current: bool,
     managers: Vec<String>,
+    ssh: Vec<String>,
 }
 
 impl Run for Ls {
@@ -48,15 +49,21 @@ impl Run for Ls {
                 current: current.as_ref() == Some(&name),
                 name,
                 managers: context.managers.into_iter().map(|manager| manager.address).collect(),
+                ssh: context.ssh.into_iter().map(|host| host.destination).collect(),
             })
             .collect();
 
         output::print(self.output.output, &shown, |shown| {
             let rows = shown.iter().map(|context| {
                 let mark = if context.current { "*" } else { "" };
-                vec![mark.to_owned(), context.name.clone(), context.managers.join(", ")]
+                vec![
+                    mark.to_owned(),
+                    context.name.clone(),
+                    context.managers.join(", "),
+                    context.ssh.join(", "),
+                ]
             });
-            output::table(&["", "NAME", "MANAGERS"], rows)
+            output::table(&["", "NAME", "MANAGERS", "OVER SSH"], rows)
         })
     }
 }
@@ -142,7 +149,9 @@ impl Run for Export {
         let context = contexts.named(name)?;
 
         let managers = context.managers.iter().map(|manager| &manager.address);
-        let address = context.reached_at.iter().chain(managers).next().map_or("", String::as_str);
+        // Through a tunnel, those addresses are as the server sees them.
+        let reached_at = if context.ssh.is_empty() { context.reached_at.as_slice() } else { &[] };
+        let address = reached_at.iter().chain(managers).next().map_or("", String::as_str);
         let files = [
             ("address", address),
             ("server-name", MANAGER_NAME),

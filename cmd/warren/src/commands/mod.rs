@@ -7,7 +7,10 @@ macro_rules! run_subcommand {
             async fn run(self, client: &$crate::client::ClientArgs) -> $crate::error::Result {
                 use $crate::commands::Run;
                 match self {
-                    $($(#[$condition])? Self::$verb(command) => Box::pin(Run::run(command, client)).await,)+
+                    $(
+                        $(#[$condition])?
+                        Self::$verb(command) => Box::pin(Run::run(command, client)).await,
+                    )+
                 }
             }
         }
@@ -49,6 +52,8 @@ pub mod image;
 pub mod install;
 pub mod job;
 pub mod login;
+#[cfg(node)]
+pub mod machine;
 pub mod node;
 pub mod notify;
 #[cfg(node)]

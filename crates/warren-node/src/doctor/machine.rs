@@ -13,7 +13,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::spec::{HTTP_PORT, HTTPS_PORT, Protocol};
 use warren_drivers::network::kernel::{HostFirewall, Kernel, features};
-use warren_drivers::network::{Backend, NodeNetwork as _, TUNNEL_PORT, check_pool};
+use warren_drivers::network::{Backend, NodeNetwork as _, check_pool};
 use warren_drivers::runtime::process::listener_at;
 
 /// Also returns whether tasks would be containers.
@@ -96,11 +96,7 @@ pub(super) async fn firewall(config: &NodeConfig, member: Option<&Member>) -> Ch
     let peer = address.map_or_else(|| "OTHER_IP".to_owned(), |address| address.ip().to_string());
 
     let mut commands = Vec::new();
-    for (port, protocol) in [
-        (config.listen.port(), Protocol::Tcp),
-        (TUNNEL_PORT, Protocol::Udp),
-        (config.wireguard_port, Protocol::Udp),
-    ] {
+    for (port, protocol) in super::setup::cluster_ports(config) {
         if !firewall.admits_some(port, protocol) {
             commands.push(firewall.command_to_admit(&peer, port, protocol));
         }

@@ -2,6 +2,9 @@
 
 mod cluster;
 mod machine;
+mod setup;
+
+pub use setup::Access;
 
 use crate::config::NodeConfig;
 use crate::error::{Error, Kind, Result};

@@ -16,6 +16,7 @@ use warren_manager::{NodeCa, raft_peers};
 use warren_raft::Raft;
 use warren_wire::convert::managers::parse;
 use warren_wire::discovery::{Discovery, discover_managers};
+use warren_wire::pki::Via;
 use warren_wire::pki::to_pem;
 use warren_wire::v1;
 
@@ -111,8 +112,14 @@ async fn query_known(
     let known = identity.member(dir)?.map(|member| member.managers).unwrap_or_default();
     let credentials = identity.credentials();
     let ca = credentials.borrow().as_ref().and_then(|credentials| credentials.authority_der().ok());
-    let discovery =
-        discover_managers(&known, &ca.unwrap_or_default(), &credentials, extra_addresses).await;
+    let discovery = discover_managers(
+        &known,
+        &ca.unwrap_or_default(),
+        &credentials,
+        extra_addresses,
+        &Via::Direct,
+    )
+    .await;
     Ok((known, discovery))
 }
 

@@ -9,6 +9,7 @@ use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -20,6 +21,27 @@ use tokio_rustls::client::TlsStream;
 /// leader asks again.
 pub const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Opens a connection to an address on behalf of the caller. It must not wait for the other end.
+type OpenStream = dyn Fn(&str) -> io::Result<std::net::TcpStream> + Send + Sync;
+
+/// How addresses are reached. Either way, TLS runs end to end.
+#[derive(Clone)]
+pub enum Via {
+    /// Over this machine's network.
+    Direct,
+    /// Through a tunnel, such as SSH.
+    Tunnel(Arc<OpenStream>),
+}
+
+impl Via {
+    async fn connect(&self, address: &str) -> io::Result<TcpStream> {
+        let Self::Tunnel(open) = self else { return TcpStream::connect(address).await };
+        let stream = open(address)?;
+        stream.set_nonblocking(true)?;
+        TcpStream::from_std(stream)
+    }
+}
+
 /// Connects to `address`, where the peer must have one of `keys`, and returns the peer's key. Presents `own` as the
 /// client certificate, if given.
 ///
@@ -29,8 +51,9 @@ pub async fn connect_by_key(
     address: &str,
     keys: BTreeSet<Fingerprint>,
     own: Option<&Credentials>,
+    via: &Via,
 ) -> Result<(Fingerprint, TlsStream<TcpStream>), TrustError> {
-    let stream = handshake(address, accept_servers(keys), own).await?;
+    let stream = handshake(address, accept_servers(keys), own, via).await?;
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let key = key_of(leaf.ok_or_else(|| no_certificate(address))?)?;
     Ok((key, stream))
@@ -46,7 +69,9 @@ pub async fn check_alive(
     key: Fingerprint,
     own: &Credentials,
 ) -> Result<(), TrustError> {
-    let connected = timeout(ALIVE_TIMEOUT, connect_by_key(address, [key].into(), Some(own))).await;
+    let connected =
+        timeout(ALIVE_TIMEOUT, connect_by_key(address, [key].into(), Some(own), &Via::Direct))
+            .await;
     connected.map_err(|_| no_response(address, ALIVE_TIMEOUT))?.map(drop)
 }
 
@@ -57,7 +82,7 @@ pub async fn check_alive(
 /// The address is unreachable, or the peer isn't a manager of that cluster.
 pub async fn pin_authority(address: &str, hash: [u8; 32]) -> Result<String, TrustError> {
     let seen = Arc::new(Mutex::new(None));
-    handshake(address, accept_managers(hash, Arc::clone(&seen)), None).await?;
+    handshake(address, accept_managers(hash, Arc::clone(&seen)), None, &Via::Direct).await?;
     let authority = seen.lock().unwrap_or_else(PoisonError::into_inner).take();
     authority.map(|authority| to_pem(&authority)).ok_or_else(|| no_certificate(address))
 }
@@ -67,6 +92,7 @@ async fn handshake(
     address: &str,
     verifier: Arc<dyn ServerCertVerifier>,
     own: Option<&Credentials>,
+    via: &Via,
 ) -> Result<TlsStream<TcpStream>, TrustError> {
     let failed = |why: String| TrustError::Handshake(format!("{address}: {why}"));
     let config = Arc::new(config(verifier, own)?);
@@ -74,7 +100,8 @@ async fn handshake(
     let name = ServerName::try_from(MANAGER_NAME).map_err(|error| failed(error.to_string()))?;
 
     let connect = async {
-        let stream = TcpStream::connect(address)
+        let stream = via
+            .connect(address)
             .await
             .map_err(|error| failed(format!("cannot be reached: {error}")))?;
         // Disable Nagle's algorithm. If that fails, small messages just arrive later.
@@ -118,7 +145,7 @@ fn no_certificate(address: &str) -> TrustError {
 }
 
 /// A human-readable explanation of a handshake error.
-fn explain(error: &std::io::Error) -> String {
+fn explain(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::General(why)) => why.clone(),
         Some(rustls::Error::InvalidCertificate(
@@ -136,7 +163,7 @@ fn explain(error: &std::io::Error) -> String {
             .to_owned(),
         Some(rustls::Error::InvalidMessage(_)) => "this is not a port of Warren".to_owned(),
         Some(error) => error.to_string(),
-        None if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+        None if error.kind() == io::ErrorKind::UnexpectedEof => {
             "it closed the connection: check that this is a port of Warren".to_owned()
         }
         None => error.to_string(),

@@ -19,7 +19,7 @@ pub use ca::{Authority, CERTIFICATE_LIFETIME, CertificateRequest, Subject};
 pub use certificate::{
     MANAGER_NAME, Peer, Validity, ca_key, is_signed_by, issued_at, peer_of, signer_of, validity_of,
 };
-pub use connect::{ALIVE_TIMEOUT, check_alive, connect_by_key, pin_authority};
+pub use connect::{ALIVE_TIMEOUT, Via, check_alive, connect_by_key, pin_authority};
 pub use key::{Fingerprint, InvalidFingerprint, NodeKey};
 pub use seal::{SealKey, SealKeys, Sealed};
 pub use site::SiteCertificate;

@@ -19,7 +19,8 @@ pub enum JoinAs {
 }
 
 impl JoinAs {
-    const fn node_role(self) -> NodeRole {
+    /// The role in the API.
+    pub const fn node_role(self) -> NodeRole {
         match self {
             Self::Worker => NodeRole::Worker,
             Self::Manager => NodeRole::Manager,

@@ -1,5 +1,6 @@
 //! `warren node`. Each large command has a file of its own.
 
+pub mod add;
 #[cfg(node)]
 pub mod config;
 pub mod drain;
@@ -16,9 +17,10 @@ use std::time::Duration;
 use warren_core::time::millis;
 use warren_wire::v1::{self, NodeAvailability, NodeRole};
 
-/// List, drain, label, promote and remove nodes
+/// Add, list, drain, label, promote and remove nodes
 #[derive(Subcommand, Debug)]
 pub enum Node {
+    Add(Box<add::Add>),
     #[command(visible_alias = "list")]
     Ls(ls::Ls),
     Inspect(inspect::Inspect),
@@ -32,7 +34,9 @@ pub enum Node {
     Config(Box<config::Config>),
 }
 
-run_subcommand!(Node: Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm, #[cfg(node)] Config);
+run_subcommand!(
+    Node: Add, Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm, #[cfg(node)] Config
+);
 
 /// Allow tasks on a drained node again
 #[derive(Args, Debug)]
