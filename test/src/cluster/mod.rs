@@ -73,6 +73,7 @@ pub struct Node {
     pool: String,
     process_subnet: String,
     arguments: Vec<String>,
+    environment: Vec<(String, PathBuf)>,
     seat: Option<Seat>,
     child: Option<Program>,
     cluster: Option<String>,
@@ -117,6 +118,7 @@ impl Node {
             runtime,
             pool: pool::own(),
             process_subnet: pool::process_subnet(),
+            environment: Vec::new(),
             arguments: arguments.iter().map(|word| (*word).to_owned()).collect(),
             seat: None,
             child: None,
@@ -141,6 +143,11 @@ impl Node {
     pub fn with_pool(mut self, pool: &str) -> Self {
         pool.clone_into(&mut self.pool);
         self
+    }
+
+    /// Makes the node trust only the certificates in this file for calls to the outside, from its next start.
+    pub fn trust(&mut self, certificates: PathBuf) {
+        self.environment.push(("SSL_CERT_FILE".to_owned(), certificates));
     }
 
     /// Sets the arguments of `warren up` for the next start.
@@ -206,6 +213,7 @@ impl Node {
             .env("WARREN_TIMINGS", std::env::var("WARREN_TIMINGS").as_deref().unwrap_or(TIMINGS))
             .env("WARREN_PROCESS_SUBNET", &self.process_subnet)
             .env("DOCKER_CONFIG", self.docker_config())
+            .envs(self.environment.iter().cloned())
             .envs(clock.map(Clock::environment).unwrap_or_default());
         let child = {
             let _inside = seat.map(|seat| seat.namespace.enter()).transpose()?;

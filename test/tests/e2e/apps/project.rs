@@ -9,6 +9,8 @@ use warren_test::fleet::Fleet;
 
 pub(super) struct Project {
     directory: tempfile::TempDir,
+    /// The binary that `warren` stands for.
+    client: PathBuf,
     pub(super) environment: Vec<(&'static str, String)>,
 }
 
@@ -21,9 +23,22 @@ impl Project {
         let engine = fleet.bed().machine(0).engine.as_ref();
         environment
             .extend(engine.map(|it| ("DOCKER_HOST", format!("unix://{}", it.socket().display()))));
-        let project = Self { directory: tempfile::tempdir()?, environment };
+        let project =
+            Self { directory: tempfile::tempdir()?, client: binary::warren()?.into(), environment };
         files.iter().try_for_each(|(name, content)| project.write(name, content))?;
         Ok(project)
+    }
+
+    /// A home directory on a machine that isn't a node. `make platforms` names a client-only build for it.
+    pub(super) fn on_laptop() -> anyhow::Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let config = directory.path().join(".config").display().to_string();
+        let environment = vec![("DOCKER_BUILDKIT", "0".to_owned()), ("XDG_CONFIG_HOME", config)];
+        let client = match std::env::var_os("WARREN_CLIENT_BIN") {
+            Some(path) => path.into(),
+            None => binary::warren()?.into(),
+        };
+        Ok(Self { directory, client, environment })
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -38,7 +53,7 @@ impl Project {
     /// Prepares a shell command in which `warren` is the binary under test.
     pub(super) fn command(&self, line: &str) -> anyhow::Result<Command> {
         let mut shell = Command::new("sh");
-        let line = line.replacen("warren ", &format!("exec {} ", binary::warren()?.display()), 1);
+        let line = line.replacen("warren ", &format!("exec {} ", self.client.display()), 1);
         shell.args(["-c", &format!("exec 2>&1; {line}")]).envs(self.environment.clone());
         shell
             .current_dir(self.directory.path())
