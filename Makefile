@@ -1,6 +1,6 @@
 # Every way to build, check and try Warren. `make help` explains each.
 .DEFAULT_GOAL := help
-.PHONY: help demo build example check lint fix reference test test-cluster test-server nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench torture dist testbed-up testbed-shell testbed-down
+.PHONY: help demo build example check lint fix reference test test-cluster test-server platforms nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench torture dist testbed-up testbed-shell testbed-down
 
 CARGO ?= cargo
 # The seed that `make sim` replays, and the first seed and number of steps of `make sim-long`.
@@ -45,6 +45,9 @@ test-cluster: ## real clusters; needs root and installs packages: make test-clus
 
 test-server: ## install, use, crash and uninstall Warren on a stock server in QEMU; needs root: [KVM=1] [STAY=1]
 	@./test/run server
+
+platforms: ## try a client-only build, check it for macOS, and run the arm64 build in QEMU: [ONLY=client|macos|arm64]
+	@./test/run platforms $(ONLY)
 
 nightly: ## what takes hours: real timings, long simulations, torture, fuzzing, mutants and coverage
 	@./test/run nightly

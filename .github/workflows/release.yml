@@ -39,8 +39,30 @@ jobs:
           name: dist-${{ matrix.runner }}
           path: dist
 
+  macos:
+    strategy:
+      matrix:
+        runner: [macos-15, macos-15-intel]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the client
+        env:
+          WARREN_RELEASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
+        run: |
+          make dist
+          WARREN_RELEASE_URL="file://$PWD/dist" WARREN_INSTALL_DIR="$RUNNER_TEMP/bin" sh dist/install.sh
+          "$RUNNER_TEMP/bin/warren" node add --help
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-${{ matrix.runner }}
+          path: dist
+
   draft:
-    needs: [tests, nightly, build]
+    needs: [tests, nightly, build, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -22,9 +22,14 @@ main() {
     [ -n "$url" ] || fail "this script belongs to no published release; set WARREN_RELEASE_URL"
     case "$(uname -s) $(uname -m)" in
     "Linux x86_64" | "Linux aarch64") archive=warren-@VERSION@-linux-$(uname -m).tar.gz ;;
-    *) fail "Warren runs on Linux with x86_64 or arm64, but this is $(uname -s) $(uname -m)" ;;
+    "Darwin x86_64" | "Darwin arm64") archive=warren-@VERSION@-macos-$(uname -m).tar.gz ;;
+    MINGW* | MSYS* | CYGWIN*) fail "on Windows, run this in WSL" ;;
+    *) fail "Warren runs on Linux and macOS with x86_64 or arm64, but this is $(uname -s) $(uname -m)" ;;
     esac
-    for tool in awk curl gzip sha256sum tar; do
+    # macOS only has the second.
+    checksum=sha256sum
+    command -v sha256sum >/dev/null || checksum="shasum -a 256"
+    for tool in awk curl gzip "${checksum%% *}" tar; do
         command -v "$tool" >/dev/null || fail "$tool is not installed"
     done
     mkdir -p "$directory" && [ -w "$directory" ] ||
@@ -36,13 +41,14 @@ main() {
     download SHA256SUMS
     download "$archive"
     expected=$(awk -v name="$archive" '$2 == name { print $1 }' "$work/SHA256SUMS")
-    actual=$(sha256sum <"$work/$archive" | cut -d' ' -f1)
+    actual=$($checksum <"$work/$archive" | cut -d' ' -f1)
     [ -n "$actual" ] && [ "$actual" = "$expected" ] ||
         fail "$archive doesn't match its checksum in SHA256SUMS; nothing was installed"
-    tar --extract --gzip --no-same-owner --file "$work/$archive" --directory "$work" warren
+    tar -xz --no-same-owner -f "$work/$archive" -C "$work" warren
     version=$("$work/warren" --version) || fail "the binary doesn't run on this machine; nothing was installed"
     mv -f "$work/warren" "$directory/warren"
-    echo "Installed $version in $directory. To start or upgrade a node, run: warren install"
+    echo "Installed $version in $directory. To set up a server from here, run: warren node add USER@HOST"
+    [ "$(uname -s)" = Darwin ] || echo "To start or upgrade a node on this machine, run: warren install"
 }
 
 main
