@@ -183,7 +183,10 @@ pub(super) fn hold_until_sent(
 fn transport_error(leader: &str, error: &(dyn Error + 'static)) -> ApiError {
     let mut causes = std::iter::successors(Some(error), |error| (*error).source());
     if causes.any(|cause| cause.is::<ConnectError>()) {
-        return ApiError::unavailable(format!("the leader at {leader} cannot be reached"));
+        return ApiError::unavailable(format!("the leader at {leader} cannot be reached")).hint(
+            "nothing was changed: try again in a moment. If it's gone for good and no other manager takes over, \
+             see `warren cluster recover --help`",
+        );
     }
     ApiError::unsure(format!("the connection to the leader at {leader} broke before it responded"))
 }

@@ -365,7 +365,8 @@ impl Survivor {
 
         let new_log = NewLog { state, node, address, term: found.term + 1 };
         let old_log = replace_log(dir.path(), &kind, &new_log).map_err(failed)?;
-        identity.store_member(&dir, &member(node, &cluster))?;
+        // The node's settings may still have its join token, which would otherwise pass for a new one.
+        identity.store_member(&dir, &Member { token: before.token, ..member(node, &cluster) })?;
         crate::manager::duplicate::forget(&dir);
         Ok(old_log)
     }

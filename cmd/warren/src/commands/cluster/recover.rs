@@ -38,8 +38,8 @@ impl Run for Recover {
         let old_log = survivor.continue_alone()?;
         output::say(format_args!(
             "this is now the only manager of the cluster; its old log is in {}\n\
-             next: `warren up --detach{}`; then delete the data directories of the other managers, and join them again \
-             with `warren cluster token manager`",
+             next: `systemctl start warren` if it's installed, or else `warren up --detach{}`; then delete the data \
+             directories of the other managers, and join them again with `warren cluster token manager`",
             old_log.display(),
             data_dir_flag(&dir)
         ));

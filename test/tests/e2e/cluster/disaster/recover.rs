@@ -12,6 +12,21 @@ async fn survivor_recovers_and_returning_managers_are_harmless() {
     two_lost().await.unwrap();
 }
 
+/// It starts with the same `--join` and `--token` as ever, as an installed node does.
+#[tokio::test]
+async fn survivor_that_once_joined_the_lost_manager_starts_again() -> anyhow::Result<()> {
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
+    let mut survivor = managers.remove(2);
+    for manager in &mut managers {
+        manager.lose()?;
+    }
+
+    survivor.stop().await?;
+    survivor.ok(&["cluster", "recover", "--force-new-cluster", "--yes"]).await?;
+    survivor.resume().await?;
+    voters(&survivor, 1).await
+}
+
 async fn two_lost() -> anyhow::Result<()> {
     let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let worker = joined(&managers[0], "worker", "w1").await?;
