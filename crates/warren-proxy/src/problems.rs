@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn a_failing_service_is_reported_until_it_recovers() {
-        let (mut problems, start) = (Problems::default(), Instant::now());
+        let mut problems = Problems::default();
+        let start = Instant::now();
         let mut at = |seconds, ok, connect| {
             problems.update(&report(ok, connect), start + Duration::from_secs(seconds)).concat()
         };
@@ -252,7 +253,8 @@ mod tests {
 
     #[test]
     fn broken_site_with_a_visitor_every_five_minutes_is_reported() {
-        let (mut problems, start) = (Problems::default(), Instant::now());
+        let mut problems = Problems::default();
+        let start = Instant::now();
         let mut at = |minutes: u64, report: &Report| {
             problems.update(report, start + Duration::from_secs(60 * minutes)).concat()
         };

@@ -71,8 +71,15 @@ mod tests {
     const DAY: Duration = Duration::from_secs(24 * 3_600);
 
     fn segment(service: usize, last: u64, bytes: u64, reason: Reason) -> Segment {
-        let (task, slot, revision) = (TaskId(1), Slot(1), RevisionNumber(1));
-        let name = Name { task, slot, revision, first: last, last, lines: 1, reason };
+        let name = Name {
+            task: TaskId(1),
+            slot: Slot(1),
+            revision: RevisionNumber(1),
+            first: last,
+            last,
+            lines: 1,
+            reason,
+        };
         let path = format!("{service}/{last}").into();
         Segment { path, name, bytes, archived: SystemTime::UNIX_EPOCH }
     }
