@@ -7,6 +7,7 @@
 //! watch it afterwards.
 
 mod context;
+mod disturbance;
 mod endpoints;
 mod error_series;
 mod outage;
