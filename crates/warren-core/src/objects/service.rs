@@ -332,6 +332,20 @@ impl Service {
         self.rollout.as_ref().or_else(|| self.past.last())
     }
 
+    /// The latest rollout's alert, until an hour after that has ended.
+    ///
+    /// An alert tells of something that has happened, and nothing clears it but another update. If it stayed until
+    /// then, `warren status --check` would fail for weeks, and hide new problems from whoever only sees its exit code.
+    #[must_use]
+    pub fn recent_alert(&self, now: ClusterTime) -> Option<&str> {
+        const SHOWN: Duration = Duration::from_secs(3_600);
+        let latest = self.latest_rollout()?;
+        if latest.end.as_ref().is_some_and(|end| now > end.at.after(SHOWN)) {
+            return None;
+        }
+        latest.alert.as_deref()
+    }
+
     /// The latest rollout, from the end of its probation until 15 minutes after it has accepted an update, or until it
     /// has raised an alert.
     #[must_use]

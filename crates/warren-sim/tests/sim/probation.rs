@@ -281,6 +281,29 @@ fn lost_node_is_not_blamed_on_the_release() {
 }
 
 #[test]
+fn outage_soon_after_a_release_raises_no_alert() {
+    let db = with_volume(json!({ "name": "db", "image": "pg" }), "never");
+
+    // During the probation, and after it.
+    for delay in [30, 400] {
+        let mut app = App::new(&[web(), worker(), db.clone()], 1.0, 1);
+        app.release(2);
+        app.cluster.advance(secs(delay));
+
+        app.cluster.set_behaviour(V1, Behaviour::NeverReady);
+        app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
+        app.cluster.advance(secs(100));
+        app.cluster.set_behaviour(V1, Behaviour::Healthy);
+        app.cluster.set_behaviour(V2, Behaviour::Healthy);
+
+        app.stays();
+        for name in ["web", "worker"] {
+            assert_eq!(app.service(name).latest_rollout().unwrap().alert, None, "{}", app.story());
+        }
+    }
+}
+
+#[test]
 fn one_client_neither_causes_nor_prevents_a_rollback() {
     const BROKEN: &str = "errors:v1:/?page=x=100% errors:v2:/?page=x=100%";
     for rate in RATES {
@@ -309,7 +332,11 @@ fn old_version_that_crashed_too_does_not_return() {
     app.cluster.advance(secs(60));
     app.release(2);
     app.stays();
-    assert!(app.service("worker").latest_rollout().unwrap().alert.is_some(), "{}", app.story());
+
+    let worker = app.service("worker");
+    let ended = worker.latest_rollout().unwrap().end.as_ref().unwrap().at;
+    assert!(worker.recent_alert(ended.after(secs(1_800))).is_some(), "{}", app.story());
+    assert_eq!(worker.recent_alert(ended.after(secs(7_200))), None);
 }
 
 #[test]

@@ -63,7 +63,6 @@ impl Sources<'_> {
             Some(address) if service.spec.address != AddressMode::Tasks => address.to_string(),
             Some(_) | None => String::new(),
         };
-        let alert = service.latest_rollout().and_then(|latest| latest.alert.clone());
         let advice = self.observed.advice.get(&service.id);
 
         v1::Service {
@@ -85,7 +84,7 @@ impl Sources<'_> {
             queued: service.queued.is_some(),
             freeze: self.freeze_of(service),
             virtual_address,
-            alert: alert.unwrap_or_default(),
+            alert: service.recent_alert(self.now).unwrap_or_default().to_owned(),
             closed_ports: closed_ports(self.state, self.observed, &service.spec),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
             traffic: None,

@@ -163,12 +163,16 @@ impl Judges {
         let mut previous = std::mem::take(&mut self.releases);
         let mut alerts = OrdMap::new();
         for service in view.state.services() {
-            let Some(release) = service.watched_rollout(view.now) else { continue };
+            let watched = service.watched_rollout(view.now);
+            let Some(release) = watched.or_else(|| service.on_probation()) else { continue };
             let mut monitor = previous.remove(&release.id).unwrap_or_default();
+            monitor.excuse(view, service, release);
 
             let reports = self.reports.get(&service.spec.name).into_iter().flatten();
             let counted = reports.flat_map(|(_, report)| &report.tasks);
-            if let Some(alert) = monitor.end_cell(view, service, release, counted) {
+            if watched.is_some()
+                && let Some(alert) = monitor.end_cell(view, service, release, counted)
+            {
                 alerts.insert(release.id, alert);
             }
             self.releases.insert(release.id, monitor);
