@@ -57,7 +57,9 @@ pub(super) async fn upload_states(relay: Relay, blobs: Blobs) {
             continue;
         }
 
-        let result = match stage(&relay, &state, &blobs, staging.clone()).await {
+        // Each attempt has its own directory, because the thread of an earlier term may still be filling one.
+        let _ = tokio::fs::remove_dir_all(&staging).await;
+        let result = match stage(&relay, &state, &blobs, staging.join(now.0.to_string())).await {
             Ok(directory) => upload(&relay, node, &directory).await,
             Err(why) => Err(why),
         };
@@ -100,7 +102,6 @@ async fn stage(
 
     let write = move || {
         let images = staging.join(IMAGES_DIRECTORY);
-        let _ = fs::remove_dir_all(&staging);
         fs::create_dir_all(&images)?;
         fs::write(staging.join(STATE_FILE), backup.seal(&passphrase).map_err(io::Error::other)?)?;
 
