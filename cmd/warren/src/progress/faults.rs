@@ -1,6 +1,7 @@
 //! Checks that a service works before a command reports success, and says what to do if it doesn't.
 
 use super::args::WaitArgs;
+use super::https::check_https;
 use crate::client::Client;
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -42,10 +43,10 @@ pub async fn check_unchanged(
     check_fault(client, name, &service, &format!("{name} is unchanged, and")).await
 }
 
-/// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.
+/// Fails if the service has a [`fault`], or lacks a certificate. `opening` is the start of the error's sentence.
 async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening: &str) -> Result {
     let service = &await_recovery(client, name, service.clone()).await?;
-    let Some(fault) = fault(service) else { return Ok(()) };
+    let Some(fault) = fault(service) else { return check_https(client, service, opening).await };
     let mut message = format!("{opening} {fault}");
 
     if service.status() == ServiceStatus::Failed

@@ -3,6 +3,7 @@
 mod args;
 mod display;
 mod faults;
+mod https;
 
 pub use args::{WAIT_TIMEOUT, WaitArgs};
 pub use display::ProgressLines;

@@ -19,7 +19,7 @@ use crate::node::{SOON, create_web};
 const MISSING: &str = "pebble is missing: apt-get install pebble";
 
 /// An ACME server. Without one, this part of a test is reported as skipped.
-pub(super) async fn acme(test: &str) -> anyhow::Result<Option<Acme>> {
+pub(crate) async fn acme(test: &str) -> anyhow::Result<Option<Acme>> {
     acme_at(test, Ipv4Addr::LOCALHOST).await
 }
 
@@ -106,8 +106,10 @@ pub(super) async fn renew(node: &Node, host: &str, sites: &[Site]) -> anyhow::Re
 async fn leads_elsewhere(node: &Node, acme: &Acme, site: &Site) -> anyhow::Result<()> {
     let elsewhere = pool::loopback();
     acme.names.lead_to(&[elsewhere]);
-    node.ok(&["service", "update", "web", "--route=blog.test,tls=auto"]).await?;
     let address = elsewhere.to_string();
+    let said = node.command(&["service", "update", "web", "--route=blog.test,tls=auto"]).await?;
+    ensure!(said.code == Some(1) && said.talk.contains(&address), "it isn't live: {said:?}");
+
     has_problem(node, "blog.test", &[&address, "port 80"]).await?;
     let why = node.ok(&["why", "web"]).await?;
     ensure!(why.contains("blog.test") && why.contains(&address), "{why}");
@@ -199,7 +201,8 @@ async fn order_outlasts_an_outage_of_the_acme_server() -> anyhow::Result<()> {
     let node =
         Node::start_with(Runtime::Process, &arguments.each_ref().map(String::as_str)).await?;
     acme.names.lead_to(&[node.entry()]);
-    create_web(&node, Runtime::Process, "web", &["--route=shop.test,tls=auto"]).await?;
+    create_web(&node, Runtime::Process, "web", &[]).await?;
+    node.ok(&["service", "update", "web", "--route=shop.test,tls=auto", "--detach"]).await?;
 
     // One more than the immediate retries cover.
     let flaky = async {

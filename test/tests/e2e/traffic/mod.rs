@@ -2,7 +2,7 @@
 //! neither rollouts nor Warren's own processes exiting.
 
 mod analysis;
-mod certificates;
+pub(crate) mod certificates;
 mod clients;
 mod crashes;
 mod dashboards;

@@ -1,0 +1,59 @@
+//! Waits for the certificates of a service's routes, because a site without one isn't live.
+
+use crate::client::{Client, failover_request};
+use crate::error::{Error, Exit, Result};
+use crate::output;
+use std::time::{Duration, Instant};
+use tonic::Code;
+use warren_wire::v1;
+
+/// An order takes a few seconds.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The leader checks a hostname again every 10s, so a problem may be from before the user fixed it.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Waits until each of a service's HTTPS hostnames has a certificate. `opening` is the start of the error's sentence.
+///
+/// # Errors
+/// One has none in time.
+pub(super) async fn check_https(client: &Client, service: &v1::Service, opening: &str) -> Result {
+    let Some(spec) = service.spec.as_ref().filter(|spec| !spec.routes.is_empty()) else {
+        return Ok(());
+    };
+    let Some(mut missing) = first_missing(client, &spec.name).await? else { return Ok(()) };
+    output::say(format_args!("{}: waiting for its certificate", missing.host));
+
+    let began = Instant::now();
+    while began.elapsed() < timeout(&missing) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        match first_missing(client, &spec.name).await? {
+            Some(certificate) => missing = certificate,
+            None => return Ok(()),
+        }
+    }
+
+    let why =
+        if missing.problem.is_empty() { "it's still being ordered" } else { &missing.problem };
+    let message = format!("{opening} has no certificate for https://{} yet: {why}", missing.host);
+    let hint = "Warren keeps trying, so you needn't deploy again; see `warren certificate ls`";
+    Err(Error::new(Exit::Failed, message).hint(hint))
+}
+
+fn timeout(missing: &v1::HostCertificate) -> Duration {
+    if missing.problem.is_empty() || missing.ordering { ORDER_TIMEOUT } else { PROBLEM_TIMEOUT }
+}
+
+async fn first_missing(client: &Client, service: &str) -> Result<Option<v1::HostCertificate>> {
+    let request = failover_request(v1::ListCertificatesRequest {});
+    let certificates = match client.certificates().list_certificates(request).await {
+        Ok(response) => response.into_inner().certificates,
+        // A token that's limited to some apps may not list certificates.
+        Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
+        Err(status) => return Err(status.into()),
+    };
+
+    Ok(certificates.into_iter().find(|certificate| {
+        certificate.expires_unix_ms == 0 && certificate.services.iter().any(|name| name == service)
+    }))
+}
