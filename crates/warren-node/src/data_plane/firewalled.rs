@@ -15,8 +15,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use warren_core::closed_ports::{FIREWALLED, PortUse, subject};
 use warren_core::id::NodeId;
+use warren_core::spec::Protocol;
 use warren_core::traffic::TrafficView;
 use warren_drivers::network::kernel::HostFirewall;
+use warren_proxy::control::SocketName;
 
 /// How often the firewall is read, and how often while somebody may be about to open a port and try again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -36,8 +38,10 @@ pub(super) async fn follow(
         if !addresses.is_empty()
             && let Some(firewall) = HostFirewall::read().await
         {
-            current_problems =
-                blocked_port_problems(&firewall, &wanted(&traffic.borrow(), own, &addresses));
+            let view = Arc::clone(&traffic.borrow());
+            let mut needed = wanted(&view, own, &addresses);
+            needed.retain(|socket, port_use| !is_also_routed(&view, socket, port_use));
+            current_problems = blocked_port_problems(&firewall, &needed);
         }
         for problem in conditions::report(&problems, &mut reported, current_problems) {
             tracing::warn!(problem, "the firewall blocks a port");
@@ -55,6 +59,22 @@ pub(super) async fn follow(
 fn external_addresses(open: &OpenSockets) -> BTreeSet<IpAddr> {
     let addresses = open.keys().filter(|name| !name.is_dns()).map(|name| name.address.ip());
     addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
+}
+
+/// Whether visitors have a route to where this published port leads. Whoever adds HTTPS to a compose file keeps its
+/// `ports:`, and is better off if those stay closed.
+fn is_also_routed(view: &TrafficView, socket: &SocketName, port_use: &PortUse) -> bool {
+    let PortUse::Published(name) = port_use else { return false };
+    let Some(service) = view.services.get(name) else { return false };
+    if socket.protocol != Protocol::Tcp {
+        return false;
+    }
+
+    let mut ports = service.published.iter();
+    ports.any(|published| {
+        published.port.port == socket.address.port()
+            && service.routes.iter().any(|route| route.targets == published.targets)
+    })
 }
 
 fn blocked_port_problems(firewall: &HostFirewall, wanted: &Wanted) -> Problems {
