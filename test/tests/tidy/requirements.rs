@@ -1,5 +1,5 @@
-//! Each requirement is either covered or says what's missing, and each tag is on something that proves it. Also checks
-//! that the generated pages are current.
+//! Each requirement has a tag, and each tag is on something that can prove it. Also checks that the generated pages are
+//! current.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,13 @@ use super::refuse;
 
 #[test]
 fn every_tag_names_a_requirement() {
-    let listed = reference::requirements::listed().expect("the list of demands");
+    let listed = reference::requirements::listed().expect("the list of requirements");
     let needs: BTreeMap<&str, &Needs> =
-        listed.iter().map(|demand| (demand.id.as_str(), &demand.needs)).collect();
+        listed.iter().map(|requirement| (requirement.id.as_str(), &requirement.needs)).collect();
     assert_eq!(
         needs.len(),
         listed.len(),
-        "docs/reference/requirements-ids.txt names a demand twice"
+        "docs/reference/requirements-ids.txt names a requirement twice"
     );
     let mut offences = Vec::new();
     for proof in reference::requirements::proofs() {
@@ -46,18 +46,19 @@ fn every_tag_names_a_requirement() {
 }
 
 #[test]
-fn every_requirement_is_covered_or_marked_open() {
+fn every_requirement_has_a_tag() {
     let proofs = reference::requirements::proofs();
-    let proved: BTreeSet<&str> = proofs.iter().map(|proof| proof.id.as_str()).collect();
-    let listed = reference::requirements::listed().expect("the list of demands");
-    let unproved = listed.iter().filter(|demand| {
-        !matches!(demand.needs, Needs::Missing(_)) && !proved.contains(demand.id.as_str())
-    });
-    let offences: Vec<String> =
-        unproved.map(|demand| format!("{} {}", demand.id, demand.title)).collect();
+    let tagged: BTreeSet<&str> = proofs.iter().map(|proof| proof.id.as_str()).collect();
+    let listed = reference::requirements::listed().expect("the list of requirements");
+
+    let offences: Vec<String> = listed
+        .iter()
+        .filter(|requirement| !tagged.contains(requirement.id.as_str()))
+        .map(|requirement| format!("{} {}", requirement.id, requirement.text))
+        .collect();
     refuse(
-        "nothing proves a demand",
-        "tag its test, or mark it with [open: WHAT] in docs/reference/requirements-ids.txt",
+        "nothing shows that a requirement is met",
+        "tag its test. If Warren differs on purpose, tag the test of what it does instead",
         &offences,
     );
 }
