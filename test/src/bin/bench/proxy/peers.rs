@@ -1,5 +1,5 @@
 //! Other proxies, configured to do the work of published ports and a route. They forward to the same tasks with the
-//! same weights. nginx and haproxy add four headers to each request, Caddy three, Traefik six and Warren six.
+//! same weights. nginx and haproxy add the same six headers as Warren, Traefik six of its own, and Caddy three.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -55,10 +55,14 @@ http {
     proxy_set_header X-Forwarded-For $remote_addr;
     proxy_set_header X-Forwarded-Proto $scheme;
     proxy_set_header X-Forwarded-Host $host;
+    proxy_set_header X-Forwarded-Port $server_port;
+    proxy_set_header X-Real-IP $remote_addr;
     proxy_set_header X-Request-Id $connection-$connection_requests;
     grpc_set_header X-Forwarded-For $remote_addr;
     grpc_set_header X-Forwarded-Proto $scheme;
     grpc_set_header X-Forwarded-Host $host;
+    grpc_set_header X-Forwarded-Port $server_port;
+    grpc_set_header X-Real-IP $remote_addr;
     grpc_set_header X-Request-Id $connection-$connection_requests;
     server {
         listen HTTP backlog=4096;
@@ -108,6 +112,8 @@ frontend http
     bind TLS backlog 4096 ssl crt certificate alpn h2,http/1.1
     http-request set-header x-forwarded-proto http
     http-request set-header x-forwarded-host %[req.hdr(host)]
+    http-request set-header x-forwarded-port %[dst_port]
+    http-request set-header x-real-ip %[src]
     default_backend http-tasks
 backend http-tasks
     SERVERS
@@ -115,6 +121,8 @@ frontend grpc
     bind GRPC backlog 4096 proto h2
     http-request set-header x-forwarded-proto http
     http-request set-header x-forwarded-host %[req.hdr(host)]
+    http-request set-header x-forwarded-port %[dst_port]
+    http-request set-header x-real-ip %[src]
     default_backend grpc-tasks
 backend grpc-tasks
     default-server proto h2
