@@ -42,15 +42,16 @@ def install(server):
     server.type("warren install")
 
 
-def follow_the_readme(server):
+def follow_the_first_guide(server):
     for version in ("v1", "v2"):
         changes = f"--change 'ENTRYPOINT [\"/web\"]' --change 'ENV VERSION={version}'"
         server.output(f"tar --create --directory /mnt web | docker import {changes} - web:{version}")
 
-    compose = code_blocks("README.md", "yaml")[0]
+    guide = "docs/guides/getting-started.md"
+    compose = code_blocks(guide, "yaml")[0]
     server.write("hello/compose.yaml", compose)
     deploy_and_open_ports(server, "hello")
-    type_commands(server, "hello", code_blocks("README.md", "console")[1])
+    type_commands(server, "hello", code_blocks(guide, "console")[2])
     require("v1" in server.get(8000, "/"), "visitors don't get v1")
 
     server.write("hello/compose.yaml", compose.replace("web:v1", "web:v2"))
@@ -121,7 +122,7 @@ def run_kernel_tests(server):
         require("skipped " not in said and " 0 passed" not in said, f"{name} didn't run")
 
 
-STEPS = (check_the_server, install, follow_the_readme, follow_the_compose_guide, restart_docker, reboot, lose_power,
+STEPS = (check_the_server, install, follow_the_first_guide, follow_the_compose_guide, restart_docker, reboot, lose_power,
          uninstall, run_kernel_tests)
 
 
@@ -130,7 +131,9 @@ def code_blocks(document, language):
 
 
 def type_commands(server, directory, transcript):
-    for command in re.findall(r"^\$ (.*)", transcript, re.MULTILINE):
+    commands = re.findall(r"^[$#] (.*)", transcript, re.MULTILINE)
+    require(commands, "the guide has lost its commands")
+    for command in commands:
         server.type(f"cd {directory}; {command}")
 
 

@@ -1,7 +1,7 @@
 //! An HTTP server for the webhooks of a test. It accepts every request and records it.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context as _, ensure};
@@ -42,7 +42,15 @@ impl Sink {
     /// # Errors
     /// No port is free.
     pub async fn open() -> anyhow::Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        Self::open_at(Ipv4Addr::LOCALHOST).await
+    }
+
+    /// Like [`Self::open`], at an address that other machines reach.
+    ///
+    /// # Errors
+    /// No port is free, or this machine doesn't have the address.
+    pub async fn open_at(ip: Ipv4Addr) -> anyhow::Result<Self> {
+        let listener = TcpListener::bind((ip, 0)).await?;
         let address = listener.local_addr()?;
         let calls = Arc::new(Mutex::new(Vec::new()));
         let server = tokio::spawn(serve(listener, Arc::clone(&calls)));

@@ -21,8 +21,14 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Also writes `s3.env`.
+    /// Also writes `s3.env`, and gives the nodes restic.
     pub(super) async fn start(fleet: &Fleet, project: &Project) -> anyhow::Result<Self> {
+        load_restic(fleet).await?;
+        Self::serve(project).await
+    }
+
+    /// Like [`Self::start`], for servers that already have restic.
+    pub(super) async fn serve(project: &Project) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let credentials = json!([{ "accessKey": "acme", "secretKey": "change-me" }]);
         let identity = json!({ "name": "acme", "credentials": credentials, "actions": ["Admin"] });
@@ -41,7 +47,6 @@ impl Bucket {
         let server = Program::start(&mut command, &directory.path().join("log"))?;
 
         project.write("s3.env", &example("backups.md", "ini")?)?;
-        load_restic(fleet).await?;
         wait::until("SeaweedFS listens", SOON, async || {
             Ok(tokio::net::TcpStream::connect((HUB, PORT)).await?)
         })

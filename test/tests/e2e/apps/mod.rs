@@ -18,6 +18,7 @@ mod pipeline;
 mod policy;
 mod project;
 mod pushed;
+mod readme;
 mod releases;
 mod routes;
 mod shop;

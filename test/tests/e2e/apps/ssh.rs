@@ -32,15 +32,15 @@ Host *
   LogLevel ERROR
 ";
 
-struct Servers {
-    laptop: Project,
+pub(super) struct Servers {
+    pub(super) laptop: Project,
     machines: Vec<Program>,
     _inside: testbed::Inside,
-    bed: Testbed,
+    pub(super) bed: Testbed,
 }
 
 impl Servers {
-    async fn boot(count: usize) -> anyhow::Result<Self> {
+    pub(super) async fn boot(count: usize) -> anyhow::Result<Self> {
         let bed = Testbed::build(Plan::machines(count)).await?;
         let inside = bed.enter()?;
         let mut laptop = Project::on_laptop()?;
@@ -76,6 +76,23 @@ impl Servers {
             })?;
         }
         Ok(Self { laptop, machines, _inside: inside, bed })
+    }
+
+    /// Gives a server images that it would pull. The laptop builds with the engine of the server that got some last.
+    pub(super) async fn load(&mut self, name: &str, images: &[Image]) -> anyhow::Result<()> {
+        let socket = self.laptop.path(&format!("{name}.sock")).display().to_string();
+        let forward = format!("ssh -fN -L {socket}:/run/docker.sock root@{name} >/dev/null 2>&1");
+        self.laptop.expect(0, &forward).await?;
+
+        let docker =
+            bollard::Docker::connect_with_unix(&socket, 300, bollard::API_DEFAULT_VERSION)?;
+        let docker = docker.negotiate_version().await?;
+        for image in images {
+            image.load(&docker).await?;
+        }
+
+        self.laptop.environment.push(("DOCKER_HOST", format!("unix://{socket}")));
+        Ok(())
     }
 
     /// Publishes the binary under test as a release, which a client without the node's code downloads.
@@ -155,23 +172,12 @@ async fn serve_the_shop() -> anyhow::Result<()> {
 
 /// Writes the guide's project, and gives the servers the images that they'd pull. The laptop builds with m1's engine.
 async fn prepare_project(servers: &mut Servers, images: &[Image]) -> anyhow::Result<()> {
-    let laptop = &mut servers.laptop;
-    for name in ["m1", "m2", "m3"] {
-        let socket = laptop.path(&format!("{name}.sock")).display().to_string();
-        let forward = format!("ssh -fN -L {socket}:/run/docker.sock root@{name} >/dev/null 2>&1");
-        laptop.expect(0, &forward).await?;
-
-        let docker =
-            bollard::Docker::connect_with_unix(&socket, 300, bollard::API_DEFAULT_VERSION)?;
-        let docker = docker.negotiate_version().await?;
-        for image in &images[..if name == "m1" { 4 } else { 3 }] {
-            image.load(&docker).await?;
-        }
+    for name in ["m2", "m3"] {
+        servers.load(name, &images[..3]).await?;
     }
-    laptop
-        .environment
-        .push(("DOCKER_HOST", format!("unix://{}", laptop.path("m1.sock").display())));
+    servers.load("m1", images).await?;
 
+    let laptop = &servers.laptop;
     let block = |language| example("compose.md", language);
     laptop.write("shop/compose.yaml", &block("yaml")?)?;
     laptop.write("shop/nginx.conf", &block("nginx")?)?;

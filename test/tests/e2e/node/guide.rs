@@ -1,4 +1,4 @@
-//! Runs the console blocks of the README and the guides verbatim and in order, on a real node.
+//! Runs the console blocks of the guides verbatim and in order, on a real node.
 //!
 //! Where a page names the reader's images and files, the test substitutes its own; see [`Tour::stands`].
 
@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use hickory_proto::rr::RecordType;
 use hyper::Request;
+use warren_test::acme::Acme;
 use warren_test::cluster::{Node, Runtime};
 use warren_test::dns::{self, Over};
 use warren_test::http::{self, Client, Site};
@@ -17,22 +18,13 @@ use warren_test::tls::Certificate;
 use warren_test::{binary, tree, wait};
 
 use super::{on_each_runtime, resolve};
-use crate::traffic::port_80;
+use crate::traffic::certificates::acme;
 
-on_each_runtime!(readme_tour_works);
+on_each_runtime!(getting_started_guide_works);
 
 /// Commands to skip, because the test has already built and started Warren.
-const BY_THE_TEST: [&str; 9] = [
-    "make ",
-    "git ",
-    "install ",
-    "warren up",
-    "warren install",
-    "sudo install ",
-    "sudo warren up",
-    "warren down",
-    "cd ",
-];
+const BY_THE_TEST: [&str; 7] =
+    ["make ", "git ", "install ", "warren up", "warren install", "warren down", "cd "];
 /// The versions of the web server that `make example` builds.
 const VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
 /// Commands that run until the reader interrupts them.
@@ -88,7 +80,20 @@ struct Tour {
 
 impl Tour {
     async fn begin(runtime: Runtime) -> anyhow::Result<Self> {
-        let node = Node::start(runtime).await?;
+        Self::on(Node::start(runtime).await?, runtime).await
+    }
+
+    /// All hostnames resolve to this tour's node, which gets their certificates from `acme`.
+    async fn with_https(acme: &Acme) -> anyhow::Result<Self> {
+        let arguments = acme.arguments();
+        let arguments = arguments.each_ref().map(String::as_str);
+        let node = Node::start_with(Runtime::Process, &arguments).await?;
+
+        acme.names.lead_to(&[node.entry()]);
+        Self::on(node, Runtime::Process).await
+    }
+
+    async fn on(node: Node, runtime: Runtime) -> anyhow::Result<Self> {
         let path = |path: PathBuf| path.to_str().map(str::to_owned).context("the path is text");
         let mut stands = Vec::new();
         if runtime == Runtime::Process {
@@ -246,50 +251,47 @@ fn page(path: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(tree::root().join(path)).with_context(|| path.to_owned())
 }
 
-async fn readme_tour_works(runtime: Runtime) -> anyhow::Result<()> {
+/// The first YAML block in a part of a page, with the test's images.
+fn yaml_in(part: &str, tour: &Tour) -> anyhow::Result<String> {
+    let (_, rest) = part.split_once("```yaml\n").context("a YAML block")?;
+    let (block, _) = rest.split_once("```").context("its end")?;
+
+    let mut block = block.to_owned();
+    for (name, own) in &tour.stands {
+        block = block.replace(name, own);
+    }
+    Ok(block)
+}
+
+async fn getting_started_guide_works(runtime: Runtime) -> anyhow::Result<()> {
     let mut tour = Tour::begin(runtime).await?;
-    let readme = page("README.md")?;
-    let (project, rest) = readme.split_once("## Take the tour").context("the tour")?;
+    let guide = page("docs/guides/getting-started.md")?;
+    let (start, rest) = guide.split_once("## Deploy a compose project").context("a project")?;
+    let (project, rest) = rest.split_once("## Create a service").context("a service")?;
+    let (by_hand, rest) = rest.split_once("## Keep services in files").context("a manifest")?;
+    tour.follow(start).await?;
+
     if runtime == Runtime::Docker {
-        let (_, file) = project.split_once("```yaml\n").context("a compose file")?;
-        let file = file.split("```").next().unwrap_or_default();
         let path = tour.node.scratch("compose.yaml");
-        std::fs::write(&path, file.replace("web:v1", &runtime.web_image("v1").await?))?;
+        std::fs::write(&path, yaml_in(project, &tour)?)?;
         tour.stands.push(("deploy".to_owned(), format!("deploy -f {}", path.display())));
         tour.follow(project).await?;
         tour.stands.pop();
     }
-    tour.follow(rest).await?;
-    ensure!(tour.followed > 14, "the tour has lost its commands: {}", tour.followed);
+
+    tour.follow(by_hand).await?;
     // The command exited as soon as the old version had all traffic. The new version's tasks are kept for longer.
-    wait::until("the rollout is rolled back", NAMED, async || {
+    wait::until("the canary is rolled back", NAMED, async || {
         let history = tour.node.json(&["service", "history", "web"]).await?;
         ensure!(history["rollouts"][0]["outcome"] == "rolled-back", "{history:#}");
         Ok(())
     })
     .await?;
     resolve(&tour.node, "web.warren.", 5).await?;
-    Ok(())
-}
 
-#[tokio::test]
-async fn getting_started_guide_works() {
-    follow_the_first_guide().await.unwrap();
-}
-
-async fn follow_the_first_guide() -> anyhow::Result<()> {
-    let mut tour = Tour::begin(Runtime::Process).await?;
-    let guide = page("docs/guides/getting-started.md")?;
-    // The file of this page is in it.
-    let (_, rest) = guide.split_once("```yaml\n").context("a manifest")?;
-    let (manifest, _) = rest.split_once("```").context("its end")?;
-    let mut manifest = manifest.to_owned();
-    for (name, own) in &tour.stands {
-        manifest = manifest.replace(name, own);
-    }
-    std::fs::write(tour.file(), manifest)?;
-    tour.follow(&guide).await?;
-    ensure!(tour.followed > 8, "the guide has lost its commands: {}", tour.followed);
+    std::fs::write(tour.file(), yaml_in(rest, &tour)?)?;
+    tour.follow(rest).await?;
+    ensure!(tour.followed > 18, "the guide has lost its commands: {}", tour.followed);
     Ok(())
 }
 
@@ -302,20 +304,16 @@ async fn traffic_guide_works() {
 
 #[tokio::test]
 async fn ingress_guide_works() {
-    if let Err(why) = port_80() {
-        return warren_test::skip("ingress_guide_works", &why);
-    }
-    let mut tour = Tour::begin(Runtime::Process).await.unwrap();
+    let Some(acme) = acme("ingress_guide_works").await.unwrap() else { return };
+    let mut tour = Tour::with_https(&acme).await.unwrap();
     tour.follow(&page("docs/guides/ingress.md").unwrap()).await.unwrap();
     assert_eq!(tour.followed, 12, "the guide has lost its commands");
 }
 
 #[tokio::test]
 async fn dashboard_guide_works() {
-    if let Err(why) = port_80() {
-        return warren_test::skip("dashboard_guide_works", &why);
-    }
-    let mut tour = Tour::begin(Runtime::Process).await.unwrap();
+    let Some(acme) = acme("dashboard_guide_works").await.unwrap() else { return };
+    let mut tour = Tour::with_https(&acme).await.unwrap();
     tour.follow(&page("docs/guides/dashboard.md").unwrap()).await.unwrap();
     assert_eq!(tour.followed, 4, "the guide has lost its commands");
 }
