@@ -20,13 +20,16 @@ PATIENCE_SECONDS = 15
 class Site:
     """An app. `pages` maps paths to text that they must contain. Bots ask for `noise`, whose answers don't count."""
 
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    def __init__(self, origin=None, *handlers):
+        """`origin` is the URL without a path, and `handlers` are those of urllib."""
+        self.origin = origin or f"http://{ADDRESS}:{self.port}"
+        self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), *handlers)
 
     def fetch(self, path, body=None, headers=None, timeout=PATIENCE_SECONDS):
         """Follows redirects. Returns the status, or 0 if there was no answer, and the headers and body as text."""
         if isinstance(body, dict):
             body = urllib.parse.urlencode(body)
-        request = urllib.request.Request(f"http://{ADDRESS}:{self.port}{path}", body and body.encode(),
+        request = urllib.request.Request(self.origin + path, body and body.encode(),
                                          {"User-Agent": "Mozilla/5.0", "Accept": "text/html,*/*", **(headers or {})})
         try:
             with self.opener.open(request, timeout=timeout) as response:
@@ -47,8 +50,15 @@ class Site:
 
     def stored(self):
         """A text with the names of all writes, or None if the site doesn't tell."""
-        status, text = self.fetch(self.listing)
-        return text if status == 200 else None
+        texts = []
+        for page in itertools.count(1):
+            status, text = self.fetch(self.listing.format(page=page, offset=100 * (page - 1)))
+            if status != 200:
+                return None
+
+            texts.append(text)
+            if "{" not in self.listing or text.rstrip().endswith("\n[]"):
+                return "".join(texts)
 
     def completed(self, name, stored):
         """Whether a write has had its full effect."""
@@ -74,7 +84,7 @@ class WordPress(Site):
     pages = {"/": "Trial blog", "/?p=1": "Hello world", "/?feed=rss2": "Trial blog", "/?s=hello": "Hello world",
              "/wp-content/themes/twentytwentyone/style.css": "Theme Name"}
     noise = ["/wp-login.php", "/phpmyadmin/index.php"]
-    listing = "/?rest_route=/wp/v2/posts&per_page=100&_fields=title"
+    listing = "/?rest_route=/wp/v2/posts&per_page=100&offset={offset}&orderby=id&order=asc&_fields=title"
 
     def install(self):
         super().install()
@@ -97,6 +107,7 @@ class Gitea(Site):
     noise = ["/user/login", "/wp-login.php"]
     login = {"Authorization": "Basic " + base64.b64encode(f"owner:{PASSWORD}".encode()).decode()}
     issues = "/api/v1/repos/owner/notes/issues"
+    listing = issues + "?limit=50&page={page}"
 
     def install(self):
         super().install()
@@ -107,10 +118,6 @@ class Gitea(Site):
     def write(self, name):
         status, text = self.fetch(self.issues, {"title": name}, self.login)
         return status == 201, status or text
-
-    def stored(self):
-        answers = [self.fetch(f"{self.issues}?limit=50&page={page}") for page in (1, 2, 3)]
-        return "".join(text for _, text in answers) if all(status in (200, 404) for status, _ in answers) else None
 
 
 class Queue(Site):
