@@ -1,6 +1,6 @@
 # Every way to build, check and try Warren. `make help` explains each.
 .DEFAULT_GOAL := help
-.PHONY: help demo build example check lint fix reference test test-cluster test-server platforms nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench torture dist testbed-up testbed-shell testbed-down
+.PHONY: help demo build example check lint fix reference test test-cluster test-server soak platforms nightly upgrade-test fuzz coverage sim sim-long mutants docs screenshots e2e bench torture dist testbed-up testbed-shell testbed-down
 
 CARGO ?= cargo
 # The seed that `make sim` replays, and the first seed and number of steps of `make sim-long`.
@@ -20,7 +20,7 @@ demo: ## see Warren run, heal, scale and update a service, then clean up (four m
 build: ## build the warren binary for use: target/release/warren
 	$(CARGO) build --release --package warren
 
-example: ## build the web server of the README's tour: images web:v1 to web:v3, and programs in target/example
+example: ## build the web server of the guides: images web:v1 to web:v3, and programs in target/example
 	@./test/run example
 
 check: ## quick feedback: unit tests, a short simulation and the tidy rules
@@ -45,6 +45,9 @@ test-cluster: ## real clusters; needs root and installs packages: make test-clus
 
 test-server: ## install, use, crash and uninstall Warren on a stock server in QEMU; needs root: [KVM=1] [STAY=1]
 	@./test/run server
+
+soak: ## an hour of releases and accidents on three servers, checked from outside; needs root: [SEED=7] [MINUTES=60] [ONLY=reboot] [STAY=1]
+	@./test/run soak $(if $(filter command line,$(origin SEED)),--seed=$(SEED)) $(if $(MINUTES),--minutes=$(MINUTES)) $(if $(STAY),--stay) $(ONLY)
 
 platforms: ## try a client-only build, check it for macOS, and run the arm64 build in QEMU: [ONLY=client|macos|arm64]
 	@./test/run platforms $(ONLY)
