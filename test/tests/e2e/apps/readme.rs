@@ -61,7 +61,7 @@ async fn follow_the_readme() -> anyhow::Result<()> {
     laptop.says(0, "warren backup verify", "shop_uploads").await?;
     let calls = inbox.calls();
     ensure!(calls.iter().any(|call| call.path == "/ping/1f0c"), "no heartbeat: {calls:?}");
-    ensure!(calls.iter().any(|call| call.body.contains("test")), "no test message: {calls:?}");
+    ensure!(calls.iter().any(|call| call.path == "/shop-alerts"), "no test message: {calls:?}");
     Ok(())
 }
 
