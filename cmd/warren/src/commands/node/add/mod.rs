@@ -178,7 +178,7 @@ impl Add {
         let report = server.report(binary, &settings).await?;
 
         let member = if let Some(member) = &report.member {
-            cluster.check_member(host, member)?;
+            cluster.check_member(host, member).await?;
             output::say(format_args!("{host} has joined before, so its settings stay as they are"));
             resume(server, &report).await?;
             member.node.clone()
@@ -236,10 +236,13 @@ impl Cluster {
         Ok(&manager.address)
     }
 
-    fn check_member(&self, host: &str, member: &Member) -> Result {
+    async fn check_member(&self, host: &str, member: &Member) -> Result {
+        // List them again, because an interrupted attempt may have finished joining since this command began.
+        let nodes = list_nodes(&self.client).await?;
+
         let why = if member.cluster != self.info.id {
             format!("{host} belongs to another cluster, {}", member.cluster)
-        } else if self.nodes.iter().all(|node| node.id != member.node) {
+        } else if nodes.iter().all(|node| node.id != member.node) {
             format!("{host} was removed from this cluster, but still has its old identity")
         } else {
             return Ok(());
