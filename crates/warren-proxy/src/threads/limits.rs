@@ -8,6 +8,9 @@ use warren_core::analysis::request_counts::STALL;
 pub(super) struct Limits {
     /// Upstream connect timeout. Tasks are on the same network, where connecting takes milliseconds.
     pub(super) connect: Duration,
+    /// The same if there's no other task to fail over to. TCP resends a lost SYN after 1s and 3s (RFC 6298), so with
+    /// `connect`, a single lost packet would fail the request.
+    pub(super) connect_only_task: Duration,
     /// How long to wait for a ready task if there is none. This masks the restart of a service's only task.
     pub(super) ready_task: Duration,
     /// Timeout for the whole request head, measured from its first byte. Also applies to the TLS handshake.
@@ -54,6 +57,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(1),
+            connect_only_task: Duration::from_secs(4),
             ready_task: Duration::from_secs(5),
             request_head: Duration::from_secs(10),
             response: Duration::from_secs(60),

@@ -150,6 +150,8 @@ pub(super) struct Attempt {
     status: Option<StatusCode>,
     /// Whether another task can take over at any time, because the protocol is connectionless.
     can_move: bool,
+    /// Whether its route has no other task.
+    is_only_task: bool,
     /// Whether the attempt counts as hanging.
     hangs: Cell<bool>,
     /// The latency bucket, once it's known.
@@ -188,6 +190,7 @@ impl Attempt {
             outcome: RequestOutcome::Canceled,
             status: None,
             can_move: route.app == AppProtocol::Udp,
+            is_only_task: route.backends().nth(1).is_none(),
             hangs: Cell::default(),
             latency: Cell::default(),
             is_pinned: false,
@@ -196,6 +199,11 @@ impl Attempt {
         };
         attempt.update_usage(|usage| usage.in_flight += 1);
         attempt
+    }
+
+    /// How long its task may take to accept a connection.
+    pub(super) const fn connect_timeout(&self, limits: &Limits) -> Duration {
+        if self.is_only_task { limits.connect_only_task } else { limits.connect }
     }
 
     /// Begins a request within this connection, which then isn't counted itself.

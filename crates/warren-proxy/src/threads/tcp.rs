@@ -34,12 +34,11 @@ pub(super) async fn serve(
     while let Some(mut attempt) = next_attempt {
         let address = attempt.backend.address;
         let source = worker.routes().transparent_source(client.ip(), &attempt.backend);
+        let limit = attempt.connect_timeout(&worker.limits);
         let connected = match source {
             // A server only accepts a PROXY header from the proxy's own address.
-            Some(source) if !sends_header => {
-                connect_from(source, address, worker.limits.connect).await
-            }
-            Some(_) | None => connect(address, worker.limits.connect).await,
+            Some(source) if !sends_header => connect_from(source, address, limit).await,
+            Some(_) | None => connect(address, limit).await,
         };
 
         if let Ok(mut task_stream) = connected {

@@ -50,7 +50,7 @@ async fn exchange(worker: &Worker, target: &Target, request: Box<Request<Upload>
     let pool = &worker.mirrors.pool;
     let mut connection = match target.take_from(pool) {
         Some(pooled) => pooled,
-        None => upstream::open(worker, pool, target).await.ok()?,
+        None => upstream::open(worker, pool, target, worker.limits.connect).await.ok()?,
     };
 
     let mut body = connection.send(request, &worker.background).await.ok()?.into_body();

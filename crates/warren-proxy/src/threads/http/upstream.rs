@@ -74,6 +74,7 @@ pub(super) async fn send(
     progress: &Progress,
     mut login: Option<Exclusive>,
 ) -> Result<UpstreamResponse, Failure> {
+    let connect_timeout = attempt.connect_timeout(&worker.limits);
     let mut reuse_count = 0;
     loop {
         let reused = match login.take() {
@@ -85,7 +86,7 @@ pub(super) async fn send(
         let mut connection = match reused {
             Some(reused) => reused,
             // Boxed, because few requests need this large future.
-            None => match Box::pin(open(worker, &worker.pool, target)).await {
+            None => match Box::pin(open(worker, &worker.pool, target, connect_timeout)).await {
                 Ok(opened) => opened,
                 Err(_) => return Err(Failure::unsent(request)),
             },
@@ -148,8 +149,13 @@ impl Target {
 }
 
 /// Opens a connection to a task. Other requests can reuse it through `pool`.
-pub(super) async fn open(worker: &Worker, pool: &Pool, target: &Target) -> io::Result<Connection> {
-    let mut stream = connect(target.address, worker.limits.connect).await?;
+pub(super) async fn open(
+    worker: &Worker,
+    pool: &Pool,
+    target: &Target,
+    connect_timeout: Duration,
+) -> io::Result<Connection> {
+    let mut stream = connect(target.address, connect_timeout).await?;
     if let Some(header) = &target.proxy_header {
         stream.write_all(header).await?;
     }

@@ -221,6 +221,7 @@ impl Engine {
 fn patient_limits() -> Limits {
     Limits {
         connect: NEVER,
+        connect_only_task: NEVER,
         ready_task: NEVER,
         request_head: NEVER,
         response: NEVER,

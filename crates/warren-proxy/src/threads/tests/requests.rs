@@ -193,6 +193,34 @@ async fn connect_timeout_fails_over_to_another_task() {
 }
 
 #[tokio::test]
+async fn request_to_the_only_task_survives_a_lost_syn() {
+    for protocol in ["http", "tcp"] {
+        let engine = Engine::start(protocol, &Limits { connect: SHORT, ..patient_limits() });
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let address = listener.local_addr().unwrap();
+        engine.route_to(&[(1, address)], &[]);
+
+        // The kernel drops SYNs until this connection has left the backlog.
+        let _queued = TcpStream::connect(address).await.unwrap();
+        let serve_later = async {
+            tokio::time::sleep(SHORT * 5).await;
+            listener.accept().await.unwrap();
+
+            let (mut stream, _) = listener.accept().await.unwrap();
+            read_until(&mut stream, "\r\n\r\n").await;
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nalive").await.unwrap();
+        };
+        let ask = async {
+            let response = engine.ask(GET).await;
+            assert!(response.ends_with("alive"), "{protocol}: {response}");
+        };
+        tokio::join!(serve_later, ask);
+    }
+}
+
+#[tokio::test]
 async fn a_request_tries_three_tasks_at_most() {
     let engine = Engine::start("http", &patient_limits());
     engine.route_to(&[1, 2, 3, 4].map(|number| (number, refusing())), &[]);
