@@ -163,18 +163,37 @@ impl ClusterData {
         for node in self.nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
             for (name, text) in node.problems.iter().filter_map(|problem| service_problem(problem))
             {
-                if self.should_serve(name) && seen.insert(name) {
+                if let Some(service) = self.serving(name)
+                    && seen.insert(name)
+                {
+                    let notify = self.urgency_of_failures(service, text);
                     let text = format!("On {}, {text}.", node.hostname);
-                    items.push(AttentionItem::new(name, About::Requests(name.to_owned()), text));
+                    let item = AttentionItem::new(name, About::Requests(name.to_owned()), text);
+                    items.push(item.notifying(notify));
                 }
             }
         }
         items
     }
 
-    /// Whether a service exists and isn't stopped. A node could make up any name, and it would end up in a command.
-    fn should_serve(&self, name: &str) -> bool {
-        self.services.iter().any(|service| {
+    /// Requests fail whenever a service with a volume is updated or moved, and nodes report that for another minute.
+    /// Those failures can wait, because a bad release and a service that stays down have messages of their own.
+    fn urgency_of_failures(&self, service: &v1::Service, problem: &str) -> Notify {
+        let is_sibling = |other: &&v1::Service| !service.app.is_empty() && other.app == service.app;
+        let mut siblings = self.services.iter().filter(is_sibling);
+        let is_releasing =
+            service.rollout.is_some() || siblings.any(|sibling| sibling.rollout.is_some());
+
+        if is_releasing || problem.contains("`no-ready-task`") {
+            Notify::IfItLasts
+        } else {
+            Notify::Soon
+        }
+    }
+
+    /// The service of this name, unless it's stopped. A node could make up any name, and it would end up in a command.
+    fn serving(&self, name: &str) -> Option<&v1::Service> {
+        self.services.iter().find(|service| {
             service.spec.as_ref().is_some_and(|spec| spec.name == name)
                 && !matches!(service.status(), ServiceStatus::Stopped | ServiceStatus::Deleting)
         })
@@ -341,6 +360,32 @@ mod tests {
     use super::*;
     use crate::tests::{canary, node, service};
     use warren_wire::v1::ActionNeeded;
+
+    #[test]
+    fn failures_during_a_release_or_a_restart_are_only_announced_if_they_last() {
+        let in_app = |app: &str, name: &str, rollout| v1::Service {
+            app: app.into(),
+            spec: Some(v1::ServiceSpec { name: name.into(), ..Default::default() }),
+            ..service(rollout, ServiceStatus::Running)
+        };
+
+        for (app_of_rollout, reason, expected) in [
+            ("shop", "5xx", Notify::IfItLasts),
+            ("blog", "no-ready-task", Notify::IfItLasts),
+            ("blog", "5xx", Notify::Soon),
+        ] {
+            let problems = vec![format!("service web: requests failed, mostly with `{reason}`")];
+            let data = ClusterData {
+                services: vec![
+                    in_app("shop", "web", None),
+                    in_app(app_of_rollout, "db", Some(canary())),
+                ],
+                nodes: vec![v1::Node { problems, ..node("m1", NodeStatus::Up) }],
+                ..ClusterData::default()
+            };
+            assert_eq!(data.failing()[0].notify, expected, "{app_of_rollout} {reason}");
+        }
+    }
 
     #[test]
     fn items_have_reasons_and_are_sorted_by_urgency() {

@@ -13,6 +13,7 @@ use warren_core::leader::damping::{Damper, Observation, Present, Urgency};
 use warren_core::objects::notification::{MORE_SERVICES_FAIL, OpenProblems, Problem};
 use warren_core::objects::service::Actor;
 use warren_core::report::WaitReason;
+use warren_core::rollout::RolloutWait;
 use warren_core::spec::Mode;
 use warren_view::attention::{About, AttentionItem, ClusterData, Notify};
 use warren_wire::v1::{self, NodeStatus};
@@ -93,10 +94,12 @@ fn is_informed_leader(snapshot: &Snapshot) -> bool {
     !waits.any(|wait| matches!(wait.reason, WaitReason::Listening))
 }
 
-/// The first line of `warren why`, such as how the last task exited.
+/// The first line of `warren why` that may explain a problem, such as how the last task exited.
 fn first_wait(snapshot: &Snapshot, name: &str) -> Option<String> {
     let service = lookup::service(&snapshot.state, name).ok()?;
-    let wait = snapshot.sources().waits(&service).into_iter().next()?;
+    let report = snapshot.published.as_ref()?.report.services.get(&service.id)?;
+    let position = report.waits.iter().position(|wait| !is_probation(&wait.reason))?;
+    let wait = snapshot.sources().waits(&service).into_iter().nth(position)?;
     let mut cause = format!("{}: {}", wait.subject, wait.reason);
 
     // Its output may have secrets, so it stays out of messages.
@@ -104,6 +107,11 @@ fn first_wait(snapshot: &Snapshot, name: &str) -> Option<String> {
         cause += &format!("; see `warren service logs {name}`");
     }
     Some(cause)
+}
+
+/// Every recent release waits out its probation. Calling that the cause of an outage would blame the release.
+fn is_probation(reason: &WaitReason) -> bool {
+    matches!(reason, WaitReason::Rollout(RolloutWait::Probation { .. }))
 }
 
 /// The problems that are worth a message. `open` has those that were announced, and `cause` explains a service's.
