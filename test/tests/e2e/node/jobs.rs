@@ -26,6 +26,26 @@ async fn last_is(node: &Node, name: &str, status: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+async fn failure_of_a_replaced_version_only_stays_listed_with_a_schedule() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    create_job(&node, "migrate", &[], "exit 1").await?;
+    create_job(&node, "yearly", &["--schedule=0 0 1 1 *"], "exit 1").await?;
+
+    for name in ["migrate", "yearly"] {
+        node.command(&["job", "run", name]).await?;
+        last_is(&node, name, "failed").await?;
+        let listed = node.command(&["status", "--check"]).await?.out;
+        ensure!(listed.contains(name), "{listed}");
+
+        node.ok(&["service", "update", name, "--env=VERSION=2"]).await?;
+    }
+
+    let listed = node.command(&["status", "--check"]).await?.out;
+    ensure!(listed.contains("yearly") && !listed.contains("migrate"), "{listed}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn exit_codes_output_retries_and_timeouts() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let script = "echo run $WARREN_RUN; echo oops >&2; [ $WARREN_RUN = 3 ] || exit 7";
