@@ -70,6 +70,9 @@ pub(crate) struct ScalingInput {
     is_blind: bool,
 }
 
+/// The problem that a node reports while it has no space left.
+pub const DISK_FULL: &str = "its disk has no space left, so tasks can't write or start there";
+
 /// What the leader has heard from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeObserved {
@@ -81,7 +84,7 @@ pub struct NodeObserved {
     pub acks: TrafficAcks,
     /// The draining tasks that no client of this node uses any longer.
     pub drained: OrdSet<TaskId>,
-    /// The problems that it reports, for display only.
+    /// The problems that it reports. All but [`DISK_FULL`] are for display only.
     pub problems: Vec<String>,
     /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be running.
     pub runtime_down: bool,
@@ -99,6 +102,12 @@ pub struct NodeObserved {
     pub ingress: bool,
     /// The certificates of routes that it serves, identified by their digest.
     pub certificates: Vec<u8>,
+}
+
+impl NodeObserved {
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.problems.iter().any(|problem| problem == DISK_FULL)
+    }
 }
 
 /// The resources that a task, a service or a machine actually uses. A value is absent until it has been measured.

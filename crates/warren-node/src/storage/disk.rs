@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use warren_core::observed::DISK_FULL;
 
 /// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes five minutes before it is full.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -15,6 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FREE_BYTES_MIN: u64 = 3 * 1024 * 1024 * 1024;
 /// On a small disk, this fraction (one in N) is enough free space.
 const FREE_PART_MIN: u64 = 10;
+/// With less than this, a disk counts as full. Writes fail before the last block is gone, and free a few as they do.
+const FULL_BELOW_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Reports on `problems` while free space at `path` is low, until `shutdown`.
 pub(crate) async fn watch(
@@ -49,7 +52,17 @@ pub(crate) async fn space(path: &Path) -> Option<Space> {
 }
 
 async fn check(path: &Path) -> Problems {
-    space(path).await.and_then(|space| problem(path, space.free, space.total)).into_iter().collect()
+    space(path).await.map(|space| problems(path, &space)).unwrap_or_default()
+}
+
+/// A full disk is a second problem, so that it gets a notification even if the warning has been open for weeks.
+fn problems(path: &Path, space: &Space) -> Problems {
+    let Some(warning) = problem(path, space.free, space.total) else { return Problems::new() };
+    if space.free < FULL_BELOW_BYTES {
+        Problems::from([warning, DISK_FULL.to_owned()])
+    } else {
+        Problems::from([warning])
+    }
 }
 
 pub(crate) fn problem(path: &Path, free: u64, total: u64) -> Option<String> {
@@ -79,5 +92,15 @@ mod tests {
             assert!(told.contains("/var/lib/warren is nearly full"), "{told}");
         }
         assert_eq!(check(Path::new("/nowhere/at/all")).await, Problems::new(), "not known");
+    }
+
+    #[test]
+    fn full_disk_adds_to_the_warning() {
+        let with_free = |free| problems(Path::new("/data"), &Space { free, total: 100 * GIB });
+        let low = with_free(GIB);
+        let full = with_free(4_096);
+
+        assert!(low.is_subset(&full));
+        assert_eq!(full.difference(&low).collect::<Vec<_>>(), [DISK_FULL]);
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Session {
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) since: TermStart,
-    observer: Observer,
+    pub(super) observer: Observer,
     /// How often the reports have changed, apart from heartbeats.
     pub(super) changes: u64,
     /// Whether the leader has enough reports to send traffic views.

@@ -271,6 +271,16 @@ impl Cluster {
         self.world.set_behaviour(revision, how);
     }
 
+    /// Tells the current leader that every node has these problems, and no others. Their tasks aren't affected.
+    pub fn report_node_problems(&mut self, problems: &[String]) {
+        for manager in &mut self.managers {
+            let Some((state, leader)) = manager.leading() else { continue };
+            for node in state.nodes() {
+                leader.observer.record_problems(node.id, problems.to_vec(), false);
+            }
+        }
+    }
+
     /// Terminates the task's container, as if it had exited on its own.
     pub fn kill(&mut self, task: TaskId) {
         self.world.kill(task);

@@ -8,6 +8,7 @@ use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::service::{Actor, Service};
+use warren_core::observed::DISK_FULL;
 use warren_sim::{Behaviour, Cluster, Fault};
 
 const RATES: [f64; 4] = [0.0, 0.1, 1.0, 20.0];
@@ -277,6 +278,23 @@ fn lost_node_is_not_blamed_on_the_release() {
         app.cluster.advance(secs(120));
         app.cluster.heal_nodes();
         app.stays();
+    }
+}
+
+#[test]
+fn full_disk_excuses_crashes_but_other_problems_of_a_node_do_not() {
+    for (problem, is_excused) in [(DISK_FULL, true), ("the disk is nearly full", false)] {
+        let mut app = App::new(&[web(), worker()], 1.0, 1);
+        app.release(2);
+
+        app.cluster.report_node_problems(&[problem.to_owned()]);
+        app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
+        app.cluster.advance(secs(200));
+        app.cluster.report_node_problems(&[]);
+        app.cluster.set_behaviour(V2, Behaviour::Healthy);
+
+        app.cluster.advance(secs(600));
+        assert_eq!(finish(&mut app.cluster) == Outcome::Succeeded, is_excused, "{}", app.story());
     }
 }
 

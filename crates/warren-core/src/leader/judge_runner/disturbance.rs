@@ -1,4 +1,4 @@
-//! Keeps a dead node or a database that's down from being blamed on a recent release.
+//! Keeps a dead node, a full disk or a database that's down from being blamed on a recent release.
 
 use crate::leader_view::LeaderView;
 use crate::lease::is_suspect;
@@ -64,9 +64,10 @@ fn is_disturbed(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> b
     false
 }
 
+/// A full disk counts even if the release has filled it, because the old version couldn't start there either.
 fn has_node_trouble(view: LeaderView<'_>, task: &Task) -> bool {
     let node = view.observed.nodes.get(&task.node);
-    node.is_none_or(|node| !node.connected || node.runtime_down)
+    node.is_none_or(|node| !node.connected || node.runtime_down || node.has_full_disk())
         || is_suspect(view, task.node)
         || view.observed.tasks.get(&task.id).is_some_and(|heard| heard.unseen)
 }

@@ -51,7 +51,7 @@ impl Probation {
         let ends_before_recovery =
             rollout.probation_until().is_some_and(|until| until <= view.now.after(recovery));
         if is_disturbed && ends_before_recovery {
-            let why = "a node or a service that it needs is down".to_owned();
+            let why = "a node or a service that it needs is down, or out of disk space".to_owned();
             return standing.max(Standing::Doubtful(why));
         }
         if view.now < counts_from {
