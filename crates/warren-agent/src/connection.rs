@@ -82,7 +82,7 @@ struct Candidate {
 
 #[derive(Debug, thiserror::Error)]
 enum ConnectionError {
-    #[error("{error}: {}", cause(error))]
+    #[error("{}", with_root_cause(error))]
     Connect { error: DialError },
     #[error("{}", .0.message())]
     Refused(Status),
@@ -98,9 +98,12 @@ enum ConnectionError {
     AgentGone,
 }
 
-fn cause(error: &dyn std::error::Error) -> String {
+fn with_root_cause(error: &dyn std::error::Error) -> String {
     let deepest = std::iter::successors(error.source(), |cause| cause.source()).last();
-    deepest.map(ToString::to_string).unwrap_or_default()
+    match deepest {
+        Some(cause) => format!("{error}: {cause}"),
+        None => error.to_string(),
+    }
 }
 
 impl Connection {
