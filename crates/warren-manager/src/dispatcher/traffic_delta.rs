@@ -45,7 +45,9 @@ impl EncodedView {
                 Arc::new(traffic::encode(traffic::confirm(&self.view, self.digest())))
             }
             None => {
-                let write = || Arc::new(traffic::encode(traffic::full(&self.view, self.digest())));
+                let write = || {
+                    Arc::new(traffic::encode_compressed(traffic::full(&self.view, self.digest())))
+                };
                 Arc::clone(self.full.get_or_init(write))
             }
             Some(sent) => self.delta_from(sent),
@@ -63,7 +65,7 @@ impl EncodedView {
             return Arc::clone(messages);
         }
         let changes = traffic::changes(sent, &self.view, self.digest());
-        let messages = Arc::new(changes.map(traffic::encode).unwrap_or_default());
+        let messages = Arc::new(changes.map(traffic::encode_compressed).unwrap_or_default());
         if deltas.len() < DELTAS_CACHED {
             deltas.push((Arc::clone(sent), Arc::clone(&messages)));
         }
@@ -136,6 +138,13 @@ mod tests {
         assert!(size < 300, "only what differs is sent: {size} bytes");
         assert_eq!(&taken(held, second.from(Some(&old), &[])), &*new);
         assert_eq!(second.from(Some(&new), &[]).count(), 0, "an up-to-date node gets nothing");
+    }
+
+    #[test]
+    fn evenly_placed_tasks_take_less_than_a_byte_each() {
+        let encoded = EncodedView::new(view(1, (1..=10_000).map(|task| (task, true))));
+        let size: usize = encoded.from(None, &[]).map(|part| part.len()).sum();
+        assert!(size < 10_000, "{size} bytes");
     }
 
     #[test]

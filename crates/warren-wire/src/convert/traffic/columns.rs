@@ -10,13 +10,21 @@ use warren_core::traffic::Endpoint;
 /// Converts endpoints to columns. The endpoints must be ordered by task ID, as in a view.
 pub(super) fn render<'a>(endpoints: impl IntoIterator<Item = &'a Endpoint>) -> internal::Endpoints {
     let mut columns = internal::Endpoints::default();
-    let mut last = 0;
+    let mut last_task = 0;
+    let mut last_node = 0;
+    let mut last_address = 0;
     for endpoint in endpoints {
-        columns.task_steps.push(step(&mut last, endpoint.task));
+        let node = endpoint.node.0;
+        let address = endpoint.address.to_bits();
+
+        columns.task_steps.push(step(&mut last_task, endpoint.task));
         columns.revisions.push(endpoint.revision.0);
-        columns.nodes.push(endpoint.node.0);
-        columns.addresses.push(endpoint.address.to_bits());
+        columns.node_steps.push(node.wrapping_sub(last_node).cast_signed());
+        columns.address_steps.push(address.wrapping_sub(last_address).cast_signed());
         columns.ready.push(endpoint.ready);
+
+        last_node = node;
+        last_address = address;
     }
     columns
 }
@@ -29,8 +37,8 @@ pub(super) fn parse(columns: internal::Endpoints) -> Result<Vec<Endpoint>, Field
     let tasks = tasks("endpoints.task_steps", &columns.task_steps)?;
     let lengths = [
         columns.revisions.len(),
-        columns.nodes.len(),
-        columns.addresses.len(),
+        columns.node_steps.len(),
+        columns.address_steps.len(),
         columns.ready.len(),
     ];
     if lengths.iter().any(|length| *length != tasks.len()) {
@@ -38,14 +46,21 @@ pub(super) fn parse(columns: internal::Endpoints) -> Result<Vec<Endpoint>, Field
         return Err(FieldError::new("endpoints", problem));
     }
 
-    let endpoints = tasks.into_iter().enumerate().map(|(row, task)| Endpoint {
-        task,
-        revision: RevisionNumber(columns.revisions[row]),
-        node: NodeId(columns.nodes[row]),
-        address: Ipv4Addr::from_bits(columns.addresses[row]),
-        ready: columns.ready[row],
-    });
-    Ok(endpoints.collect())
+    let mut endpoints = Vec::with_capacity(tasks.len());
+    let mut node = 0_u64;
+    let mut address = 0_u32;
+    for (row, task) in tasks.into_iter().enumerate() {
+        node = node.wrapping_add_signed(columns.node_steps[row]);
+        address = address.wrapping_add_signed(columns.address_steps[row]);
+        endpoints.push(Endpoint {
+            task,
+            revision: RevisionNumber(columns.revisions[row]),
+            node: NodeId(node),
+            address: Ipv4Addr::from_bits(address),
+            ready: columns.ready[row],
+        });
+    }
+    Ok(endpoints)
 }
 
 /// The number of endpoints.
@@ -60,12 +75,17 @@ pub(super) fn split(mut columns: internal::Endpoints, max: usize) -> Vec<interna
         let mut rest = internal::Endpoints {
             task_steps: columns.task_steps.split_off(max),
             revisions: columns.revisions.split_off(max),
-            nodes: columns.nodes.split_off(max),
-            addresses: columns.addresses.split_off(max),
+            node_steps: columns.node_steps.split_off(max),
+            address_steps: columns.address_steps.split_off(max),
             ready: columns.ready.split_off(max),
         };
-        // Each part starts with an absolute task ID, not a delta.
-        rest.task_steps[0] += columns.task_steps.iter().sum::<u64>();
+
+        // Each part starts with absolute values, not deltas.
+        for row in 0..max {
+            rest.task_steps[0] += columns.task_steps[row];
+            rest.node_steps[0] = rest.node_steps[0].wrapping_add(columns.node_steps[row]);
+            rest.address_steps[0] = rest.address_steps[0].wrapping_add(columns.address_steps[row]);
+        }
         parts.push(std::mem::replace(&mut columns, rest));
     }
     parts.push(columns);
@@ -136,8 +156,8 @@ mod tests {
             ready in prop::collection::vec(any::<bool>(), 0..4),
         ) {
             let columns = internal::Endpoints {
-                nodes: vec![1; revisions.len()],
-                addresses: vec![1; revisions.len()],
+                node_steps: vec![1; revisions.len()],
+                address_steps: vec![1; revisions.len()],
                 task_steps,
                 revisions,
                 ready,

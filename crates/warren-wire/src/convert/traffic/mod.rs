@@ -1,10 +1,12 @@
 //! The messages of the traffic view, in full or as changes.
 
 mod columns;
+mod compression;
 
 pub use columns::{steps, tasks};
 
 use super::{each, node, optional, port, text};
+use crate::channel::SESSION_BYTES_MAX;
 use crate::internal;
 use crate::v1;
 use prost::Message as _;
@@ -19,11 +21,13 @@ use warren_core::traffic::{
 };
 use warren_core::units::Weight;
 
-/// The maximum number of endpoints or hosts in one message, about 40 KiB, so that a slow node has only one message
-/// queued rather than a view of thousands of tasks.
+/// The maximum number of endpoints in one message, about 40 KiB before compression. A connection keeps a buffer as
+/// large as its largest message, and the leader has one connection for each node.
 const ITEMS_PER_MESSAGE: usize = 4_000;
 /// How many endpoints take as much space as one published port or route.
 const ITEMS_PER_PORT: usize = 10;
+/// How many endpoints take as much space as one host.
+const ITEMS_PER_HOST: usize = 8;
 
 /// The message with the full view, whose digest is `digest`.
 #[must_use]
@@ -49,7 +53,23 @@ pub fn confirm(view: &TrafficView, digest: [u8; 32]) -> internal::Traffic {
 
 /// Splits `traffic` into messages and encodes them.
 #[must_use]
-pub fn encode(mut traffic: internal::Traffic) -> Vec<Vec<u8>> {
+pub fn encode(traffic: internal::Traffic) -> Vec<Vec<u8>> {
+    into_parts(traffic).iter().map(internal::Traffic::encode_to_vec).collect()
+}
+
+/// Like [`encode`], but compresses large messages, which pays off if they cross the network.
+#[must_use]
+pub fn encode_compressed(traffic: internal::Traffic) -> Vec<Vec<u8>> {
+    let mut messages = Vec::new();
+    for mut part in into_parts(traffic) {
+        compression::compress(&mut part);
+        messages.push(part.encode_to_vec());
+    }
+    messages
+}
+
+/// Splits a message, and marks which part is the last.
+fn into_parts(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
     let digest = std::mem::take(&mut traffic.digest);
     let mut parts = split(traffic);
     let last = parts.len().saturating_sub(1);
@@ -57,15 +77,18 @@ pub fn encode(mut traffic: internal::Traffic) -> Vec<Vec<u8>> {
         part.more = at < last;
     }
     parts[last].digest = digest;
-    parts.iter().map(internal::Traffic::encode_to_vec).collect()
+    parts
 }
 
-/// Decodes one of the messages from [`encode`].
+/// Decodes one of the messages from [`encode`] or [`encode_compressed`].
 ///
 /// # Errors
 /// The bytes are not such a message.
 pub fn decode(bytes: &[u8]) -> Result<internal::Traffic, FieldError> {
-    internal::Traffic::decode(bytes).map_err(|error| FieldError::new("traffic", error.to_string()))
+    let mut message = internal::Traffic::decode(bytes)
+        .map_err(|error| FieldError::new("traffic", error.to_string()))?;
+    compression::decompress(&mut message, SESSION_BYTES_MAX)?;
+    Ok(message)
 }
 
 /// Splits a message into messages of limited size, which must be merged in this order.
@@ -94,11 +117,11 @@ fn split(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
     }
 
     for host in hosts {
-        if items_left == 0 {
+        if items_left < ITEMS_PER_HOST {
             parts.push(std::mem::replace(&mut part, empty_part.clone()));
             items_left = ITEMS_PER_MESSAGE;
         }
-        items_left -= 1;
+        items_left -= ITEMS_PER_HOST;
         part.hosts.push(host);
     }
 
