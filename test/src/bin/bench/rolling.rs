@@ -104,8 +104,10 @@ async fn warren(
     version: &'static str,
     parallelism: u32,
 ) -> anyhow::Result<(f64, f64)> {
-    // As with Swarm, a task counts as soon as it is healthy, and parallelism is the only limit.
+    // As with Swarm, a task counts as soon as it is healthy, and parallelism is the only limit. With the analysis on,
+    // the first new task would be tried alone for 20s.
     let config = Settings {
+        analysis: Some("off".to_owned()),
         parallelism: Some(parallelism),
         max_surge: Some(parallelism),
         min_ready_ms: Some(0),
