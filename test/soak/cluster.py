@@ -1,8 +1,10 @@
 """The cluster as its owner sets it up from a laptop."""
 
+import datetime
 import itertools
 import json
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -21,6 +23,8 @@ LogLevel ERROR
 PORTS = "3000,8000,8080"
 # Nodes renew their certificates as often in the soak as they usually do in a year.
 CERTIFICATE_LIFE = "15m"
+REDIS = ("service", "exec", "queue-redis", "--", "redis-cli")
+ELECTED = re.compile(r"^(\S+) .*leadership changed.* to=Leader", re.MULTILINE)
 
 
 class Cluster:
@@ -84,6 +88,16 @@ class Cluster:
         """The messages of `warren volume ls`."""
         return json.loads(self.attempt("volume", "ls", "--output=json", is_logged=False).stdout)
 
+    def redis_has_marker(self):
+        """The shop keeps its orders in SQLite, so they wouldn't show that Redis has come back empty."""
+        return self.warren(*REDIS, "get", "marker").strip() == "kept"
+
+    def last_election(self):
+        """When a server last logged that it has become the leader."""
+        logs = [path.read_text(errors="replace") for path in self.servers.glob("*.logs/warren.log")]
+        latest = max(stamp for log in logs for stamp in ELECTED.findall(log))
+        return datetime.datetime.fromisoformat(latest).timestamp()
+
     def add_server(self):
         """Rents a server, makes it a manager, and sends visitors there."""
         machine = Machine(next(self.numbers), self.servers, self.template, self.group)
@@ -114,6 +128,7 @@ class Cluster:
             route = [f"--route=web={HTTPS_HOST},tls=auto"] if HTTPS_HOST in ORIGINS[app.name] else []
             self.warren("deploy", *route, app=app)
             app.site.install()
+        self.warren(*REDIS, "set", "marker", "kept")
 
         self.warren("backup", "setup", internet.BUCKET, f"--env-file={self.internet.bucket_credentials}")
         self.warren("notify", "add", "json", internet.WEBHOOK)

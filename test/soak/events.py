@@ -8,12 +8,16 @@ import time
 from apps import HTTPS_HOST
 from case import RELEASES
 from machines import isolated
+from observer import FULL_DISK, MESSAGE_SECONDS_MAX
 from server import wait_until
 
 # The trial's releases that can follow each other in any order, and its bad ones that Warren is known to stop.
 HEALTHY = "h01 h02 h03 h04 h05 h08 h10 h13 h16 h19 h20".split()
 BAD = "b01 b02 b03 b04 b05 b06 b07 b08 b09 b10 b14 b16 b18".split()
+# Those that are refused before anything changes, with words of the refusal.
+REFUSED = {"b08": "gitea/gitea", "b09": "listen", "b10": "needs a confirmation"}
 EXIT_ROLLED_BACK = 6
+NODE_DOWN = "The node is down"
 PROBATION_SECONDS = 300
 # How long a fault goes on after Warren has told of it, so that the apps' own outages are long enough to be checked.
 LINGER_SECONDS = (0, 45)
@@ -76,11 +80,14 @@ def bad_deploy(soak, random):
     app, release = choose_release(soak, random, BAD)
     app.check_out(app.release, release)
     start = time.time()
-    code = soak.cluster.attempt("deploy", app=app).returncode
+    done = soak.cluster.attempt("deploy", app=app)
+    error = done.stderr.partition("error: ")[2]
 
-    # Other exit codes mean that it was refused, and then nothing has happened.
-    if code in (0, EXIT_ROLLED_BACK):
+    if done.returncode in (0, EXIT_ROLLED_BACK):
         wait_until("a message about the bad release", PROBATION_SECONDS, lambda: soak.cluster.inbox.since(start, "event"))
+    elif release not in REFUSED or REFUSED[release] not in error:
+        soak.report(f"the deploy exited with {done.returncode}: {done.stderr[-500:]}")
+
     wait_until("the bad release is gone", 120, lambda: RELEASES[release]["sign"] not in app.description())
 
 
@@ -143,7 +150,7 @@ def flush_nftables(soak, random):
     """Debian's nftables.service does this. Warren repairs its own rules, but can only ask for Docker's."""
     machine = choose_machine(soak, random, spare_veteran=False)
     machine.run("nft flush ruleset && ufw disable && ufw --force enable")
-    soak.observer.expect_alarm(machine.name)
+    soak.observer.expect_alarm(machine.name, "firewall rules are gone")
     machine.run("systemctl restart docker")
 
 
@@ -152,7 +159,7 @@ def restart_docker(soak, random):
     choose_machine(soak, random, spare_veteran=False).run("systemctl restart docker")
 
 
-@event(Impact.BRIEF)
+@event(Impact.UNNOTICED)
 def kill_warren(soak, random):
     choose_machine(soak, random).run("systemctl kill --kill-whom=main --signal=KILL warren")
     time.sleep(15)
@@ -170,8 +177,9 @@ def reboot(soak, random):
 def power_cut(soak, random):
     machine = choose_machine(soak, random)
     machine.cut_power()
-    soak.observer.expect_alarm(machine.name)
-    time.sleep(random.uniform(*LINGER_SECONDS))
+    soak.observer.expect_alarm(machine.name, NODE_DOWN)
+    # By then, a message must have named the apps that it took down too.
+    time.sleep(MESSAGE_SECONDS_MAX)
     machine.boot()
 
 
@@ -179,7 +187,7 @@ def power_cut(soak, random):
 def partition(soak, random):
     machine = choose_machine(soak, random, spare_veteran=False)
     with isolated(machine):
-        soak.observer.expect_alarm(machine.name)
+        soak.observer.expect_alarm(machine.name, NODE_DOWN)
         time.sleep(random.uniform(*LINGER_SECONDS))
 
 
@@ -188,7 +196,7 @@ def fill_disk(soak, random):
     machine = choose_machine(soak, random)
     # fallocate keeps what it got before it failed, and dd takes the last blocks.
     machine.attempt("fallocate --length 1T /var/lib/docker/filler; dd if=/dev/zero of=/var/lib/docker/filler.rest")
-    soak.observer.expect_alarm(machine.name)
+    soak.observer.expect_alarm(machine.name, FULL_DISK)
     time.sleep(random.uniform(*LINGER_SECONDS))
     machine.run("rm -f /var/lib/docker/filler /var/lib/docker/filler.rest")
 
@@ -218,7 +226,7 @@ def lose_server(soak, random):
 
     lost.cut_power()
     lost.disk_image.unlink()
-    soak.observer.expect_alarm(lost.name)
+    soak.observer.expect_alarm(lost.name, NODE_DOWN)
     for app in affected:
         app.abandoned.update(app.visitors.acknowledged[saved[app]:])
 

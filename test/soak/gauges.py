@@ -7,8 +7,8 @@ import statistics
 # does when tasks or the leadership move there.
 Gauge = collections.namedtuple("Gauge", "script slack")
 
-# The node and its data plane.
-PROCESSES = 'main=$(systemctl show --value --property MainPID warren); for pid in $main $(pgrep --parent "$main")'
+# The node and its data plane. The node's other children, such as nft, may exit before they're read.
+PROCESSES = "for pid in $(systemctl show --value --property MainPID warren) $(pgrep --full '^warren __data-plane')"
 
 # These start afresh with a server, so they're read on the one that's never restarted.
 OF_VETERAN = {
@@ -19,16 +19,20 @@ OF_VETERAN = {
 }
 # These move with the tasks, so they're added up over all servers.
 OF_CLUSTER = {
-    "firewall rules": Gauge("{ nft --terse list ruleset; iptables-save; } 2>/dev/null | wc --lines", 30),
+    "firewall rules": Gauge("{ nft --terse list ruleset; iptables-save; } | wc --lines", 30),
     "containers": Gauge("docker ps --all --quiet | wc --lines", 6),
     "images": Gauge("docker images --quiet | wc --lines", 6),
     "Docker volumes": Gauge("docker volume ls --quiet | wc --lines", 8),
     "Docker without volumes (MiB)": Gauge(
-        "cd /var/lib/docker; du --summarize --one-file-system --block-size 1M --exclude ./volumes . 2>/dev/null | cut -f 1",
-        400),
+        "cd /var/lib/docker; du --summarize --one-file-system --block-size 1M --exclude ./volumes . | cut -f 1", 400),
 }
 # With fewer readings, a third is too short for a median.
 READINGS_MIN = 12
+
+
+def measure(machine, gauge):
+    """Ignores warnings, such as those about a file that vanished meanwhile."""
+    return int(machine.run(f"exec 2>/dev/null; {gauge.script}"))
 
 
 class Gauges:
@@ -41,9 +45,9 @@ class Gauges:
 
     def read(self):
         for name, gauge in OF_VETERAN.items():
-            self.readings[name].append(int(self.veteran.run(gauge.script)))
+            self.readings[name].append(measure(self.veteran, gauge))
         for name, gauge in OF_CLUSTER.items():
-            self.readings[name].append(sum(int(machine.run(gauge.script)) for machine in self.cluster.machines))
+            self.readings[name].append(sum(measure(machine, gauge) for machine in self.cluster.machines))
         self.cluster.log("gauges", ", ".join(f"{name} {values[-1]}" for name, values in self.readings.items()))
 
     def thirds(self):

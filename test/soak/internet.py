@@ -116,12 +116,21 @@ class Inbox:
         """The messages of these kinds that have arrived since then."""
         return [message for message in self.messages if message["received"] >= start and message["kind"] in kinds]
 
-    def count(self, kind, subject, until=float("inf")):
-        """How many problems of a subject the messages of this kind have named, up to that time."""
-        messages = [message for message in self.since(0, kind) if message["received"] <= until]
-        return sum(problem["subject"] == subject for message in messages for problem in message["problems"])
+    def open_problems(self, at=float("inf")):
+        """What someone who reads all messages takes to be broken at that time, as (subject, text)."""
+        problems = []
+        for message in self.since(0, "problem", "cleared"):
+            if message["received"] > at:
+                break
+            for problem in message["problems"]:
+                named = (problem["subject"], problem["text"])
+                if message["kind"] == "problem":
+                    problems.append(named)
+                else:
+                    problems.remove(named)
+        return problems
 
-    def open_subjects(self, at=float("inf")):
-        """What someone who reads all messages takes to be broken, at that time."""
-        named = {problem["subject"] for message in self.since(0, "problem") for problem in message["problems"]}
-        return {subject for subject in named if self.count("problem", subject, at) > self.count("cleared", subject, at)}
+    def times_announced(self, subject, words):
+        """How many problems of a subject had these words."""
+        problems = [problem for message in self.since(0, "problem") for problem in message["problems"]]
+        return sum(problem["subject"] == subject and words in problem["text"] for problem in problems)

@@ -17,14 +17,16 @@ MESSAGE_SECONDS_MAX = 180
 # After its first, second, third and any later message, a problem must be gone for this long to clear. See
 # docs/guides/notifications.md.
 CLEAR_SECONDS = (60, 300, 1500, 3600)
-# A new leader starts those timers again.
-CLEAR_SLACK_SECONDS = 120
+CLEAR_SLACK_SECONDS = 60
 HEARTBEAT_SECONDS_MAX = 180
 # How `status --check` tells of a version that has failed its probation. That stays listed for an hour, but is no
 # fault of the version that runs.
 ROLLED_BACK = re.compile(r"v\d+ failed: ")
+# How it casts doubt on a version that stays. That's listed for an hour too.
+DOUBTED = re.compile(r"v\d+ stays, because|since the release of")
+FULL_DISK = "is nearly full"
 
-# One run of `status --check`. `problems` maps subjects to texts, and is None if the command gave no list.
+# One run of `status --check`. `problems` has a (subject, text) for each, and is None if the command gave no list.
 Status = collections.namedtuple("Status", "time problems")
 
 
@@ -49,7 +51,9 @@ class Observer:
         self.inbox = cluster.inbox
         self.report = report
         self.statuses = []
+        # What has been reported, so that it isn't reported again.
         self.overdue = set()
+        self.doubts = set()
         threading.Thread(target=self.poll, daemon=True).start()
 
     def poll(self):
@@ -61,27 +65,44 @@ class Observer:
                 listed = json.loads(done.stdout)
                 if bool(listed) != bool(done.returncode):
                     self.report(f"`status --check` exited with {done.returncode} and listed {listed}")
-                problems = {item["subject"]: item["text"] for item in listed if not ROLLED_BACK.match(item["text"])}
+                problems = self.current_problems(listed)
 
             if not self.statuses or problems != self.statuses[-1].problems:
-                self.cluster.log("status", done.stderr if problems is None else json.dumps(problems, indent=2))
+                self.cluster.log("status", done.stderr if problems is None else "".join(f"\n  {item}" for item in problems))
             self.statuses.append(Status(start, problems))
             time.sleep(POLL_SECONDS)
+
+    def current_problems(self, listed):
+        """Leaves out the alerts about past releases. Only healthy ones stay, so doubting one is a false alarm."""
+        problems = []
+        for item in listed:
+            problem = (item["subject"], item["text"])
+            if DOUBTED.match(item["text"]):
+                if problem not in self.doubts:
+                    self.report(f"a healthy release is blamed: {problem}")
+                self.doubts.add(problem)
+            elif not ROLLED_BACK.match(item["text"]):
+                problems.append(problem)
+        return problems
+
+    def listed_between(self, start, end=float("inf")):
+        """Every problem that `status --check` listed in that time."""
+        return {problem for status in self.statuses_between(start, end) for problem in status.problems or []}
 
     def statuses_between(self, start, end=float("inf")):
         return [status for status in self.statuses if start <= status.time <= end]
 
-    def expect_alarm(self, subject):
-        """Waits until both `status --check` and a message name something that's broken now."""
+    def expect_alarm(self, subject, words):
+        """Waits until both `status --check` and a message name something that's broken now, with these words."""
         start = time.time()
         while True:
-            is_listed = any(subject in (status.problems or {}) for status in self.statuses_between(start))
-            is_announced = subject in self.inbox.open_subjects()
+            is_listed = mentions(self.listed_between(start), subject, words)
+            is_announced = mentions(self.inbox.open_problems(), subject, words)
             if is_listed and is_announced:
                 return
             if time.time() > start + MESSAGE_SECONDS_MAX:
                 silent = "no message says so" if is_listed else "status doesn't list it"
-                self.report(f"{subject} is broken, but {silent}")
+                self.report(f"'{words}' is true of {subject}, but {silent}")
                 return
             time.sleep(1)
 
@@ -95,7 +116,7 @@ class Observer:
                 time.sleep(2)
 
         recovered = time.time()
-        while not any(status.problems == {} for status in self.statuses_between(recovered)):
+        while not any(status.problems == [] for status in self.statuses_between(recovered)):
             if time.time() > recovered + RECOVERY_SECONDS_MAX:
                 raise RuntimeError(f"the apps work, but status still lists {self.statuses[-1].problems}")
             time.sleep(1)
@@ -106,6 +127,9 @@ class Observer:
             if lost := app.lost_writes():
                 self.report(f"{app.name} has lost {len(lost)} acknowledged writes, from {lost[0]} to {lost[-1]}")
                 app.abandoned.update(lost)
+
+        if not self.cluster.redis_has_marker():
+            self.report("Redis has lost its data")
 
     def check_releases(self):
         """An accident during a probation mustn't undo a healthy release."""
@@ -119,12 +143,14 @@ class Observer:
     def check_outages(self, since):
         """Warren must have told of every long outage, while it lasted."""
         for app in self.cluster.apps.values():
-            requests = [request for request in app.visitors.requests if request[0] >= since]
-            for start, end in outages(requests):
-                listed = {subject for status in self.statuses_between(start, end) for subject in status.problems or {}}
-                if end - start > STATUS_SECONDS_MAX and not names_app(listed, app):
+            # Pages say less than writes, because static files still load while a database is down.
+            writes = [write for write in app.visitors.writes if write[0] >= since]
+            for start, end in outages(writes):
+                self.cluster.log("soak", f"  {app.name} refused all writes for {end - start:.0f}s")
+                listed = self.listed_between(start, end)
+                if end - start > STATUS_SECONDS_MAX and not explains_outage(listed, app):
                     self.report(f"{app.name} was down for {end - start:.0f}s, and status only listed {listed}")
-                if end - start > MESSAGE_SECONDS_MAX and not names_app(self.inbox.open_subjects(end), app):
+                if end - start > MESSAGE_SECONDS_MAX and not explains_outage(self.inbox.open_problems(end), app):
                     self.report(f"{app.name} was down for {end - start:.0f}s without a message")
 
         # No event takes more than one of the three managers.
@@ -135,18 +161,26 @@ class Observer:
 
     def check_messages(self):
         """Whatever works again must have been cleared in time, and the heartbeat must go on."""
-        for subject in self.inbox.open_subjects() - self.overdue:
-            relapses = self.inbox.count("problem", subject) - 1
+        for subject, text in set(self.inbox.open_problems()) - self.overdue:
+            # Each of a node's problems has its own history. The wording of a service's changes from time to time.
+            words = text if text.startswith("The node") else ""
+            relapses = self.inbox.times_announced(subject, words) - 1
             due = CLEAR_SECONDS[min(relapses, len(CLEAR_SECONDS) - 1)] + CLEAR_SLACK_SECONDS
-            recent = self.statuses_between(time.time() - due)
-            if all(status.problems is not None and subject not in status.problems for status in recent):
-                self.report(f"{subject} has been fine for {due}s, but no message says so")
-                self.overdue.add(subject)
+
+            # A new leader starts those timers again.
+            since = time.time() - due
+            if self.cluster.last_election() < since and not mentions(self.listed_between(since), subject):
+                self.report(f"{subject} has been fine for {due}s, but no message clears this: {text}")
+                self.overdue.add((subject, text))
 
         if time.time() > self.inbox.last_heartbeat + HEARTBEAT_SECONDS_MAX:
             self.report("the heartbeat has stopped")
 
 
-def names_app(subjects, app):
-    """Whether one of the subjects is a service of the app."""
-    return any(subject.startswith(f"{app.name}-") for subject in subjects)
+def mentions(problems, subject, words=""):
+    return any(named == subject and words in text for named, text in problems)
+
+
+def explains_outage(problems, app):
+    """Whether one of the problems is about a service of the app, or about a full disk."""
+    return any(subject.startswith(f"{app.name}-") or FULL_DISK in text for subject, text in problems)

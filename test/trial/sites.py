@@ -147,6 +147,7 @@ class Visitors:
         self.random = random.Random(seed)
         self.acknowledged = []
         self.requests = []
+        self.writes = []
         self.over = threading.Event()
         self.threads = [threading.Thread(target=self.arrive)]
 
@@ -178,6 +179,8 @@ class Visitors:
             right, status = self.site.write(target) if kind == "write" else self.site.read(target)
             self.requests.append((start, right))
 
-        if right and kind == "write":
-            self.acknowledged.append(target)
+        if kind == "write":
+            self.writes.append((start, right))
+            if right:
+                self.acknowledged.append(target)
         self.log("visitors", f"{'ok' if right else 'FAILED'} {kind} {target} {status} {time.time() - start:.2f}s")
