@@ -141,6 +141,22 @@ fn runs_out_within_a_commit(kind: &StoreKind) {
     db.commit(vec![Op::Put(durable, record)]).expect("there is space again");
 }
 
+/// A follower can't refuse entries, and stops if it can't write them.
+#[test]
+fn redb_keeps_appending_after_another_program_has_filled_the_disk() {
+    let Some(disk) = small_disk("a log on a full disk", 64) else { return };
+    let db = open_engine(&StoreKind::Redb, &disk.0.path().join("log")).expect("opens");
+    let append = |index| db.commit(vec![Op::Put(index, vec![7; 1_000])]).expect("has room");
+
+    // A purge shrinks the file, which frees the blocks beyond its end.
+    (0..3_000).for_each(append);
+    db.commit(vec![Op::PurgeTo(2_999)]).expect("purges");
+    (3_000..3_020).for_each(append);
+
+    fill(&disk.0.path().join("ballast"));
+    (3_020..5_000).for_each(append);
+}
+
 #[test]
 fn redb_keeps_what_was_durable_when_the_disk_fills_up_within_a_commit() {
     runs_out_within_a_commit(&StoreKind::Redb);

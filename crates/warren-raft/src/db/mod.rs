@@ -3,6 +3,7 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod memory;
+mod preallocation;
 pub(crate) mod redb;
 pub(crate) mod sled;
 

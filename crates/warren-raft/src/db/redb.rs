@@ -1,5 +1,6 @@
 //! Stores log records in redb, the default engine: one file, copy-on-write B-trees, and one fdatasync per commit.
 
+use super::preallocation::Preallocation;
 use super::{Key, LogDb, Op, catch_panic, damaged};
 use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, StorageError, Table, TableDefinition,
@@ -19,6 +20,7 @@ const CACHE_BYTES: usize = 8 << 20;
 pub(crate) struct RedbLog {
     /// Write-locked only for the integrity check, for which redb needs exclusive access.
     db: RwLock<Database>,
+    preallocation: Preallocation,
 }
 
 impl RedbLog {
@@ -36,7 +38,9 @@ impl RedbLog {
             tx.open_table(LOG).map_err(error)?;
             tx.open_table(VALUES).map_err(error)?;
             tx.commit().map_err(error)?;
-            Ok(Self { db: RwLock::new(db) })
+
+            let preallocation = Preallocation::new(path)?;
+            Ok(Self { db: RwLock::new(db), preallocation })
         })
     }
 
@@ -58,7 +62,10 @@ impl LogDb for RedbLog {
                     apply(op, &mut log, &mut values).map_err(error)?;
                 }
             }
-            tx.commit().map_err(error)
+            tx.commit().map_err(error)?;
+
+            self.preallocation.renew();
+            Ok(())
         })
     }
 
@@ -67,7 +74,10 @@ impl LogDb for RedbLog {
         catch_panic(|| {
             let mut db = self.db.write().unwrap_or_else(PoisonError::into_inner);
             // False means that redb found inconsistent bookkeeping and rebuilt it. No record is affected.
-            db.check_integrity().map(drop).map_err(error)
+            db.check_integrity().map_err(error)?;
+
+            self.preallocation.renew();
+            Ok(())
         })
     }
 
