@@ -31,6 +31,11 @@ const PERCENT_MIN: u64 = 20;
 /// It has recovered after this many requests without a failure.
 const RECOVERED_AFTER: u64 = 20;
 
+/// Failures that all fall within this time are one interruption, as when a database restarts or moves.
+const INTERRUPTION_MAX: Duration = Duration::from_secs(30);
+/// An interruption is over once a request has worked, and none has failed for this long.
+const CALM_MIN: Duration = Duration::from_secs(10);
+
 /// Request counts by outcome: an `x-warren-reason`, `5xx`, or [`OK`].
 type Outcomes = BTreeMap<&'static str, u64>;
 const OK: &str = "ok";
@@ -56,6 +61,10 @@ struct Sample {
 impl Sample {
     fn requests(&self) -> u64 {
         self.outcomes.values().sum()
+    }
+
+    fn has_failures(&self) -> bool {
+        self.outcomes.keys().any(|label| *label != OK)
     }
 }
 
@@ -188,7 +197,7 @@ fn class(label: &'static str) -> Option<&'static str> {
 }
 
 fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Option<String> {
-    let clean = recent.iter().rev().take_while(|sample| sample.outcomes.keys().eq([&OK]));
+    let clean = recent.iter().rev().take_while(|sample| !sample.has_failures());
     let since_failure: u64 = clean.map(|sample| sample.outcomes[OK]).sum();
 
     let mut sums = Outcomes::new();
@@ -209,7 +218,7 @@ fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Op
     let is_quiet = recent.front().is_some_and(|oldest| now - oldest.at >= WINDOW);
     let when = if is_quiet { "lately" } else { "in the last minute" };
     // An old sample may have many failures, but one success since then is the better evidence.
-    if is_quiet && since_failure > 0 {
+    if since_failure > 0 && (is_quiet || is_past_interruption(recent, now)) {
         return None;
     }
 
@@ -217,6 +226,15 @@ fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Op
         "service {service}: about {percent}% of its requests failed {when}, \
          mostly with `{mostly}`; see `warren service logs {service}`"
     ))
+}
+
+/// A small site would take a minute to reach [`RECOVERED_AFTER`], so that ten bad seconds would raise an alarm.
+fn is_past_interruption(recent: &VecDeque<Sample>, now: Instant) -> bool {
+    let mut failed = recent.iter().filter(|sample| sample.has_failures());
+    let Some(first) = failed.next() else { return false };
+    let last = failed.next_back().unwrap_or(first);
+
+    last.at - first.at < INTERRUPTION_MAX && now - last.at >= CALM_MIN
 }
 
 #[cfg(test)]
@@ -249,6 +267,37 @@ mod tests {
         assert_ne!(at(106, 1030, 120), "");
         assert_ne!(at(170, 1030, 120), "", "nothing shows that it works again");
         assert_eq!(at(172, 1031, 120), "");
+    }
+
+    /// The seconds at which a site with a request every three seconds is reported, within two minutes.
+    fn reported_seconds(fails_at: impl Fn(u64) -> bool) -> Vec<u64> {
+        let mut problems = Problems::default();
+        let start = Instant::now();
+        let mut failed = 0;
+        let mut reported = Vec::new();
+        for requests in 1..=40 {
+            let second = 3 * requests;
+            failed += u64::from(fails_at(second));
+
+            let now = start + Duration::from_secs(second);
+            if !problems.update(&report(requests - failed, failed), now).is_empty() {
+                reported.push(second);
+            }
+        }
+        reported
+    }
+
+    #[test]
+    fn small_site_recovers_soon_after_an_interruption() {
+        assert_eq!(reported_seconds(|second| second <= 18), [15, 18, 21, 24, 27]);
+    }
+
+    #[test]
+    fn small_site_that_keeps_failing_now_and_then_stays_reported() {
+        let reported = reported_seconds(|second| second % 21 < 6);
+
+        let second_minute: Vec<u64> = (63..=120).step_by(3).collect();
+        assert!(reported.ends_with(&second_minute), "{reported:?}");
     }
 
     #[test]
