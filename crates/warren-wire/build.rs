@@ -44,6 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Makes handlers native async functions. Under `async_trait`, each has its own lifetime bounds, so rustc proves
         // again for every one that the whole cluster state is `Send` (rust-lang/rust#87012).
         .trait_attribute(".", "#[trait_variant::make(Send)]")
+        .codec_path("crate::codec::SmallBufferCodec")
         .btree_map(".")
         // A spec takes 5 KB, and the future of a call holds several copies of its request.
         .boxed(".warren.v1.UpdateServiceRequest.seen")

@@ -5,6 +5,7 @@
 
 pub mod backup;
 pub mod channel;
+mod codec;
 #[cfg(test)]
 mod compatibility;
 pub mod convert;
