@@ -480,7 +480,7 @@ impl Dispatcher {
     /// Sends a message to a node, closing the session if its queue is full. The node resyncs when it reconnects.
     fn send(&mut self, node: NodeId, message: ToAgent) {
         let Some(session) = self.sessions.get(&node) else { return };
-        match session.control.try_send(ManagerMessage { message: Some(message) }) {
+        match session.control.try_send(Box::new(ManagerMessage { message: Some(message) })) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
                 tracing::warn!(%node, session = session.id, "session closed: the node does not read its messages");

@@ -43,6 +43,9 @@ const WRITE_COST: u32 = 10;
 /// Maximum bytes of a hostname or version shown when an agent is rejected.
 const NAME_BYTES_SHOWN: usize = 64;
 
+/// A message in a session's queue. It's boxed because even an empty channel has room for 32 or 64 of them.
+type Queued = Box<ManagerMessage>;
+
 /// An agent that has sent its `Hello` and waits for its session.
 pub(crate) struct Arrival {
     pub(crate) hello: internal::Hello,
@@ -56,8 +59,8 @@ pub(crate) struct Arrival {
 pub(super) struct Session {
     pub(super) id: u64,
     pub(super) boot: u64,
-    pub(super) control: mpsc::Sender<ManagerMessage>,
-    pub(super) requests: mpsc::Sender<ManagerMessage>,
+    pub(super) control: mpsc::Sender<Queued>,
+    pub(super) requests: mpsc::Sender<Queued>,
     /// Dropped with the session, which ends the requests to the node.
     pub(super) ends: watch::Sender<()>,
     pub(super) reader: AbortHandle,
@@ -77,7 +80,7 @@ pub(super) struct Session {
 
 /// Sends requests to a node in its session.
 pub(crate) struct RequestSender {
-    pub(crate) requests: mpsc::Sender<ManagerMessage>,
+    pub(crate) requests: mpsc::Sender<Queued>,
     /// Its sender is dropped with the session.
     pub(crate) session: watch::Receiver<()>,
 }
@@ -94,7 +97,7 @@ impl Session {
 /// Traffic views aren't queued. When the agent is ready for more, it gets a delta from the last view it was sent, so a
 /// slow agent skips the views in between.
 pub(crate) struct Outbound {
-    control: mpsc::Receiver<ManagerMessage>,
+    control: mpsc::Receiver<Queued>,
     /// The certificates of routes. Absent if the node is not an entry point.
     certificates: Option<WatchStream<ServedCertificates>>,
     views: WatchStream<Option<Arc<EncodedView>>>,
@@ -103,7 +106,7 @@ pub(crate) struct Outbound {
     known_digest: Vec<u8>,
     /// The messages still needed to bring the agent up to `sent`.
     parts: Parts,
-    requests: mpsc::Receiver<ManagerMessage>,
+    requests: mpsc::Receiver<Queued>,
 }
 
 impl Outbound {
@@ -138,7 +141,7 @@ impl Stream for Outbound {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Poll::Ready(message) = self.control.poll_recv(cx) {
-            return Poll::Ready(message.map(Ok));
+            return Poll::Ready(message.map(|message| Ok(*message)));
         }
         if let Some(message) = self.next_certificates(cx) {
             return Poll::Ready(Some(Ok(message)));
@@ -156,7 +159,7 @@ impl Stream for Outbound {
         }
 
         match self.requests.poll_recv(cx) {
-            Poll::Ready(Some(message)) => Poll::Ready(Some(Ok(message))),
+            Poll::Ready(Some(message)) => Poll::Ready(Some(Ok(*message))),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }

@@ -348,7 +348,7 @@ impl Relay {
         let relay = internal::Relay { id: open.id.to_vec(), request: Some(request) };
         let message = ManagerMessage { message: Some(Message::Relay(relay)) };
         let handshake = timeout(BEGIN_TIMEOUT, async {
-            requests.send(message).await.ok()?;
+            requests.send(Box::new(message)).await.ok()?;
             response.await.ok()
         });
         let response = tokio::select! {
