@@ -1,16 +1,15 @@
 //! Finds a reachable manager, so that a command can fail over after losing its connection.
 
 use super::contexts::{Context, Contexts};
+use super::path::{self, Path};
 use crate::error::{Error, Exit, Result};
 use crate::output;
-use crate::ssh::Ssh;
 use std::path::PathBuf;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use warren_core::cluster::known_managers::{Conclusion, KnownManager};
 use warren_wire::channel::connect_known;
-use warren_wire::discovery::discover_managers;
-use warren_wire::pki::{Fingerprint, Via, from_pem, to_pem};
+use warren_wire::pki::{Fingerprint, from_pem, to_pem};
 
 /// The source of the list of managers.
 pub enum Managers {
@@ -30,10 +29,7 @@ pub enum Managers {
 pub async fn of_login(context: &Context) -> Result<Channel> {
     let ca = from_pem(&context.authority)
         .map_err(|error| Error::new(Exit::Failed, error).hint("log in again: `warren login`"))?;
-    let via = choose_path(context).await?;
-    let no_credentials = watch::channel(None).1;
-    let discovery =
-        discover_managers(&context.managers, &ca, &no_credentials, &context.reached_at, &via).await;
+    let Path { via, discovery } = Box::pin(path::choose(context, &ca)).await?;
 
     let trusted = match discovery.conclusion {
         Conclusion::Changed { managers, .. } => {
@@ -71,6 +67,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
     }
 
     // Discovery left no connection to a trusted manager, so dial each known address.
+    let no_credentials = watch::channel(None).1;
     let mut why = discovery.failures.join("; ");
     let addresses = trusted.managers.iter().map(|manager| &manager.address);
     for address in addresses.chain(&trusted.reached_at) {
@@ -88,25 +85,6 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
             .to_owned(),
     };
     Err(Error::new(Exit::Unreachable, format!("no manager is reachable: {why}")).hint(hint))
-}
-
-/// Opens an SSH connection if the context tunnels. Any of its servers will do, since all nodes reach all managers.
-async fn choose_path(context: &Context) -> Result<Via> {
-    let mut first_error = None;
-    for host in &context.ssh {
-        match Ssh::connect(&host.destination).await {
-            Ok(ssh) => {
-                if first_error.is_some() {
-                    // The next command shouldn't wait for a dead server again. If this can't be saved, it does.
-                    let prefer = |saved: &mut Context| saved.ssh.sort_by_key(|other| other != host);
-                    let _ = Contexts::update(context, prefer);
-                }
-                return Ok(ssh.tunnel());
-            }
-            Err(error) => first_error = first_error.or(Some(error)),
-        }
-    }
-    first_error.map_or(Ok(Via::Direct), Err)
 }
 
 /// The first connection to one of the `trusted` managers.

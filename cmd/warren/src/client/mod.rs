@@ -5,6 +5,7 @@ mod connection;
 pub mod contexts;
 mod local_node;
 mod managers;
+mod path;
 mod stale;
 mod watch;
 

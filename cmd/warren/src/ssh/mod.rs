@@ -69,6 +69,8 @@ pub fn destination(text: &str) -> Result<String, String> {
 pub struct Ssh {
     destination: String,
     control_path: String,
+    /// Whether `ssh` fails instead of asking at the terminal.
+    is_unattended: bool,
 }
 
 /// The result of a command on the server.
@@ -87,10 +89,28 @@ impl Ssh {
     /// # Errors
     /// There is no `ssh`, or it can't log in.
     pub async fn connect(destination: &str) -> Result<Self> {
-        let ssh =
-            Self { destination: destination.to_owned(), control_path: control_path(destination) };
-        ssh.run_for(LOGIN_TIMEOUT, "true", &[]).await?;
-        Ok(ssh)
+        Self::new(destination).log_in().await
+    }
+
+    /// Like [`Self::connect`], but never asks, so several logins can run at once.
+    ///
+    /// # Errors
+    /// There is no `ssh`, or it can't log in without asking.
+    pub async fn connect_unattended(destination: &str) -> Result<Self> {
+        Self { is_unattended: true, ..Self::new(destination) }.log_in().await
+    }
+
+    fn new(destination: &str) -> Self {
+        Self {
+            destination: destination.to_owned(),
+            control_path: control_path(destination),
+            is_unattended: false,
+        }
+    }
+
+    async fn log_in(self) -> Result<Self> {
+        self.run_for(LOGIN_TIMEOUT, "true", &[]).await?;
+        Ok(self)
     }
 
     /// Runs a command line in the user's shell on the server, with `input` as its standard input.
@@ -154,6 +174,9 @@ impl Ssh {
     fn command(&self) -> Command {
         let mut command = Command::new("ssh");
         command.args(OPTIONS).args(["-S", &self.control_path]);
+        if self.is_unattended {
+            command.arg("-oBatchMode=yes");
+        }
         command
     }
 }

@@ -186,6 +186,34 @@ async fn prepare_project(servers: &mut Servers, images: &[Image]) -> anyhow::Res
 }
 
 #[tokio::test]
+async fn commands_go_around_a_server_that_is_cut_off() {
+    let test = concat!(module_path!(), "::commands_go_around_a_server_that_is_cut_off");
+    testbed::or_skip(test, Box::pin(cut_off_the_first_server()).await);
+}
+
+async fn cut_off_the_first_server() -> anyhow::Result<()> {
+    let mut servers = Servers::boot(3).await?;
+    servers.publish_release().await?;
+    let laptop = &servers.laptop;
+    for name in ["m1", "m2", "m3"] {
+        laptop.expect(0, &format!("warren node add root@{name} --yes")).await?;
+        laptop.expect(0, &format!("ssh root@{name} ufw allow 7400/tcp")).await?;
+    }
+
+    // A second login doesn't tunnel, and reaches all three managers.
+    let address = servers.bed.machine(0).address;
+    laptop.expect(0, "warren token create direct --role viewer --quiet >token").await?;
+    laptop.expect(0, &format!("warren login {address}:7400 --name direct <token")).await?;
+
+    servers.bed.part(&[0])?;
+    wait::until("the tunnel reaches the majority", SOON, async || {
+        laptop.says(0, "warren node ls --context default", "down").await
+    })
+    .await?;
+    laptop.says(0, "warren node ls --context direct", "down").await
+}
+
+#[tokio::test]
 async fn setup_asks_first_can_be_repeated_and_keeps_clusters_apart() {
     let test =
         concat!(module_path!(), "::setup_asks_first_can_be_repeated_and_keeps_clusters_apart");
