@@ -169,7 +169,8 @@ class Observer:
 
             # A new leader starts those timers again.
             since = time.time() - due
-            if self.cluster.last_election() < since and not mentions(self.listed_between(since), subject):
+            is_known = all(status.problems is not None for status in self.statuses_between(since))
+            if is_known and self.cluster.last_election() < since and not mentions(self.listed_between(since), subject):
                 self.report(f"{subject} has been fine for {due}s, but no message clears this: {text}")
                 self.overdue.add((subject, text))
 
