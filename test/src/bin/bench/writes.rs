@@ -71,7 +71,7 @@ pub(crate) async fn replicated() -> anyhow::Result<()> {
         let per_second = |runs| Figure { value: median(runs), unit: Unit::PerSecond };
         let what = format!("durable writes, 3 managers, {clients} clients");
         let peer = (!theirs.is_empty()).then(|| ("etcd, 3 members", per_second(theirs)));
-        row(&what, per_second(ours), peer, "≥ 0.8×");
+        row(&what, per_second(ours), peer, "≥ 0.9×");
     }
     Ok(())
 }

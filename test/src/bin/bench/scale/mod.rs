@@ -182,7 +182,7 @@ async fn memory(
     for (at, node) in managers.nodes.iter().enumerate() {
         let role = if at == leader { "leader" } else { "follower" };
         let size = Figure { value: full[at], unit: Unit::Mebibytes };
-        row(&format!("{name}: resident memory, {role}"), size, None, "≤ 1024 MiB");
+        row(&format!("{name}: resident memory, {role}"), size, None, "≤ 800 MiB");
         let size = Figure { value: peak_mib(&pid(node)?)?, unit: Unit::Mebibytes };
         row(&format!("{name}: most memory so far, {role}"), size, None, "–");
         let bytes = (full[at] - empty[at]) * f64::from(1 << 20) / ratio(tasks, SECOND);
@@ -217,7 +217,7 @@ async fn failover(
     ready(next, tasks).await.context("after the failover")?;
     seconds(&format!("{name}: leader killed → planned to be ready"), killed.elapsed());
     let size = Figure { value: resident_mib(&pid(next)?)?, unit: Unit::Mebibytes };
-    row(&format!("{name}: resident memory, the next leader"), size, None, "≤ 1024 MiB");
+    row(&format!("{name}: resident memory, the next leader"), size, None, "≤ 800 MiB");
     let bytes = fleet.counts().traffic_bytes.load(Ordering::Relaxed) - before;
     say(&format!("| ({name}: {} MiB of traffic views were sent meanwhile) | | | | |", bytes >> 20));
     Ok(())
