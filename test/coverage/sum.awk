@@ -1,5 +1,6 @@
-# Adds up the lines that tests have run, from a report of llvm-cov in the format of lcov. `crates` names the crates that
-# count. The tests at the end of a file do not. Fails if at most four fifths of the lines were run.
+# Adds up the lines that tests have run, from a report of llvm-cov in the format of lcov. `crates` lists the crates'
+# directories, relative to `root`. The tests at the end of a file don't count. Fails if a crate is missing from the
+# report, or if at most four fifths of the lines were run.
 
 # The number of the first line of a file's tests.
 function tests_begin(file,    line, before, number, found) {
@@ -13,7 +14,7 @@ function tests_begin(file,    line, before, number, found) {
 }
 
 function row(name, run, all) {
-    return sprintf("%-10s %6d of %6d lines  %5.1f %%", name, run, all, 100 * run / all)
+    return sprintf("%-24s %6d of %6d lines  %5.1f %%", name, run, all, 100 * run / all)
 }
 
 BEGIN {
@@ -23,9 +24,8 @@ BEGIN {
 
 /^SF:/ {
     file = substr($0, 4)
-    crate = file
-    if (!sub(/^.*\/crates\/warren-/, "", crate)) crate = ""
-    sub(/\/.*$/, "", crate)
+    crate = index(file, root) == 1 ? substr(file, length(root) + 1) : ""
+    sub(/\/src\/.*$/, "", crate)
     if (crate in counts) end = tests_begin(file)
 }
 
@@ -39,14 +39,13 @@ BEGIN {
 
 END {
     for (i = 1; i <= count; i++) {
-        if (!(names[i] in all)) continue
+        if (!(names[i] in all)) {
+            print "no line of " names[i] " was counted"
+            exit 1
+        }
         print row(names[i], run[names[i]], all[names[i]])
         all_run += run[names[i]]
         all_lines += all[names[i]]
-    }
-    if (!all_lines) {
-        print "no line was counted"
-        exit 1
     }
     print row("all", all_run, all_lines)
     exit all_run / all_lines <= 0.8
