@@ -146,15 +146,19 @@ fn runs_out_within_a_commit(kind: &StoreKind) {
 fn redb_keeps_appending_after_another_program_has_filled_the_disk() {
     let Some(disk) = small_disk("a log on a full disk", 64) else { return };
     let db = open_engine(&StoreKind::Redb, &disk.0.path().join("log")).expect("opens");
-    let append = |index| db.commit(vec![Op::Put(index, vec![7; 1_000])]).expect("has room");
+    let append = |indices: std::ops::Range<u64>| {
+        for index in indices {
+            db.commit(vec![Op::Put(index, vec![7; 1_000])]).expect("has room");
+        }
+    };
 
     // A purge shrinks the file, which frees the blocks beyond its end.
-    (0..3_000).for_each(append);
+    append(0..3_000);
     db.commit(vec![Op::PurgeTo(2_999)]).expect("purges");
-    (3_000..3_020).for_each(append);
+    append(3_000..3_020);
 
     fill(&disk.0.path().join("ballast"));
-    (3_020..5_000).for_each(append);
+    append(3_020..5_000);
 }
 
 #[test]
