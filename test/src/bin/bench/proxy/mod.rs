@@ -92,7 +92,7 @@ exec /usr/sbin/nginx -p "$PWD" -c nginx.conf -e stderr
 
 /// The measurements under load, each with its target. A ratio above 1 means that Warren is better.
 const UNDER_LOAD: [(&str, Unit, &str); 10] = [
-    ("published port: HTTP/1 on open connections", Unit::PerSecond, "≥ 0.9×"),
+    ("published port: HTTP/1 on open connections", Unit::PerSecond, "≥ 1× haproxy"),
     (
         "the same: CPU of the proxy for each request",
         Unit::Microseconds,
@@ -103,9 +103,9 @@ const UNDER_LOAD: [(&str, Unit, &str); 10] = [
     ("published port: HTTP/1, a new connection for each request", Unit::PerSecond, "–"),
     ("published port: the same requests, forwarded as TCP", Unit::PerSecond, "–"),
     ("published port: gRPC calls", Unit::PerSecond, "≥ 0.9×"),
-    ("route: HTTP/1 over TLS on open connections", Unit::PerSecond, "≥ 0.9×"),
+    ("route: HTTP/1 over TLS on open connections", Unit::PerSecond, "≥ 1× haproxy"),
     ("route: HTTP/1 over TLS, a new connection for each request", Unit::PerSecond, "–"),
-    ("route: HTTP/2 over TLS", Unit::PerSecond, "≥ 0.9×"),
+    ("route: HTTP/2 over TLS", Unit::PerSecond, "≥ 1× haproxy"),
 ];
 
 /// A proxy whose ports route to the same tasks.
