@@ -37,6 +37,7 @@ impl LeaderSession {
                 revision: self.assigned.revision(),
                 digest: self.assigned.digest().to_vec(),
                 held: hold_reason.clone(),
+                rejected: self.has_diverged,
             };
             if link.try_send(ToManager::Applied(applied)) {
                 link.assignments_due = false;

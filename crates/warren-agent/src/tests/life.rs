@@ -31,6 +31,7 @@ async fn tasks_start_stop_and_are_removed() {
     session.until_ready(2).await;
     session.until("the snapshot is accepted", |s| s.applied.is_some()).await;
     assert_eq!(session.applied.as_ref().unwrap().revision, 5);
+    assert!(!session.applied.as_ref().unwrap().rejected);
     let spec = machine.sim.spec(2);
     assert_eq!(spec.address, Ipv4Addr::new(10, 210, 0, 3));
     assert_eq!(spec.dns.servers, [Ipv4Addr::new(10, 210, 0, 1)]);
@@ -259,6 +260,7 @@ async fn mismatched_delta_makes_the_node_report_its_revision() {
     session.change(9, &[task(1, 5)], &[]).await;
     session.until("it reports its revision", |s| s.applied.is_some() && s.beat.is_some()).await;
     assert_eq!(session.applied.as_ref().unwrap().revision, 4);
+    assert!(session.applied.as_ref().unwrap().rejected);
     assert_eq!(session.beat.as_ref().unwrap().revision, 4);
     session.until_ready(1).await;
 }
@@ -488,6 +490,8 @@ async fn statuses_are_sent_until_they_are_acknowledged_and_to_every_new_leader()
     session.snapshot(1, &[task(1, 5)], None).await;
     session.until_ready(1).await;
     session.statuses.clear();
+    session.during("the leader is busy", tokio::time::sleep(Duration::from_secs(30))).await;
+    assert!(session.statuses.is_empty(), "a resend would add to its backlog");
     session.until_ready(1).await;
     drop(session);
     let mut session = manager.welcome().await;

@@ -67,10 +67,6 @@ const SESSIONS_MAX: usize = 10_000;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the dispatcher checks whether the managers have changed. Each check walks over all nodes.
 const MANAGERS_CHECK: Duration = Duration::from_millis(250);
-/// A node that has not accepted its assignments after this time gets the full list again.
-const RESYNC_AFTER: Duration = Duration::from_secs(3);
-/// The same, for a node that reports holding back its assignments, which needs an operator's attention.
-const RESYNC_HELD_AFTER: Duration = Duration::from_secs(30);
 
 /// The rate limit on a worker's new sessions: burst, then per second. An agent starts at most one every few seconds.
 const ARRIVALS_AT_ONCE: u32 = 60;

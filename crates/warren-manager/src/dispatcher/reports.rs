@@ -1,18 +1,26 @@
 //! Handles the messages of agents, and notices when a node has the wrong assignments.
 
+use super::Dispatcher;
 use super::reader::Closed;
-use super::{Dispatcher, RESYNC_AFTER, RESYNC_HELD_AFTER};
+use super::session::Session;
 use crate::dispatcher::assignments::Stops;
 use crate::dispatcher::status_batcher::Ack;
 use crate::metrics;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 use warren_core::converge::TaskStatus;
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::node::Availability;
+use warren_core::timings;
 use warren_wire::convert::agent_report::AgentReport;
 use warren_wire::internal;
 use warren_wire::internal::manager_message::Message as ToAgent;
+
+/// The minimum time between a node's resyncs. Snapshots are large, and a node could trigger one with every message.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a node of a small cluster may stay behind, or hold back its assignments, before it gets them again.
+const RESYNC_OVERDUE: Duration = Duration::from_secs(30);
 
 impl Dispatcher {
     /// Handles a message that an agent sent in its session.
@@ -22,8 +30,8 @@ impl Dispatcher {
         }
 
         match report {
-            AgentReport::Applied { revision, digest, held } => {
-                self.note_held(node, &held);
+            AgentReport::Applied { revision, digest, held, rejected } => {
+                self.note_refusal(node, &held, rejected);
                 self.resync_if_diverged(node, revision, &digest);
             }
             AgentReport::Status { seq, tasks } => self.handle_status(node, seq, tasks),
@@ -91,8 +99,10 @@ impl Dispatcher {
         }
     }
 
-    fn note_held(&mut self, node: NodeId, held: &str) {
+    fn note_refusal(&mut self, node: NodeId, held: &str, rejected: bool) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
+        session.has_rejected = rejected;
+
         let was_held = std::mem::replace(&mut session.is_holding_back, !held.is_empty());
         if session.is_holding_back && !was_held && self.logs.take(1, Instant::now()).is_ok() {
             tracing::warn!(%node, why = held, "node keeps tasks that are not assigned to it");
@@ -101,19 +111,13 @@ impl Dispatcher {
 
     /// Resends a full snapshot to a node whose assignments have diverged, or that hasn't accepted what was sent.
     fn resync_if_diverged(&mut self, node: NodeId, revision: u64, digest: &[u8]) {
+        let node_count = self.sessions.len();
         let Some(session) = self.sessions.get_mut(&node) else { return };
-        if session.position.digest == digest {
+        if session.position.digest == digest || !needs_resync(session, revision, node_count) {
             return;
         }
 
-        let timeout = if session.is_holding_back { RESYNC_HELD_AFTER } else { RESYNC_AFTER };
-        let in_flight = revision != session.position.revision || session.is_holding_back;
-        // Snapshots are large, and a node could otherwise trigger one with every message.
-        let just_sent = session.resynced_at.is_some_and(|at| at.elapsed() < RESYNC_AFTER);
-        if just_sent || (in_flight && session.sent_at.elapsed() < timeout) {
-            return;
-        }
-
+        session.has_rejected = false;
         session.resynced_at = Some(Instant::now());
         let at = session.position.revision;
         tracing::warn!(%node, revision, at, "node has different assignments, sending all");
@@ -154,4 +158,19 @@ impl Dispatcher {
         }
         self.batcher.acknowledge(ack);
     }
+}
+
+/// Whether a node needs a snapshot, given that its assignments at `revision` aren't those that it was last sent.
+fn needs_resync(session: &Session, revision: u64, node_count: usize) -> bool {
+    if session.resynced_at.is_some_and(|at| at.elapsed() < RESYNC_INTERVAL) {
+        return false;
+    }
+
+    // A session loses no messages, so a node that's only behind will catch up. The delay may well be in the leader's
+    // own queue, and snapshots would add to it.
+    let is_catching_up = revision != session.position.revision && !session.has_rejected;
+    if is_catching_up || session.is_holding_back {
+        return session.sent_at.elapsed() >= RESYNC_OVERDUE * timings::factor(node_count);
+    }
+    true
 }

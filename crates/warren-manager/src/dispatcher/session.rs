@@ -68,6 +68,8 @@ pub(super) struct Session {
     pub(super) position: Position,
     /// When assignments were last sent.
     pub(super) sent_at: Instant,
+    /// Whether the node has rejected assignments since its last resync.
+    pub(super) has_rejected: bool,
     /// Whether the node holds back its assignments.
     pub(super) is_holding_back: bool,
     /// When the agent last sent a message.
@@ -329,6 +331,7 @@ impl Dispatcher {
             reader,
             position,
             sent_at: now,
+            has_rejected: false,
             is_holding_back: false,
             last_message_at: now,
             resynced_at: None,

@@ -322,7 +322,7 @@ impl Attached {
         if changed {
             let digest = assignment::digest(&self.agent.assignments).to_vec();
             let revision = self.agent.revision;
-            let applied = internal::Assigned { revision, digest, held: String::new() };
+            let applied = internal::Assigned { revision, digest, ..Default::default() };
             self.send(FromAgent::Applied(applied)).await;
         }
         if traffic {

@@ -1,13 +1,15 @@
 //! How sessions start, diverge, end and reconnect.
 
-use super::agent::{Agent, status};
+use super::agent::{Agent, Attached, status};
 use super::site::{Home, OPTIONS, with_node};
 use super::soon;
+use std::time::Duration;
 use tonic::Code;
 use warren_core::id::NodeId;
 use warren_core::objects::task::TaskPhase;
 use warren_wire::internal;
 use warren_wire::internal::agent_message::Message as FromAgent;
+use warren_wire::internal::manager_message::Message as ToAgent;
 use warren_wire::v1;
 
 #[tokio::test(start_paused = true)]
@@ -87,6 +89,36 @@ async fn diverged_node_gets_a_full_snapshot() {
     let snapshot = &node.agent.snapshots[0];
     assert_eq!(snapshot.stop_allowance, None, "the guard holds");
     assert!(node.agent.assignments.contains_key(&lost));
+    site.stop().await;
+}
+
+/// Sends a heartbeat, and returns whether a snapshot came before its acknowledgment. Applies no message.
+async fn heartbeat_brings_snapshot(node: &mut Attached) -> bool {
+    node.beat().await;
+    loop {
+        match node.message().await.unwrap() {
+            ToAgent::AssignmentSnapshot(_) => return true,
+            ToAgent::HeartbeatAck(_) => return false,
+            _ => {}
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lagging_node_gets_no_snapshot_until_it_rejects_a_delta() {
+    let (_home, site, mut node) = with_node("a").await;
+    site.create("web", 1).await;
+    site.until("it is assigned", |state| state.tasks().count() == 1).await;
+
+    for second in 0..10 {
+        assert!(!heartbeat_brings_snapshot(&mut node).await, "after {second}s");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    let digest = node.agent.hello.digest.clone();
+    let rejection = internal::Assigned { digest, rejected: true, ..Default::default() };
+    node.send(FromAgent::Applied(rejection)).await;
+    assert!(heartbeat_brings_snapshot(&mut node).await);
     site.stop().await;
 }
 

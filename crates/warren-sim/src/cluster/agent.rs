@@ -19,7 +19,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait before an unacknowledged status is resent.
-const RESEND_AFTER: Duration = Duration::from_secs(5);
+const RESEND_AFTER: Duration = Duration::from_secs(60);
 
 /// A value for each direction of a session.
 #[derive(Clone, Copy, Debug, Default)]

@@ -34,7 +34,7 @@ const BACKOFF_MS_MAX: u64 = 5_000;
 /// How long a proposer waits for the result of its entry.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which a node that has not acknowledged its assignments gets all of them again, in milliseconds.
-const RESYNC_AFTER_MS: u64 = 3_000;
+const RESYNC_AFTER_MS: u64 = 30_000;
 /// How often the leader checks for silent nodes that other nodes should probe, in milliseconds.
 const PROBE_EVERY_MS: u64 = 750;
 

@@ -52,6 +52,8 @@ pub enum AgentReport {
         digest: Vec<u8>,
         /// Why the agent does not apply a new list. Empty if it does.
         held: String,
+        /// Whether the agent rejected the last snapshot or delta.
+        rejected: bool,
     },
     /// The status of tasks.
     Status {
@@ -139,10 +141,11 @@ fn cost_of(items: usize) -> u32 {
 pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
     Ok(match message {
         Message::Hello(_) => return Err(FieldError::new("hello", "it came a second time")),
-        Message::Applied(internal::Assigned { revision, digest, held }) => AgentReport::Applied {
-            revision,
-            digest: validate_digest(digest)?,
-            held: sanitize(&held, REASON_BYTES_MAX),
+        Message::Applied(assigned) => AgentReport::Applied {
+            revision: assigned.revision,
+            digest: validate_digest(assigned.digest)?,
+            held: sanitize(&assigned.held, REASON_BYTES_MAX),
+            rejected: assigned.rejected,
         },
         Message::Status(internal::Status { seq, tasks }) => {
             at_most("tasks", tasks.len(), "statuses in one message", STATUSES_MAX)?;

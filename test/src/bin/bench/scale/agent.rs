@@ -36,7 +36,7 @@ use super::fleet::{LABEL, Shared};
 
 /// The real agent's intervals for batching statuses, resending unacknowledged ones, and reconnecting to a manager.
 const COALESCE: Duration = Duration::from_millis(200);
-const RESEND: Duration = Duration::from_secs(5);
+const RESEND: Duration = Duration::from_secs(60);
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// The real agent's limits: the timeout for the response to Hello, and the session length after which it reconnects
 /// quickly.
@@ -366,7 +366,7 @@ impl Agent {
         Ok(Say::Applied(internal::Assigned {
             revision,
             digest: digest.to_vec(),
-            held: String::new(),
+            ..internal::Assigned::default()
         }))
     }
 
