@@ -68,11 +68,11 @@ const INTRODUCTION: &str = "\
 Warren was written from five documents on releasing safely: a plan for its own strategies, and four that describe how
 other systems are released. This page restates what they ask for. Where they assume Kubernetes, Istio, Helm or Argo CD,
 Warren uses its own manifests, proxy and hooks. They disagree on thresholds, so most have a
-[profile](../guides/deployment-strategies.md#settings) with theirs. A metric only fails a rollout after several bad
-measurements in a row: usually two, and five in `enterprise`.
+[profile](../guides/deployment-strategies.md#settings) with theirs. Most metrics only fail a rollout after several bad
+measurements in a row: usually two, and five in `enterprise`, whose internal stage fails at the first error.
 
 A link means that a test or a section is tagged with the requirement. That's its author's claim: a check makes sure that
-every requirement has a tag, but not that the test covers all of it.
+every requirement has a tag, but not that the test covers all of it. The check for B37, line coverage, still fails.
 ";
 
 /// Reads the committed list of requirements, in order.

@@ -14,13 +14,13 @@ use warren_test::{http, testbed, wait};
 use super::fleet_with;
 use crate::node::{SOON, tasks};
 
+// req: B7
 #[tokio::test]
 async fn undeclared_ports_follow_the_traffic_split() {
     let test = concat!(module_path!(), "::undeclared_ports_follow_the_traffic_split");
     testbed::or_skip(test, Box::pin(split()).await);
 }
 
-// req: B7
 async fn split() -> anyhow::Result<()> {
     let fleet = fleet_with(2, &[]).await?;
     let (node, image) = (fleet.node(0), fleet.image().await?);
