@@ -1,4 +1,7 @@
-"""What happens to a cluster in a year. Each event returns once its cause is gone, and none helps the apps to recover."""
+"""What happens to a cluster in a year.
+
+Each event returns once its cause is gone, and only helps the apps as Warren or its guides ask.
+"""
 
 import collections
 import enum

@@ -12,7 +12,7 @@ use warren_wire::internal;
 
 /// How long changes are coalesced before they're sent. Readiness changes are sent immediately.
 pub(crate) const COALESCE: Duration = Duration::from_millis(200);
-/// How long to wait for an acknowledgment before resending a status. A session loses no messages, so a late one means
+/// How long to wait for an acknowledgment before resending a status. A session loses no messages, so a delay means
 /// that the leader is busy, and resending soon would only add to its backlog.
 pub(crate) const RESEND: Duration = Duration::from_secs(60);
 

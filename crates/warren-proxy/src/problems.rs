@@ -228,7 +228,8 @@ fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Op
     ))
 }
 
-/// A small site would take a minute to reach [`RECOVERED_AFTER`], so that ten bad seconds would raise an alarm.
+/// Whether the failures were one short interruption that's over. Waiting for [`RECOVERED_AFTER`] successes instead
+/// would take a small site a minute, which is long enough to raise an alarm.
 fn is_past_interruption(recent: &VecDeque<Sample>, now: Instant) -> bool {
     let mut failed = recent.iter().filter(|sample| sample.has_failures());
     let Some(first) = failed.next() else { return false };

@@ -176,7 +176,7 @@ impl ClusterData {
         items
     }
 
-    /// Requests fail whenever a service with a volume is updated or moved, and nodes report that for another minute.
+    /// Requests may fail briefly during any release of the app, or while a service has no ready task, as in a move.
     /// Those failures can wait, because a bad release and a service that stays down have messages of their own.
     fn urgency_of_failures(&self, service: &v1::Service, problem: &str) -> Notify {
         let is_sibling = |other: &&v1::Service| !service.app.is_empty() && other.app == service.app;
@@ -184,6 +184,7 @@ impl ClusterData {
         let is_releasing =
             service.rollout.is_some() || siblings.any(|sibling| sibling.rollout.is_some());
 
+        // The text comes from `failing` in warren-proxy's problems.rs.
         if is_releasing || problem.contains("`no-ready-task`") {
             Notify::IfItLasts
         } else {

@@ -19,7 +19,7 @@ const RECOVERY_POLL: Duration = Duration::from_millis(500);
 /// Checks a service that a command leaves unchanged, so that repeating a failed CI job doesn't make it pass.
 ///
 /// # Errors
-/// It has a [`fault`], and the command isn't detached.
+/// It has a [`fault`] or lacks a certificate, and the command isn't detached.
 pub async fn check_unchanged(
     client: &Client,
     name: &str,

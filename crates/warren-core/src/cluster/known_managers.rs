@@ -49,7 +49,7 @@ pub enum Conclusion {
     /// Too few managers responded to change anything, and none reported another CA. The remembered managers remain
     /// valid.
     Unchanged,
-    /// The managers or the CA have changed.
+    /// A majority agrees on the managers and the CA, which may also be the remembered ones.
     Changed {
         /// The managers that a majority reported, as one of them describes them.
         managers: Vec<KnownManager>,

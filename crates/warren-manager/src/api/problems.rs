@@ -98,6 +98,8 @@ fn is_informed_leader(snapshot: &Snapshot) -> bool {
 fn first_wait(snapshot: &Snapshot, name: &str) -> Option<String> {
     let service = lookup::service(&snapshot.state, name).ok()?;
     let report = snapshot.published.as_ref()?.report.services.get(&service.id)?;
+
+    // `Sources::waits` renders `report.waits` in order, so both lists have the same positions.
     let position = report.waits.iter().position(|wait| !is_probation(&wait.reason))?;
     let wait = snapshot.sources().waits(&service).into_iter().nth(position)?;
     let mut cause = format!("{}: {}", wait.subject, wait.reason);

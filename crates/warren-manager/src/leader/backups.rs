@@ -57,7 +57,8 @@ pub(super) async fn upload_states(relay: Relay, blobs: Blobs) {
             continue;
         }
 
-        // Each attempt has its own directory, because the thread of an earlier term may still be filling one.
+        // Remove what earlier attempts left. The thread of an earlier term may still be writing, so use a new
+        // subdirectory that its files can't end up in.
         let _ = tokio::fs::remove_dir_all(&staging).await;
         let result = match stage(&relay, &state, &blobs, staging.join(now.0.to_string())).await {
             Ok(directory) => upload(&relay, node, &directory).await,

@@ -61,8 +61,8 @@ fn external_addresses(open: &OpenSockets) -> BTreeSet<IpAddr> {
     addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
 }
 
-/// Whether visitors have a route to where this published port leads. Whoever adds HTTPS to a compose file keeps its
-/// `ports:`, and is better off if those stay closed.
+/// Whether a hostname route has the same targets as this published port. Compose files usually keep their `ports:`
+/// after HTTPS is added, and opening those would let visitors bypass TLS.
 fn is_also_routed(view: &TrafficView, socket: &SocketName, port_use: &PortUse) -> bool {
     let PortUse::Published(name) = port_use else { return false };
     let Some(service) = view.services.get(name) else { return false };

@@ -38,7 +38,8 @@ impl Disturbances {
     }
 }
 
-/// Whether something that the service needs is down: a node of its app, or another service.
+/// Whether something else could explain the service's failures: a node of its app is down or full, a dependency is
+/// down, or one of the app's services may be migrating.
 fn is_disturbed(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> bool {
     let step =
         view.state.last_release_of(service).and_then(|release| release.step(&service.spec.name));
