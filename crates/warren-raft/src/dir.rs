@@ -11,7 +11,7 @@ use warren_core::id::NodeId;
 
 /// The free space that new writes require. It leaves room for what Raft itself writes: votes, the entries in flight (at
 /// most a few MiB), a snapshot, and one growth step of the engine.
-const RESERVE_BYTES: u64 = 32 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
 /// The free space that is required to open a log. Engines also write when they open. If the disk fills up during that,
 /// sled leaves files behind that it cannot open again.

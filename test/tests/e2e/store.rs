@@ -162,6 +162,14 @@ fn redb_keeps_appending_after_another_program_has_filled_the_disk() {
 }
 
 #[test]
+fn preallocation_leaves_the_space_that_writes_require() {
+    let Some(disk) = small_disk("a log on a nearly full disk", 38) else { return };
+    let _db = open_engine(&StoreKind::Redb, &disk.0.path().join("log")).expect("opens");
+
+    fs::write(disk.0.path().join("reserve"), vec![0; 32 << 20]).expect("32 MiB are free");
+}
+
+#[test]
 fn redb_keeps_what_was_durable_when_the_disk_fills_up_within_a_commit() {
     runs_out_within_a_commit(&StoreKind::Redb);
 }

@@ -3,7 +3,9 @@
 //! A follower can't refuse entries, and Raft stops if it can't write one. That would take the whole node down just when
 //! it has to report its full disk. Space that's merely free doesn't help, because whatever fills the disk takes it.
 
+use crate::dir::RESERVE_BYTES;
 use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statvfs::fstatvfs;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -43,7 +45,14 @@ impl Preallocation {
     fn allocate(&self) -> io::Result<()> {
         let metadata = self.file.metadata()?;
         let wanted_bytes = metadata.len() + AHEAD_BYTES;
-        if metadata.blocks() * STAT_BLOCK_BYTES >= wanted_bytes {
+        let missing_bytes = wanted_bytes.saturating_sub(metadata.blocks() * STAT_BLOCK_BYTES);
+        if missing_bytes == 0 {
+            return Ok(());
+        }
+
+        // Below the reserve, the leader refuses writes and snapshots. A precaution mustn't be what causes that.
+        let disk = fstatvfs(&self.file)?;
+        if disk.blocks_available() * disk.fragment_size() < missing_bytes + RESERVE_BYTES {
             return Ok(());
         }
 
