@@ -322,7 +322,7 @@ impl Run for SyncNow {
         let suffix =
             if is_new_release { "" } else { ", which has already started; its steps so far:" };
         output::say(format_args!("Deploying {name} at {commit}, release {number}{suffix}"));
-        release::follow(&client, name, number, &self.wait).await
+        release::follow(&client, name, number, &self.wait.awaiting_certificates()).await
     }
 }
 

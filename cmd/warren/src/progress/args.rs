@@ -4,7 +4,7 @@ use clap::Args;
 use std::time::{Duration, Instant};
 
 /// Whether and how long to wait.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Waiting")]
 pub struct WaitArgs {
     /// Return immediately and let the work continue in the background
@@ -23,6 +23,19 @@ pub struct WaitArgs {
     /// When the first of several waits that share a timeout began.
     #[arg(skip)]
     pub started_at: Option<Instant>,
+    /// What to do if an HTTPS hostname has no certificate.
+    #[arg(skip)]
+    pub missing_certificate: MissingCertificate,
+}
+
+/// What a command does if an HTTPS hostname has no certificate, as is usual until its DNS records have moved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum MissingCertificate {
+    /// Say so and go on, because a restart, a restore or an adoption mustn't stop halfway for that.
+    #[default]
+    Warn,
+    /// Wait for the certificate, and fail without one.
+    Await,
 }
 
 /// How long a command waits for tasks by default.
@@ -33,6 +46,11 @@ impl WaitArgs {
     /// together.
     pub fn with_shared_timeout(&self) -> Self {
         Self { started_at: Some(Instant::now()), ..self.clone() }
+    }
+
+    /// The arguments for a command that declares routes, and so hasn't succeeded until they work.
+    pub fn awaiting_certificates(&self) -> Self {
+        Self { missing_certificate: MissingCertificate::Await, ..self.clone() }
     }
 
     /// What is left of `--wait-timeout`.
@@ -49,13 +67,7 @@ mod tests {
     #[test]
     fn consecutive_waits_share_one_timeout() {
         let limit = Some(Duration::from_secs(60));
-        let wait = WaitArgs {
-            detach: false,
-            wait: true,
-            wait_probation: false,
-            wait_timeout: limit,
-            started_at: None,
-        };
+        let wait = WaitArgs { wait_timeout: limit, ..WaitArgs::default() };
         assert_eq!(wait.left(), limit);
         let started_at = Instant::now().checked_sub(Duration::from_secs(61));
         assert!(started_at.is_some() && wait.with_shared_timeout().started_at.is_some());

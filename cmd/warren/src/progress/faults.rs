@@ -40,13 +40,15 @@ pub async fn check_unchanged(
         service = client.service(name).await?.service.unwrap_or_default();
     }
 
-    check_fault(client, name, &service, &format!("{name} is unchanged, and")).await
+    let opening = format!("{name} is unchanged, and");
+    check_fault(client, name, &service, &opening).await?;
+    check_https(client, &service, &opening, &wait.awaiting_certificates()).await
 }
 
-/// Fails if the service has a [`fault`], or lacks a certificate. `opening` is the start of the error's sentence.
+/// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.
 async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening: &str) -> Result {
     let service = &await_recovery(client, name, service.clone()).await?;
-    let Some(fault) = fault(service) else { return check_https(client, service, opening).await };
+    let Some(fault) = fault(service) else { return Ok(()) };
     let mut message = format!("{opening} {fault}");
 
     if service.status() == ServiceStatus::Failed
@@ -123,9 +125,16 @@ pub(super) fn fault_hint(name: &str, service: &v1::Service) -> String {
 /// Checks a service before a command says that it's up or live.
 ///
 /// # Errors
-/// It has a [`fault`].
-pub async fn check_working(client: &Client, name: &str, service: &v1::Service) -> Result {
-    check_fault(client, name, service, &format!("the change is complete, but {name}")).await
+/// It has a [`fault`], or lacks a certificate that `wait` asks for.
+pub async fn check_working(
+    client: &Client,
+    name: &str,
+    service: &v1::Service,
+    wait: &WaitArgs,
+) -> Result {
+    let opening = format!("the change is complete, but {name}");
+    check_fault(client, name, service, &opening).await?;
+    check_https(client, service, &opening, wait).await
 }
 
 /// Joins the results of checking an app's services, so that the first fault doesn't hide the others.

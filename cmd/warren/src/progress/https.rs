@@ -1,5 +1,6 @@
 //! Waits for the certificates of a service's routes, because a site without one isn't live.
 
+use super::args::{MissingCertificate, WaitArgs};
 use crate::client::{Client, failover_request};
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -13,31 +14,62 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits until each of a service's HTTPS hostnames has a certificate. `opening` is the start of the error's sentence.
+const HINT: &str = "Warren keeps trying, so you needn't deploy again; see `warren certificate ls`";
+
+/// Checks that each of a service's HTTPS hostnames has a certificate. `opening` is the start of the error's sentence.
 ///
 /// # Errors
-/// One has none in time.
-pub(super) async fn check_https(client: &Client, service: &v1::Service, opening: &str) -> Result {
+/// With [`MissingCertificate::Await`], one has none in time, or the user has stopped waiting.
+pub(super) async fn check_https(
+    client: &Client,
+    service: &v1::Service,
+    opening: &str,
+    wait: &WaitArgs,
+) -> Result {
     let Some(spec) = service.spec.as_ref().filter(|spec| !spec.routes.is_empty()) else {
         return Ok(());
     };
-    let Some(mut missing) = first_missing(client, &spec.name).await? else { return Ok(()) };
-    output::say(format_args!("{}: waiting for its certificate", missing.host));
+    let Some(missing) = first_missing(client, &spec.name).await? else { return Ok(()) };
+    if wait.missing_certificate == MissingCertificate::Warn {
+        output::say(format_args!("warning: {}", describe(&spec.name, &missing)));
+        return Ok(());
+    }
 
+    output::say(format_args!("{}: waiting for its certificate", missing.host));
+    let unfinished = Error::new(Exit::Unfinished, describe(opening, &missing)).hint(HINT);
+    let still_missing = tokio::select! {
+        result = await_certificates(client, &spec.name, missing) => result?,
+        () = tokio::time::sleep(wait.left().unwrap_or(Duration::MAX)) => return Err(unfinished),
+        _ = tokio::signal::ctrl_c() => return Err(unfinished),
+    };
+
+    match still_missing {
+        Some(missing) => Err(Error::new(Exit::Failed, describe(opening, &missing)).hint(HINT)),
+        None => Ok(()),
+    }
+}
+
+/// Returns a certificate that's still missing after its [`timeout`].
+async fn await_certificates(
+    client: &Client,
+    service: &str,
+    mut missing: v1::HostCertificate,
+) -> Result<Option<v1::HostCertificate>> {
     let began = Instant::now();
     while began.elapsed() < timeout(&missing) {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match first_missing(client, &spec.name).await? {
+        match first_missing(client, service).await? {
             Some(certificate) => missing = certificate,
-            None => return Ok(()),
+            None => return Ok(None),
         }
     }
+    Ok(Some(missing))
+}
 
+fn describe(opening: &str, missing: &v1::HostCertificate) -> String {
     let why =
         if missing.problem.is_empty() { "it's still being ordered" } else { &missing.problem };
-    let message = format!("{opening} has no certificate for https://{} yet: {why}", missing.host);
-    let hint = "Warren keeps trying, so you needn't deploy again; see `warren certificate ls`";
-    Err(Error::new(Exit::Failed, message).hint(hint))
+    format!("{opening} has no certificate for https://{} yet: {why}", missing.host)
 }
 
 fn timeout(missing: &v1::HostCertificate) -> Duration {

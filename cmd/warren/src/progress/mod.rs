@@ -90,7 +90,7 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
 
     let line = result?;
     if let Some(service) = &last_snapshot.service {
-        check_working(client, name, service).await?;
+        check_working(client, name, service, wait).await?;
     }
     output::say(line);
     Ok(())

@@ -26,7 +26,7 @@ pub(super) async fn conclude(
         let mut checks = Vec::new();
         for step in &release.steps {
             let service = client.service(&step.service).await?.service.unwrap_or_default();
-            checks.push(check_working(client, &step.service, &service).await);
+            checks.push(check_working(client, &step.service, &service, wait).await);
         }
         all_faults(checks)?;
     }

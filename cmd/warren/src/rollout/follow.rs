@@ -90,7 +90,7 @@ pub async fn follow(
     };
     if show == Show::Stderr && end.outcome() == RolloutOutcome::Completed {
         let service = client.service(name).await?.service.unwrap_or_default();
-        check_working(client, name, &service).await?;
+        check_working(client, name, &service, wait).await?;
     }
     output::say(line);
     Ok(())

@@ -92,7 +92,9 @@ async fn running_project_is_adopted_with_its_data_or_given_back() {
         )
         .await?;
 
-        project.says(0, "warren deploy --adopt --yes", "is live").await?;
+        // A hostname whose DNS records haven't moved yet is no reason to give the project back.
+        let adopt = "warren deploy --adopt --yes --route web=blog.test,tls=auto";
+        project.says(0, adopt, "no certificate").await?;
         project.says(0, POLICIES, "false no false no false no").await?;
         project.expect(0, "docker-compose --progress quiet down").await?;
         project.says(0, &title, "Adopted").await?;
@@ -111,7 +113,7 @@ async fn running_project_is_adopted_with_its_data_or_given_back() {
             "compose.yaml",
             &COMPOSE.replace("restart: unless-stopped", "environment: {CHANGED: 1}"),
         )?;
-        project.expect(0, "warren deploy").await?;
+        project.expect(0, "warren deploy --route-rm blog.test").await?;
         eventually_says(&project, "warren service exec queue -- amqp-get --queue mail", "hello")
             .await
     };

@@ -109,6 +109,11 @@ async fn leads_elsewhere(node: &Node, acme: &Acme, site: &Site) -> anyhow::Resul
     let address = elsewhere.to_string();
     let said = node.command(&["service", "update", "web", "--route=blog.test,tls=auto"]).await?;
     ensure!(said.code == Some(1) && said.talk.contains(&address), "it isn't live: {said:?}");
+    let said =
+        node.command(&["service", "update", "web", "--label=a=b", "--wait-timeout=3s"]).await?;
+    ensure!(said.code == Some(4), "the timeout applies to the certificate: {said:?}");
+    let said = node.command(&["service", "scale", "web=2"]).await?;
+    ensure!(said.code == Some(0) && said.talk.contains("no certificate"), "it warns: {said:?}");
 
     has_problem(node, "blog.test", &[&address, "port 80"]).await?;
     let why = node.ok(&["why", "web"]).await?;

@@ -159,7 +159,7 @@ impl Run for Deploy {
             plan.number
         };
         output::say(format_args!("Deploying {app}, release {number}"));
-        release::follow(&client, &app, number, &self.wait).await
+        release::follow(&client, &app, number, &self.wait.awaiting_certificates()).await
     }
 }
 

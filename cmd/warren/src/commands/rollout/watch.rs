@@ -52,13 +52,7 @@ impl Run for Watch {
             Lines::Text => Show::Stdout,
             Lines::Json => Show::Json,
         };
-        let wait = WaitArgs {
-            detach: false,
-            wait: true,
-            wait_probation: false,
-            wait_timeout: self.timeout,
-            started_at: None,
-        };
+        let wait = WaitArgs { wait_timeout: self.timeout, ..WaitArgs::default() };
 
         let current = rollout::latest(&client, &self.name).await?;
         // A rollout that prepares its first step is at step 0.

@@ -52,7 +52,8 @@ impl Run for Create {
             output::say(warning);
         }
 
-        progress::wait(&client, self.name.as_str(), Goal::of(&service), &self.wait).await
+        let wait = self.wait.awaiting_certificates();
+        progress::wait(&client, self.name.as_str(), Goal::of(&service), &wait).await
     }
 }
 

@@ -153,6 +153,7 @@ impl AcceptedUpdate<'_> {
 
     async fn await_outcome(self, client: &Client, wait: &WaitArgs) -> Result {
         let Self { name, response } = self;
+        let wait = &wait.awaiting_certificates();
         if is_already_stable(&response) {
             output::say(format_args!("{name}: v{} stays the stable version", response.version));
             return Ok(());

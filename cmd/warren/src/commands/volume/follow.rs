@@ -80,13 +80,7 @@ async fn await_end(client: &Client, id: &str, display: &mut ProgressLines) -> Re
 }
 
 pub(super) async fn await_services(client: &Client, names: &[String]) -> Result {
-    let wait = WaitArgs {
-        detach: false,
-        wait: true,
-        wait_probation: false,
-        wait_timeout: None,
-        started_at: None,
-    };
+    let wait = WaitArgs::default();
     for name in names {
         let service = client.service(name).await?.service.unwrap_or_default();
         if service.desired == 0 {

@@ -200,13 +200,7 @@ async fn remove_app(client: &Client, app: &str, services: &[String]) -> Result {
         Ok(_) | Err(_) => {}
     }
 
-    let wait = WaitArgs {
-        detach: false,
-        wait: true,
-        wait_probation: false,
-        wait_timeout: Some(DELETION_TIMEOUT),
-        started_at: None,
-    };
+    let wait = WaitArgs { wait_timeout: Some(DELETION_TIMEOUT), ..WaitArgs::default() };
     for service in services {
         await_deletion(client, service, &wait).await?;
 
