@@ -334,7 +334,7 @@ impl Service {
 
     /// The latest rollout's alert, until an hour after that has ended.
     ///
-    /// An alert tells of something that has happened, and nothing clears it but another update. If it stayed until
+    /// An alert tells of something that has happened, and only an update or a rollback clears it. If it stayed until
     /// then, `warren status --check` would fail for weeks, and hide new problems from whoever only sees its exit code.
     #[must_use]
     pub fn recent_alert(&self, now: ClusterTime) -> Option<&str> {

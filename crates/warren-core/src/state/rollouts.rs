@@ -461,6 +461,11 @@ impl State {
             rollout.pauses.clear();
             rollout.available = 0;
             rollout.skip = Skip::None;
+
+            // An alert asks for somebody's attention, and whoever rolls back has given it.
+            if matches!(trigger, Trigger::Manual | Trigger::Reverted) {
+                rollout.alert = None;
+            }
         });
 
         let what = RolloutEvent::Aborted { trigger, reason: reason.clone(), back };

@@ -9,6 +9,7 @@ use warren_core::id::RevisionNumber;
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::service::{Actor, Service};
 use warren_core::observed::DISK_FULL;
+use warren_core::rollout::Back;
 use warren_sim::{Behaviour, Cluster, Fault};
 
 const RATES: [f64; 4] = [0.0, 0.1, 1.0, 20.0];
@@ -369,6 +370,26 @@ fn changed_data_stays_until_a_fix_is_deployed() {
         app.release(3);
         app.stays();
     }
+}
+
+#[test]
+fn users_rollback_clears_the_alert_of_a_failed_probation() {
+    let mut app = App::new(&[with_volume(web(), "start")], 1.0, 1);
+    app.release(2);
+    app.fault("errors:v2=50%");
+    app.cluster.advance(secs(600));
+    assert!(app.service("web").latest_rollout().unwrap().alert.is_some(), "{}", app.story());
+
+    let rollback = Command::RollbackService {
+        service: app.service("web").id,
+        to: None,
+        careful: false,
+        back: Back::Immediate,
+        by: Actor::named("ann".to_owned()),
+        reason: String::new(),
+    };
+    app.cluster.request(rollback).unwrap();
+    assert_eq!(app.service("web").latest_rollout().unwrap().alert, None, "{}", app.story());
 }
 
 #[test]
