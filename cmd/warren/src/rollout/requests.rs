@@ -1,5 +1,6 @@
 //! Describes the request analysis of a new version.
 
+use warren_core::rollout::Pause;
 use warren_wire::Signs;
 use warren_wire::v1::{self, RolloutKind};
 
@@ -7,10 +8,11 @@ use warren_wire::v1::{self, RolloutKind};
 const EVIDENCE_SHOWN: f64 = 1e6;
 
 /// Says how many requests failed, and whether that is evidence against the new version. Empty if Warren does not
-/// compare the requests. Empty in a rollback, too, because its reason has newer numbers. `is_verbose` adds the e-value.
+/// compare the requests. Empty after a failure, too, because its reason has the numbers that count. `is_verbose` adds
+/// the e-value.
 pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let Some(analysis) = &rollout.analysis else { return Vec::new() };
-    if rollout.has_trigger() {
+    if rollout.has_trigger() || (is_paused_by_failure(rollout) && analysis.finding.is_empty()) {
         return Vec::new();
     }
     if analysis.new_requests == 0 && analysis.finding.is_empty() {
@@ -31,6 +33,11 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let name_versions =
         |line: &String| line.replace("the new version", &to).replace("the old one", &from);
     lines.iter().map(name_versions).collect()
+}
+
+fn is_paused_by_failure(rollout: &v1::Rollout) -> bool {
+    let prefixes = [Pause::FailureAction.to_string(), Pause::ChangedData.to_string()];
+    rollout.pauses.iter().any(|pause| prefixes.iter().any(|prefix| pause.starts_with(prefix)))
 }
 
 /// How many requests to each version failed.
@@ -103,6 +110,12 @@ pub mod tests {
         assert_eq!(observed[1], "signs of a fault (evidence 35, reported at 200)");
         let found = with(|seen| seen.finding = "after 4s at 10%, …".into());
         assert_eq!(found, [counts, "against the new version: after 4s at 10%, …"]);
+    }
+
+    #[test]
+    fn failed_version_is_not_called_faultless() {
+        let pauses = vec![format!("{}: 28 of 29 requests failed", Pause::ChangedData)];
+        assert!(requests(&v1::Rollout { pauses, ..failing(1.2) }).is_empty());
     }
 
     #[test]
