@@ -59,7 +59,11 @@ class Machine:
     def has_booted(self):
         """Until systemd runs, a command might still see this machine's files and Docker."""
         init = self.init()
-        if not init or Path(f"/proc/{init}/comm").read_text().strip() != "systemd":
+        try:
+            if not init or Path(f"/proc/{init}/comm").read_text().strip() != "systemd":
+                return False
+        except OSError:
+            # That was one of the commands that prepare the boot, and it has exited.
             return False
         return self.attempt("systemctl is-active docker").returncode == 0
 
