@@ -11,9 +11,10 @@ from server import GATEWAY, HERE as TRIAL, run, wait_until
 
 DISK_SIZE = "12G"
 BOOT_SECONDS_MAX = 180
-# From linux/ext4.h. The file system commits its journal, and drops all data that wasn't synced.
+# From linux/ext4.h. The file system writes nothing more. A last journal commit would record the size of files whose
+# data is dropped, and Redis refuses a log that ends in zeros.
 EXT4_IOC_SHUTDOWN = 0x8004587D
-EXT4_GOING_FLAGS_LOGFLUSH = 1
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
 
 class Machine:
@@ -84,7 +85,7 @@ class Machine:
         os.kill(int(self.init()), 9)
 
         disk = os.open(self.disk, os.O_RDONLY)
-        fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_LOGFLUSH))
+        fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
         os.close(disk)
 
         self.process.wait()
