@@ -139,3 +139,5 @@ class Cluster:
         """Logs what helps to understand a finding."""
         for command in ("status", "app ls", "node ls", "volume ls", "backup ls", "events"):
             self.attempt(*command.split(), seconds=60)
+        for name in self.apps:
+            self.attempt("app", "logs", name, "--tail=50", seconds=60)
