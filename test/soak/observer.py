@@ -106,6 +106,22 @@ class Observer:
                 return
             time.sleep(1)
 
+    def continues_trouble(self, message, start):
+        """Whether an alarm only names what was also failing just before `start`, and has failed for long in all.
+
+        Warren adds up interruptions that are less than a minute apart, and the soak's events can be that close.
+        """
+        if message["kind"] != "problem":
+            return False
+
+        just_before = {subject for subject, _ in self.listed_between(start - CLEAR_SECONDS[0], start)}
+        recent = [status.problems or [] for status in self.statuses_between(start - RECOVERY_SECONDS_MAX)]
+        for problem in message["problems"]:
+            polls = sum(problem["subject"] in dict(problems) for problems in recent)
+            if problem["subject"] not in just_before or polls * POLL_SECONDS < STATUS_SECONDS_MAX:
+                return False
+        return True
+
     def wait_for_recovery(self):
         """Waits until the apps work, and then until Warren says so. Returns when the apps did."""
         deadline = time.time() + RECOVERY_SECONDS_MAX
