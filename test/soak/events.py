@@ -236,6 +236,8 @@ def lose_server(soak, random):
     cluster.remove_from_dns(lost)
     if affected:
         cluster.warren("volume", "restore", "--all", "--accept-loss", "--yes")
+    for app in affected:
+        cluster.warren("app", "restart", app=app)
     cluster.add_server()
     cluster.warren("node", "demote", lost.name)
     cluster.warren("node", "rm", lost.name, "--force", "--yes")

@@ -132,6 +132,9 @@ class Observer:
                 time.sleep(2)
 
         recovered = time.time()
+        if recovered > deadline:
+            self.report(f"the apps took over {RECOVERY_SECONDS_MAX}s to return")
+
         while not any(status.problems == [] for status in self.statuses_between(recovered)):
             if time.time() > recovered + RECOVERY_SECONDS_MAX:
                 raise RuntimeError(f"the apps work, but status still lists {self.statuses[-1].problems}")

@@ -67,7 +67,18 @@ pub(super) async fn restore(client: &Client, options: &Options) -> Result {
     for transfer in &restored {
         await_services(client, &transfer.services).await?;
     }
+    if options.consent.accept_loss && !restored.is_empty() {
+        warn_of_idle_clients();
+    }
     Ok(())
+}
+
+/// A dead server resets no connection, so a client that only waits for data doesn't notice that it's gone.
+pub(super) fn warn_of_idle_clients() {
+    output::say(
+        "note: workers that were connected to the lost node may still be waiting for it; `warren app restart APP` \
+         reconnects them",
+    );
 }
 
 /// If `node` is silent, waits until it's back or down, because only then can its volumes be replaced.

@@ -77,7 +77,12 @@ impl Run for Restore {
             accept_loss: self.replace.accept_loss,
         };
         let started = client.volumes().restore_volume(change(message)?).await?;
-        self.follow.follow(&client, started).await
+        self.follow.follow(&client, started).await?;
+
+        if self.replace.accept_loss {
+            lost::warn_of_idle_clients();
+        }
+        Ok(())
     }
 }
 
