@@ -10,6 +10,15 @@ Gauge = collections.namedtuple("Gauge", "script slack")
 # The node and its data plane. The node's other children, such as nft, may exit before they're read.
 PROCESSES = "for pid in $(systemctl show --value --property MainPID warren) $(pgrep --full '^warren __data-plane')"
 
+# A slot has a task and its predecessor, and a job (slot 0) up to 12 runs. Counting those would mistake a release with
+# more replicas for a leak.
+SURPLUS_CONTAINERS = """docker ps --all --format '{{.Names}}' | sed -E 's/-t[0-9]+$/ task/' | sort | uniq --count | awk '
+    { kept = 0 }
+    / task$/ { kept = 2 }
+    /-0 task$/ { kept = 12 }
+    $1 > kept { sum += $1 - kept }
+    END { print sum + 0 }'"""
+
 # These start afresh with a server, so they're read on the one that's never restarted.
 OF_VETERAN = {
     "memory (MiB)": Gauge(f"{PROCESSES}; do cat /proc/$pid/status; done | awk '/^RssAnon/ {{ sum += $2 }} "
@@ -20,7 +29,7 @@ OF_VETERAN = {
 # These move with the tasks, so they're added up over all servers.
 OF_CLUSTER = {
     "firewall rules": Gauge("{ nft --terse list ruleset; iptables-save; } | wc --lines", 30),
-    "containers": Gauge("docker ps --all --quiet | wc --lines", 6),
+    "surplus containers": Gauge(SURPLUS_CONTAINERS, 2),
     "images": Gauge("docker images --quiet | wc --lines", 6),
     "Docker volumes": Gauge("docker volume ls --quiet | wc --lines", 8),
     "Docker without volumes (MiB)": Gauge(
