@@ -32,7 +32,7 @@ b05:
 b06:
   app: wordpress
   what: MariaDB gets an option that only MySQL has
-  edits: [[compose.yaml, "mariadb:10.11", "mariadb:10.11\n    command: --mysql-native-password=ON"]]
+  edits: [[compose.yaml, "image: mariadb", "command: --mysql-native-password=ON\n    image: mariadb"]]
   sign: mysql-native-password
 b07:
   app: wordpress
