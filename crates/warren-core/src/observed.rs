@@ -73,6 +73,10 @@ pub(crate) struct ScalingInput {
 /// The problem that a node reports while it has no space left.
 pub const DISK_FULL: &str = "its disk has no space left, so tasks can't write or start there";
 
+/// The problem that a node reports after something has flushed its firewall.
+pub const NO_MASQUERADING: &str = "containers can't reach the internet, because Docker's firewall rules are gone, \
+    as after `nft flush ruleset`. Run `sudo systemctl restart docker` on that node, which restarts its containers";
+
 /// What the leader has heard from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeObserved {
@@ -84,7 +88,7 @@ pub struct NodeObserved {
     pub acks: TrafficAcks,
     /// The draining tasks that no client of this node uses any longer.
     pub drained: OrdSet<TaskId>,
-    /// The problems that it reports. All but [`DISK_FULL`] are for display only.
+    /// The problems that it reports. All but [`DISK_FULL`] and [`NO_MASQUERADING`] are for display only.
     pub problems: Vec<String>,
     /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be running.
     pub runtime_down: bool,
@@ -289,6 +293,15 @@ impl Observed {
         let Some(paths) = self.paths_of(node) else { return Vec::new() };
         let broken = paths.broken.iter().filter(|(peer, _)| self.paths_of(**peer).is_some());
         paths.local.iter().chain(broken.map(|(_, why)| why)).cloned().collect()
+    }
+
+    /// Whether a node's containers can't reach DNS, another node or the internet.
+    pub(crate) fn has_network_fault(&self, node: NodeId) -> bool {
+        let Some(heard) = self.nodes.get(&node).filter(|heard| heard.connected) else {
+            return false;
+        };
+        heard.problems.iter().any(|problem| problem == NO_MASQUERADING)
+            || !self.path_problems(node).is_empty()
     }
 
     /// Whether a task on this node would be without DNS, or apart from the rest of the cluster.

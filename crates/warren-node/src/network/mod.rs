@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use warren_agent::{Membership, Published};
 use warren_core::objects::node::VIRTUAL_POOL;
+use warren_core::observed::NO_MASQUERADING;
 use warren_core::traffic::{Host, TrafficView};
 use warren_drivers::network::kernel::nat::Nat;
 use warren_drivers::network::kernel::{Kernel, SourceFilter, features};
@@ -31,9 +32,6 @@ use warren_drivers::network::{
 /// How often the node checks the kernel's routes and rules if nothing has changed. An engine that restarts rewrites its
 /// rules, and then containers are cut off until the next check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-const NO_MASQUERADING: &str = "containers can't reach the internet, because Docker's firewall rules are gone, \
-    as after `nft flush ruleset`. Run `sudo systemctl restart docker` on that node, which restarts its containers";
 
 /// The network between the containers of this node and those of other nodes.
 #[derive(Debug)]

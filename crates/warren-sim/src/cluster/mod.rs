@@ -43,6 +43,7 @@ use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::invariant::Violation;
 use warren_core::leader::reconcile::decide;
 use warren_core::observed::Observed;
+use warren_core::paths::Paths;
 use warren_core::report::Report;
 use warren_core::spec::ServiceName;
 use warren_core::split_mix::SplitMix;
@@ -277,6 +278,16 @@ impl Cluster {
             let Some((state, leader)) = manager.leading() else { continue };
             for node in state.nodes() {
                 leader.observer.record_problems(node.id, problems.to_vec(), false);
+            }
+        }
+    }
+
+    /// Makes every node report these results of its network probes to the leader.
+    pub fn report_paths(&mut self, paths: &Paths) {
+        for manager in &mut self.managers {
+            let Some((state, leader)) = manager.leading() else { continue };
+            for node in state.nodes() {
+                leader.observer.record_paths(node.id, Some(paths.clone()));
             }
         }
     }

@@ -8,7 +8,8 @@ use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::service::{Actor, Service};
-use warren_core::observed::DISK_FULL;
+use warren_core::observed::{DISK_FULL, NO_MASQUERADING};
+use warren_core::paths::Paths;
 use warren_core::rollout::Back;
 use warren_sim::{Behaviour, Cluster, Fault};
 
@@ -320,6 +321,47 @@ fn outage_soon_after_a_release_raises_no_alert() {
             assert_eq!(app.service(name).latest_rollout().unwrap().alert, None, "{}", app.story());
         }
     }
+}
+
+#[test]
+fn network_that_breaks_after_a_release_is_not_blamed_on_it() {
+    let without_dns = Paths { local: Some("DNS doesn't answer".into()), ..Paths::default() };
+    let faults = [(vec![NO_MASQUERADING.to_owned()], Paths::default()), (Vec::new(), without_dns)];
+
+    for (problems, paths) in faults {
+        // During the probation, and after it.
+        for delay in [30, 400] {
+            let mut app = App::new(&[web(), worker()], 1.0, 1);
+            app.release(2);
+            app.cluster.advance(secs(delay));
+
+            // Nodes notice the fault after the app does.
+            app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
+            app.cluster.advance(secs(10));
+            app.cluster.report_node_problems(&problems);
+            app.cluster.report_paths(&paths);
+            app.cluster.advance(secs(100));
+
+            app.cluster.report_node_problems(&[]);
+            app.cluster.report_paths(&Paths::default());
+            app.cluster.set_behaviour(V2, Behaviour::Healthy);
+
+            app.stays();
+            let alert = app.service("worker").latest_rollout().unwrap().alert.clone();
+            assert_eq!(alert, None, "{}", app.story());
+        }
+    }
+}
+
+#[test]
+fn network_fault_from_before_a_release_does_not_excuse_it() {
+    let mut app = App::new(&[web(), worker()], 1.0, 1);
+    app.cluster.report_node_problems(&[NO_MASQUERADING.to_owned()]);
+    app.release(2);
+
+    app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
+    app.cluster.advance(secs(600));
+    assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
 }
 
 #[test]

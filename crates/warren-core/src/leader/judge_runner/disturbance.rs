@@ -1,4 +1,4 @@
-//! Keeps a dead node, a full disk or a database that's down from being blamed on a recent release.
+//! Keeps a dead node, a broken network, a full disk or a database that's down from being blamed on a recent release.
 
 use crate::leader_view::LeaderView;
 use crate::lease::is_suspect;
@@ -12,6 +12,9 @@ use crate::time::ClusterTime;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Disturbances {
     last: ClusterTime,
+    /// Whether the network has been without a fault since the release. A fault that's older excuses nothing, or a
+    /// cluster that lives with one would never roll back.
+    has_network_worked: bool,
 }
 
 impl Disturbances {
@@ -25,7 +28,11 @@ impl Disturbances {
         // Treat an election as a disturbance: it may follow a reboot, whose effects look like crashes.
         self.last = self.last.max(view.observed.since);
 
-        let is_disturbed = is_disturbed(view, service, rollout);
+        let has_network_fault = has_network_fault(view, service);
+        self.has_network_worked |= !has_network_fault;
+        let has_network_broken = has_network_fault && self.has_network_worked;
+
+        let is_disturbed = has_network_broken || is_disturbed(view, service, rollout);
         if is_disturbed {
             self.last = view.now;
         }
@@ -71,6 +78,19 @@ fn has_node_trouble(view: LeaderView<'_>, task: &Task) -> bool {
     node.is_none_or(|node| !node.connected || node.runtime_down || node.has_full_disk())
         || is_suspect(view, task.node)
         || view.observed.tasks.get(&task.id).is_some_and(|heard| heard.unseen)
+}
+
+/// Whether the network is broken on a node of the service's app, or on an entry point, whose proxy counts the errors.
+fn has_network_fault(view: LeaderView<'_>, service: &Service) -> bool {
+    for sibling in view.state.app_services(service) {
+        let mut tasks = view.state.tasks_of(sibling.id);
+        if tasks.any(|task| task.is_live() && view.observed.has_network_fault(task.node)) {
+            return true;
+        }
+    }
+
+    let mut nodes = view.observed.nodes.iter();
+    nodes.any(|(id, node)| node.ingress && view.observed.has_network_fault(*id))
 }
 
 /// Whether a service has lost its last ready task since `start`. One that was off or broken before excuses nothing.

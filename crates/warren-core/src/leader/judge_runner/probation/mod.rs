@@ -51,8 +51,8 @@ impl Probation {
         let ends_before_recovery =
             rollout.probation_until().is_some_and(|until| until <= view.now.after(recovery));
         if is_disturbed && ends_before_recovery {
-            let why = "a node or a service that it needs is down, or out of disk space".to_owned();
-            return standing.max(Standing::Doubtful(why));
+            let why = "a node or a service that it needs is down, cut off or out of disk space";
+            return standing.max(Standing::Doubtful(why.to_owned()));
         }
         if view.now < counts_from {
             self.earlier = ErrorSeries::default();
