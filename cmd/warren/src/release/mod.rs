@@ -16,7 +16,6 @@ use crate::{output, rollout, runs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
-use warren_core::rollout::Pause;
 use warren_view::format::images;
 use warren_wire::v1::{self, ReleaseStatus, RolloutPhase, ServiceStatus, StepProgress, TaskPhase};
 
@@ -313,13 +312,10 @@ async fn poll_rollouts(
         }
         log.update(client, &rollout).await;
 
-        let failure_prefix = Pause::FailureAction.to_string();
-        let pause = rollout.pauses.iter().find(|pause| pause.starts_with(&failure_prefix));
-        if rollout.id == step.rollout_id
-            && let Some(pause) = pause
-        {
+        let is_failure_action = rollout.paused_by_failure && rollout.data_hold.is_empty();
+        if rollout.id == step.rollout_id && is_failure_action {
             let name = &step.service;
-            let why = format!("{name} is paused {pause}");
+            let why = format!("{name} is paused {}", rollout.pauses.join("; "));
             let hint = format!(
                 "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
             );

@@ -1,6 +1,5 @@
 //! Describes the request analysis of a new version.
 
-use warren_core::rollout::Pause;
 use warren_wire::Signs;
 use warren_wire::v1::{self, RolloutKind};
 
@@ -12,7 +11,7 @@ const EVIDENCE_SHOWN: f64 = 1e6;
 /// the e-value.
 pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let Some(analysis) = &rollout.analysis else { return Vec::new() };
-    if rollout.has_trigger() || (is_paused_by_failure(rollout) && analysis.finding.is_empty()) {
+    if rollout.has_trigger() || (rollout.paused_by_failure && analysis.finding.is_empty()) {
         return Vec::new();
     }
     if analysis.new_requests == 0 && analysis.finding.is_empty() {
@@ -33,11 +32,6 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let name_versions =
         |line: &String| line.replace("the new version", &to).replace("the old one", &from);
     lines.iter().map(name_versions).collect()
-}
-
-fn is_paused_by_failure(rollout: &v1::Rollout) -> bool {
-    let prefixes = [Pause::FailureAction.to_string(), Pause::ChangedData.to_string()];
-    rollout.pauses.iter().any(|pause| prefixes.iter().any(|prefix| pause.starts_with(prefix)))
 }
 
 /// How many requests to each version failed.
@@ -114,8 +108,7 @@ pub mod tests {
 
     #[test]
     fn failed_version_is_not_called_faultless() {
-        let pauses = vec![format!("{}: 28 of 29 requests failed", Pause::ChangedData)];
-        assert!(requests(&v1::Rollout { pauses, ..failing(1.2) }).is_empty());
+        assert!(requests(&v1::Rollout { paused_by_failure: true, ..failing(1.2) }).is_empty());
     }
 
     #[test]

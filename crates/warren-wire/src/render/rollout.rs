@@ -120,6 +120,7 @@ impl Sources<'_> {
             kind: RolloutKind::from(rollout.kind).into(),
             weight_per_mille: weight.map(|weight| weight.per_mille().into()),
             pauses: pauses(rollout),
+            paused_by_failure: rollout.is_paused_by_failure(),
             phase_for_ms: millis(until.since(rollout.since)),
             held_ms: millis(hold_elapsed),
             hold_ms: millis(hold_duration),
