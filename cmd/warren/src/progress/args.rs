@@ -42,10 +42,10 @@ pub enum MissingCertificate {
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl WaitArgs {
-    /// The arguments for several waits, one after the other, that begin now. `--wait-timeout` limits all of them
-    /// together.
+    /// The arguments for several waits, one after the other, that begin now unless they already have.
+    /// `--wait-timeout` limits all of them together.
     pub fn with_shared_timeout(&self) -> Self {
-        Self { started_at: Some(Instant::now()), ..self.clone() }
+        Self { started_at: Some(self.started_at.unwrap_or_else(Instant::now)), ..self.clone() }
     }
 
     /// The arguments for a command that declares routes, and so hasn't succeeded until they work.
@@ -57,6 +57,14 @@ impl WaitArgs {
     pub fn left(&self) -> Option<Duration> {
         let elapsed = self.started_at.map_or(Duration::ZERO, |started_at| started_at.elapsed());
         self.wait_timeout.map(|limit| limit.saturating_sub(elapsed))
+    }
+
+    /// Returns at the end of `--wait-timeout`, or on Ctrl-C.
+    pub async fn interruption(&self) {
+        tokio::select! {
+            () = tokio::time::sleep(self.left().unwrap_or(Duration::MAX)) => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
     }
 }
 
@@ -71,6 +79,9 @@ mod tests {
         assert_eq!(wait.left(), limit);
         let started_at = Instant::now().checked_sub(Duration::from_secs(61));
         assert!(started_at.is_some() && wait.with_shared_timeout().started_at.is_some());
-        assert_eq!(WaitArgs { started_at, ..wait }.left(), Some(Duration::ZERO));
+
+        let expired = WaitArgs { started_at, ..wait };
+        assert_eq!(expired.left(), Some(Duration::ZERO));
+        assert_eq!(expired.with_shared_timeout().left(), Some(Duration::ZERO));
     }
 }

@@ -41,13 +41,27 @@ pub async fn check_unchanged(
     }
 
     let opening = format!("{name} is unchanged, and");
-    check_fault(client, name, &service, &opening).await?;
+    check_fault(client, name, &service, &opening, wait).await?;
     check_https(client, &service, &opening, &wait.awaiting_certificates()).await
 }
 
 /// Fails if the service has a [`fault`]. `opening` is the start of the error's sentence.
-async fn check_fault(client: &Client, name: &str, service: &v1::Service, opening: &str) -> Result {
-    let service = &await_recovery(client, name, service.clone()).await?;
+async fn check_fault(
+    client: &Client,
+    name: &str,
+    service: &v1::Service,
+    opening: &str,
+    wait: &WaitArgs,
+) -> Result {
+    let service = &tokio::select! {
+        // A service that needs no wait passes, even if the time is up.
+        biased;
+        result = await_recovery(client, name, service.clone()) => result?,
+        () = wait.interruption() => {
+            let why = format!("{opening} has crashed recently, and may crash again");
+            return Err(Error::new(Exit::Unfinished, why).hint(fault_hint(name, service)));
+        }
+    };
     let Some(fault) = fault(service) else { return Ok(()) };
     let mut message = format!("{opening} {fault}");
 
@@ -133,7 +147,7 @@ pub async fn check_working(
     wait: &WaitArgs,
 ) -> Result {
     let opening = format!("the change is complete, but {name}");
-    check_fault(client, name, service, &opening).await?;
+    check_fault(client, name, service, &opening, wait).await?;
     check_https(client, service, &opening, wait).await
 }
 

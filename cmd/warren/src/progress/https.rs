@@ -39,8 +39,7 @@ pub(super) async fn check_https(
     let unfinished = Error::new(Exit::Unfinished, describe(opening, &missing)).hint(HINT);
     let still_missing = tokio::select! {
         result = await_certificates(client, &spec.name, missing) => result?,
-        () = tokio::time::sleep(wait.left().unwrap_or(Duration::MAX)) => return Err(unfinished),
-        _ = tokio::signal::ctrl_c() => return Err(unfinished),
+        () = wait.interruption() => return Err(unfinished),
     };
 
     match still_missing {

@@ -68,6 +68,7 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
         return Ok(());
     }
 
+    let shared_wait = wait.with_shared_timeout();
     let timeout = wait.wait_timeout.unwrap_or(WAIT_TIMEOUT);
     let mut display = ProgressLines::new();
     let mut last_snapshot = v1::WatchServiceResponse::default();
@@ -90,7 +91,7 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
 
     let line = result?;
     if let Some(service) = &last_snapshot.service {
-        check_working(client, name, service, wait).await?;
+        check_working(client, name, service, &shared_wait).await?;
     }
     output::say(line);
     Ok(())

@@ -49,12 +49,10 @@ pub async fn follow(client: &Client, app: &str, number: u32, wait: &WaitArgs) ->
         return Ok(());
     }
 
-    let timeout = wait.left().unwrap_or(Duration::MAX);
     let mut watcher = ReleaseWatcher::new(client, app);
     let result = tokio::select! {
         result = Box::pin(watcher.until_end(number, wait)) => result,
-        () = tokio::time::sleep(timeout) => Err(Error::new(Exit::Unfinished, continue_hint)),
-        _ = tokio::signal::ctrl_c() => Err(Error::new(Exit::Unfinished, continue_hint)),
+        () = wait.interruption() => Err(Error::new(Exit::Unfinished, continue_hint)),
     };
 
     if let Some(display) = &watcher.display {

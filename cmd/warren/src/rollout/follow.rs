@@ -71,6 +71,7 @@ pub async fn follow(
         return Ok(());
     }
 
+    let shared_wait = wait.with_shared_timeout();
     let mut screen = Screen::new(show);
     let watching = Box::pin(until_end(client, name, awaited, wait, &mut screen));
     let result = tokio::select! {
@@ -90,7 +91,7 @@ pub async fn follow(
     };
     if show == Show::Stderr && end.outcome() == RolloutOutcome::Completed {
         let service = client.service(name).await?.service.unwrap_or_default();
-        check_working(client, name, &service, wait).await?;
+        check_working(client, name, &service, &shared_wait).await?;
     }
     output::say(line);
     Ok(())
