@@ -75,16 +75,34 @@ fn timeout(missing: &v1::HostCertificate) -> Duration {
     if missing.problem.is_empty() || missing.ordering { ORDER_TIMEOUT } else { PROBLEM_TIMEOUT }
 }
 
+/// The first of these URLs that isn't known to lack its certificate. `None` if the cluster doesn't respond.
+pub async fn first_served_url<'u>(client: &Client, urls: &'u [String]) -> Option<&'u str> {
+    for url in urls {
+        let Some(rest) = url.strip_prefix("https://") else { return Some(url) };
+        let host = rest.split([':', '/']).next().unwrap_or(rest);
+
+        let missing = missing_certificates(client).await.ok()?;
+        if missing.iter().all(|certificate| certificate.host != host) {
+            return Some(url);
+        }
+    }
+    None
+}
+
 async fn first_missing(client: &Client, service: &str) -> Result<Option<v1::HostCertificate>> {
+    let mut missing = missing_certificates(client).await?.into_iter();
+    Ok(missing.find(|certificate| certificate.services.iter().any(|name| name == service)))
+}
+
+async fn missing_certificates(client: &Client) -> Result<Vec<v1::HostCertificate>> {
     let request = failover_request(v1::ListCertificatesRequest {});
-    let certificates = match client.certificates().list_certificates(request).await {
+    let mut certificates = match client.certificates().list_certificates(request).await {
         Ok(response) => response.into_inner().certificates,
         // A token that's limited to some apps may not list certificates.
-        Err(status) if status.code() == Code::PermissionDenied => return Ok(None),
+        Err(status) if status.code() == Code::PermissionDenied => Vec::new(),
         Err(status) => return Err(status.into()),
     };
 
-    Ok(certificates.into_iter().find(|certificate| {
-        certificate.expires_unix_ms == 0 && certificate.services.iter().any(|name| name == service)
-    }))
+    certificates.retain(|certificate| certificate.expires_unix_ms == 0);
+    Ok(certificates)
 }

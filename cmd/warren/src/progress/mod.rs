@@ -8,6 +8,7 @@ mod https;
 pub use args::{WAIT_TIMEOUT, WaitArgs};
 pub use display::ProgressLines;
 pub use faults::{all_faults, check_unchanged, check_working, is_unprepared, retry_steps};
+pub use https::first_served_url;
 
 use crate::client::{Client, Update, read_spec};
 use crate::error::{Error, Exit, Result};

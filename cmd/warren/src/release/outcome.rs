@@ -3,7 +3,7 @@
 use super::data::with_way_back;
 use crate::client::{Client, request};
 use crate::error::{Error, Exit, Result};
-use crate::progress::{WaitArgs, all_faults, check_working};
+use crate::progress::{WaitArgs, all_faults, check_working, first_served_url};
 use crate::rollout::probation;
 use crate::{output, rollout};
 use warren_wire::v1::{self, NodeStatus, ReleaseStatus, StepProgress};
@@ -29,10 +29,14 @@ pub(super) async fn conclude(
             checks.push(check_working(client, &step.service, &service, wait).await);
         }
         all_faults(checks)?;
+
+        let url = first_served_url(client, &app.urls).await;
+        let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
+        print_success(&app.name, release, url, &rollout::explain::probation(probations));
+        return Ok(());
     }
 
-    let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
-    match report_outcome(app, release, &rollout::explain::probation(probations)) {
+    match report_other_outcome(app, release) {
         Ok(()) => Ok(()),
         Err(error) if release.failure.is_empty() => Err(error),
         Err(error) => {
@@ -90,7 +94,8 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
     error
 }
 
-fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Result {
+/// Reports a release that hasn't succeeded.
+fn report_other_outcome(app: &v1::App, release: &v1::Release) -> Result {
     let name = &app.name;
     let number = release.number;
     let release_error = |exit, outcome: &str| {
@@ -104,10 +109,6 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
         |outcome: &str| release_error(Exit::RolledBack, outcome).hint(migration_hint(release));
 
     match release.status() {
-        ReleaseStatus::Succeeded => {
-            print_success(app, release, probation);
-            Ok(())
-        }
         ReleaseStatus::Waiting => {
             output::say(format_args!(
                 "Release {number} of {name} has reached its `advance`; raise that to continue"
@@ -137,12 +138,11 @@ fn report_outcome(app: &v1::App, release: &v1::Release, probation: &str) -> Resu
     }
 }
 
-fn print_success(app: &v1::App, release: &v1::Release, probation: &str) {
+fn print_success(name: &str, release: &v1::Release, url: Option<&str>, probation: &str) {
     let is_unchanged = release.removed.is_empty()
         && release.volumes.is_empty()
         && release.steps.iter().all(|step| step.progress() == StepProgress::Unchanged);
     if is_unchanged && release.restores.is_some() {
-        let name = &app.name;
         output::say(format_args!(
             "{name} was already running that release; to go further back, use --to"
         ));
@@ -154,7 +154,7 @@ fn print_success(app: &v1::App, release: &v1::Release, probation: &str) {
     }
 
     let duration = rollout::span(release.ended_unix_ms.saturating_sub(release.started_unix_ms));
-    let at = app.urls.first().map(|url| format!(" at {url}")).unwrap_or_default();
+    let at = url.map(|url| format!(" at {url}")).unwrap_or_default();
     output::say(format_args!("Release {} is live{at} ({duration}){probation}", release.number));
 }
 

@@ -94,7 +94,8 @@ async fn running_project_is_adopted_with_its_data_or_given_back() {
 
         // A hostname whose DNS records haven't moved yet is no reason to give the project back.
         let adopt = "warren deploy --adopt --yes --route web=blog.test,tls=auto";
-        project.says(0, adopt, "no certificate").await?;
+        let said = project.expect(0, adopt).await?;
+        ensure!(said.contains("no certificate") && !said.contains("live at https"), "{said}");
         project.says(0, POLICIES, "false no false no false no").await?;
         project.expect(0, "docker-compose --progress quiet down").await?;
         project.says(0, &title, "Adopted").await?;
