@@ -68,7 +68,7 @@ async fn follow_the_readme() -> anyhow::Result<()> {
 
 /// Replaces the README's hosts with the test's, and answers the questions that a reader would.
 fn localize(line: &str, acme: &Acme, inbox: &Sink) -> String {
-    let mut line = Bucket::localize(line);
+    let mut line = Bucket::localize(line).replace("~/", "./");
     for host in ["https://ntfy.example/", "https://monitor.example/"] {
         line = line.replace(host, &inbox.url(""));
     }
