@@ -94,9 +94,6 @@ impl Sources<'_> {
         let weight = self.weight(service, rollout);
         let plan = rollout.steps.iter().map(|step| self.step(step)).collect();
         let hook_responses = if self.may_deploy { rollout.hook_responses.as_slice() } else { &[] };
-        let is_in_step = !rollout.steps.is_empty()
-            && rollout.phase > Phase::Preparing
-            && rollout.phase != Phase::Probation;
 
         v1::Rollout {
             id: rollout.id.to_string(),
@@ -107,8 +104,7 @@ impl Sources<'_> {
             strategy: DeploymentStrategy::from(rollout.strategy).into(),
             phase: RolloutPhase::from(rollout.phase).into(),
             attempt: rollout.attempt,
-            // The API counts steps from 1, and uses 0 outside of them.
-            step: if is_in_step { rollout.step + 1 } else { 0 },
+            step: step_number(rollout),
             steps: u32::try_from(rollout.steps.len()).unwrap_or(u32::MAX),
             progress_percent: rollout.progress(self.replicas(service)),
             outcome: end.map_or(RolloutOutcome::Unspecified, |end| end.outcome.into()).into(),
@@ -486,6 +482,14 @@ fn queued(queued: &QueuedUpdate) -> v1::QueuedUpdate {
         cause: queued.cause.clone(),
         image: queued.spec.template.image.to_string(),
     }
+}
+
+/// The API counts steps from 1, and uses 0 outside of them.
+fn step_number(rollout: &Rollout) -> u32 {
+    let is_in_step = !rollout.steps.is_empty()
+        && rollout.phase > Phase::Preparing
+        && rollout.phase != Phase::Probation;
+    if is_in_step { rollout.step + 1 } else { 0 }
 }
 
 /// Why the rollout is paused, as texts that follow the word "paused".
