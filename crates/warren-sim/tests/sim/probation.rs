@@ -365,6 +365,22 @@ fn network_fault_from_before_a_release_does_not_excuse_it() {
 }
 
 #[test]
+fn old_network_fault_does_not_look_new_to_the_next_leader() {
+    let problems = [NO_MASQUERADING.to_owned()];
+    let mut app = App::new(&[web(), worker()], 1.0, 1);
+    app.cluster.report_node_problems(&problems);
+    app.release(2);
+
+    app.cluster.disturb(&Fault::LeaderChange { at: secs(0) }).unwrap();
+    app.cluster.advance(secs(10));
+    app.cluster.report_node_problems(&problems);
+
+    app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
+    app.cluster.advance(secs(600));
+    assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());
+}
+
+#[test]
 fn one_client_neither_causes_nor_prevents_a_rollback() {
     const BROKEN: &str = "errors:v1:/?page=x=100% errors:v2:/?page=x=100%";
     for rate in RATES {

@@ -29,12 +29,16 @@ impl Disturbances {
         self.last = self.last.max(view.observed.since);
 
         let has_network_fault = has_network_fault(view, service);
-        self.has_network_worked |= !has_network_fault;
         let has_network_broken = has_network_fault && self.has_network_worked;
 
         let is_disturbed = has_network_broken || is_disturbed(view, service, rollout);
         if is_disturbed {
             self.last = view.now;
+        }
+
+        // After an election or a reboot, nodes take a moment to report an old fault again.
+        if !has_network_fault && view.now >= self.over_at(view) {
+            self.has_network_worked = true;
         }
         is_disturbed
     }
