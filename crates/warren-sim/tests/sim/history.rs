@@ -270,6 +270,10 @@ pub(crate) fn perform(cluster: &mut Cluster, op: &Op) {
             }
         }
         Op::Behave(number, how) => {
+            // Nothing replaces a flapping task, so it would go on while its revision counts as healthy.
+            if matches!(cluster.behaviour(revision(number)), Behaviour::Flap { .. }) {
+                cluster.set_behaviour(revision(number), *how);
+            }
             let fault = Fault::Behave { revision: revision(number), how: *how, percent: 100 };
             cluster.disturb(&fault).unwrap();
         }
