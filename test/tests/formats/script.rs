@@ -8,7 +8,7 @@ use std::time::Duration;
 use warren_core::command::Command::*;
 use warren_core::command::request::{Request, RequestKey};
 use warren_core::command::{
-    Applied, Command, Entry, Placing, Rejection, RolloutAction, TaskEdge, Witnessed,
+    Applied, Command, Entry, Guard, Placing, Rejection, RolloutAction, TaskEdge, Witnessed,
 };
 use warren_core::feature_level::FeatureLevel;
 use warren_core::id::{
@@ -294,7 +294,11 @@ impl Log {
         let to = app::Transition::Step(0, Progress::Updating);
         self.ok(ChangeApp {
             name: parse("shop"),
-            change: AppChange::Advance { release: 1, seq, to },
+            change: AppChange::Advance {
+                release: 1,
+                guard: Guard::new(seq, ClusterTime::START),
+                to,
+            },
             by: ann(),
         });
     }
@@ -408,7 +412,12 @@ impl Log {
 
     fn transition(&mut self, service: ServiceId, to: Transition) {
         let live = self.state.service(service).unwrap().rollout.clone().unwrap();
-        self.ok(MoveRollout { service, rollout: live.id, seq: live.seq, to });
+        self.ok(MoveRollout {
+            service,
+            rollout: live.id,
+            guard: Guard::new(live.seq, ClusterTime::START),
+            to,
+        });
     }
 
     fn generation(&self, service: ServiceId) -> Generation {

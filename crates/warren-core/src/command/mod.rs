@@ -3,6 +3,7 @@
 
 mod applied;
 mod feature_level;
+mod guard;
 mod rejection;
 pub mod request;
 mod rollout_action;
@@ -10,6 +11,7 @@ mod tasks;
 mod witnessed;
 
 pub use applied::{Applied, Record};
+pub use guard::Guard;
 pub use rejection::Rejection;
 pub use rollout_action::RolloutAction;
 pub use tasks::{Placing, TaskEdge};
@@ -276,8 +278,8 @@ pub enum Command {
         service: ServiceId,
         /// The rollout.
         rollout: RolloutId,
-        /// The sequence number of the rollout when the leader planned this.
-        seq: u64,
+        /// Refuses it if the rollout has changed since the plan.
+        guard: Guard,
         /// The transition.
         to: Transition,
     },

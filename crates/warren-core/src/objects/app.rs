@@ -1,5 +1,6 @@
 //! Apps: services that are released and rolled back together (ADR-034).
 
+use crate::command::Guard;
 use crate::id::{CopyId, NodeId, RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
 use crate::spec::{
@@ -102,7 +103,7 @@ pub struct Release {
     pub data: BTreeMap<VolumeName, DataStep>,
     /// The member that failed, and why.
     pub failure: Option<(ServiceName, String)>,
-    /// Counts its transitions, so that a stale one is refused.
+    /// Changes with each transition, so that a stale one is refused. See [`Guard`].
     pub seq: u64,
     /// The time of its last transition.
     pub changed: ClusterTime,
@@ -248,8 +249,8 @@ pub enum AppChange {
     Advance {
         /// The number of the release.
         release: u32,
-        /// Its sequence number when the leader planned this.
-        seq: u64,
+        /// Refuses it if the release has changed since the plan.
+        guard: Guard,
         /// What happens.
         to: Transition,
     },

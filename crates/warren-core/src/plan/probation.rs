@@ -1,8 +1,8 @@
 //! Plans a rollout that's on probation. Its tasks are planned as if there were no rollout.
 
+use super::rollout::propose;
 use super::task_view::TaskView;
 use super::{Planner, baseline, data};
-use crate::command::Command;
 use crate::objects::service::Service;
 use crate::recheck::Recheck;
 use crate::report::{ServiceReport, Wait, WaitReason};
@@ -46,14 +46,7 @@ pub(super) fn plan(
             until,
         });
     }
-    for (seq, to) in (rollout.seq..).zip(next.transitions) {
-        planner.plan.commands.push(Command::MoveRollout {
-            service: service.id,
-            rollout: rollout.id,
-            seq,
-            to,
-        });
-    }
+    propose(planner, service, rollout, next.transitions);
 }
 
 /// Rechecks the pages that count against this rollout, and returns the first problem.

@@ -7,7 +7,7 @@ use super::task_view::TaskView;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
 use super::{data, smoke};
-use crate::command::Command;
+use crate::command::{Command, Guard};
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
 use crate::objects::task::StopReason;
@@ -88,18 +88,18 @@ fn store_findings(planner: &mut Planner<'_>, service: &Service, rollout: &Rollou
     propose(planner, service, rollout, findings.into_iter().flatten());
 }
 
-/// Proposes transitions in order, each guarded by the sequence number that the one before it leaves.
-fn propose(
+/// Proposes transitions in order, each of which only applies after the one before it.
+pub(super) fn propose(
     planner: &mut Planner<'_>,
     service: &Service,
     rollout: &Rollout,
     transitions: impl IntoIterator<Item = Transition>,
 ) {
-    for (seq, to) in (rollout.seq..).zip(transitions) {
+    for (guard, to) in Guard::chain(rollout.seq, planner.now).zip(transitions) {
         planner.plan.commands.push(Command::MoveRollout {
             service: service.id,
             rollout: rollout.id,
-            seq,
+            guard,
             to,
         });
     }

@@ -63,12 +63,7 @@ fn store_alert(planner: &mut Planner<'_>, service: &Service) {
     if let Some(release) = service.watched_rollout(planner.now)
         && let Some(text) = planner.observed.alerts.get(&release.id).cloned()
     {
-        planner.plan.commands.push(Command::MoveRollout {
-            service: service.id,
-            rollout: release.id,
-            seq: release.seq,
-            to: Transition::Alert { text },
-        });
+        rollout::propose(planner, service, release, [Transition::Alert { text }]);
     }
 }
 
@@ -132,12 +127,7 @@ fn await_reports(
     if let Some(rollout) =
         service.rollout.as_ref().filter(|rollout| rollout.eligible_since.is_some())
     {
-        planner.plan.commands.push(Command::MoveRollout {
-            service: service.id,
-            rollout: rollout.id,
-            seq: rollout.seq,
-            to: Transition::Clock { running: false },
-        });
+        rollout::propose(planner, service, rollout, [Transition::Clock { running: false }]);
     }
 
     let desired = planner.wanted(service).count();

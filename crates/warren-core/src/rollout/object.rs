@@ -139,8 +139,8 @@ pub struct Rollout {
     pub weight: Weight,
     /// The highest weight that it has left for a lower declared position, or zero.
     pub retreated_from: Weight,
-    /// A sequence number for optimistic concurrency control: the number of changes so far. A `Transition` that carries
-    /// another number is refused.
+    /// Changes with each transition and each action of a user, so that a stale plan is refused. See
+    /// [`Guard`](crate::command::Guard).
     pub seq: u64,
     /// The hold time accumulated so far, in milliseconds, excluding the period since `eligible_since`.
     pub eligible_ms: u64,

@@ -66,8 +66,8 @@ impl State {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the next function names every command")]
     fn apply_command(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {
-            MoveRollout { service, rollout, seq, to } => {
-                self.move_rollout(now, service, rollout, seq, to)
+            MoveRollout { service, rollout, guard, to } => {
+                self.move_rollout(now, service, rollout, guard, to)
             }
             SteerRollout { service, steer, by } => self.steer(now, service, steer, by),
             RollbackService { service, to, careful, back, by, reason } => {

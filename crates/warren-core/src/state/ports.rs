@@ -272,13 +272,14 @@ fn routes_of(service: &Service) -> impl Iterator<Item = &IngressRoute> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Applied, Command};
+    use crate::command::{Applied, Command, Guard};
     use crate::objects::service::Actor;
     use crate::observed::Observed;
     use crate::rollout::{Back, Transition};
     use crate::spec::tests::service;
     use crate::spec::{AddressMode, Image, OnUpdate, Port, Protocol, Quantity, ServiceName};
     use crate::state::tests::Feed;
+    use crate::time::ClusterTime;
     use crate::traffic::{SplitRules, service_traffic};
     use std::sync::Arc;
 
@@ -332,8 +333,9 @@ mod tests {
     fn accept(feed: &mut Feed, service: ServiceId) {
         for to in [Transition::Accept, Transition::Finish] {
             let live = feed.state.service(service).unwrap().rollout.clone().unwrap();
-            let (rollout, seq) = (live.id, live.seq);
-            feed.apply(Command::MoveRollout { service, rollout, seq, to }).unwrap();
+            let rollout = live.id;
+            let guard = Guard::new(live.seq, ClusterTime::START);
+            feed.apply(Command::MoveRollout { service, rollout, guard, to }).unwrap();
         }
     }
 

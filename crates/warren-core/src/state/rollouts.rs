@@ -4,7 +4,7 @@
 use super::rollout_start::{Begin, first_phase, new_rollout, prepare_analysis};
 use super::service_edit::touch;
 use super::{Now, State};
-use crate::command::{Applied, Rejection};
+use crate::command::{Applied, Guard, Rejection};
 use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Split};
@@ -149,7 +149,7 @@ impl State {
         now: Now,
         id: ServiceId,
         rollout_id: RolloutId,
-        seq: u64,
+        guard: Guard,
         to: Transition,
     ) -> Result<Applied, Rejection> {
         // An alert may be about a rollout that has ended, so it has a guard of its own.
@@ -161,7 +161,7 @@ impl State {
         let rollout = service
             .rollout
             .as_ref()
-            .filter(|rollout| rollout.id == rollout_id && rollout.seq == seq);
+            .filter(|rollout| rollout.id == rollout_id && rollout.seq == guard.expected);
         let Some(rollout) = rollout.cloned() else {
             return Err(Rejection::Stale(format!("{rollout_id} has moved on")));
         };
@@ -176,7 +176,12 @@ impl State {
         }
 
         self.perform_transition(now, id, &rollout, to)?;
-        self.edit_rollout(id, |rollout| rollout.seq += 1);
+        self.edit_rollout(id, |rollout| {
+            // If the transition has changed `seq` itself, the rest of its plan is stale.
+            if rollout.seq == guard.expected {
+                rollout.seq = guard.next;
+            }
+        });
         Ok(Applied::Done)
     }
 

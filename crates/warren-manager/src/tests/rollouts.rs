@@ -9,7 +9,7 @@ use std::time::Duration;
 use warren_core::State;
 use warren_core::analysis::checks::{Measurement, Measurements, Verdict};
 use warren_core::analysis::judge::{Requests, Sides};
-use warren_core::command::Command;
+use warren_core::command::{Command, Guard};
 use warren_core::id::{LogIndex, ServiceId};
 use warren_core::objects::service::Actor;
 use warren_core::rollout::{Back, Evidence, Outcome, Phase, Transition, Trigger};
@@ -146,8 +146,9 @@ async fn the_errors_of_each_version_are_shown_during_a_rollout() {
     let failed = |bad, all| Requests { all, bad: [bad, 0, 0] };
     let requests = Sides { new: failed(5, 20), stable: failed(1, 200) };
     let evidence = Evidence { at: ClusterTime::START, requests, ..Evidence::default() };
-    let (rollout, seq, to) = (live.id, live.seq, Transition::Learn(Box::new(evidence)));
-    site.apply(Command::MoveRollout { service: web, rollout, seq, to }).await.unwrap();
+    let guard = Guard::new(live.seq, ClusterTime::START);
+    let to = Transition::Learn(Box::new(evidence));
+    site.apply(Command::MoveRollout { service: web, rollout: live.id, guard, to }).await.unwrap();
     let knows = |state: &State| {
         let live = state.service(web).and_then(|web| web.rollout.as_ref());
         live.is_some_and(|live| live.evidence.is_some())
@@ -157,8 +158,9 @@ async fn the_errors_of_each_version_are_shown_during_a_rollout() {
     let (verdict, text) = (Verdict::Fail, "95.00%, above 90%".to_owned());
     let found = Measurement { verdict, text, canary: Some(0.95), stable: Some(0.5) };
     let found = Measurements { at: ClusterTime::START, found: [(0, found)].into() };
-    let (rollout, seq, to) = (live.id, live.seq, Transition::Measure(Box::new(found)));
-    site.apply(Command::MoveRollout { service: web, rollout, seq, to }).await.unwrap();
+    let guard = Guard::new(live.seq, ClusterTime::START);
+    let to = Transition::Measure(Box::new(found));
+    site.apply(Command::MoveRollout { service: web, rollout: live.id, guard, to }).await.unwrap();
     let knows = |state: &State| {
         state.services().any(|one| {
             one.rollout.as_ref().is_some_and(|now| now.id == live.id && now.tallies().is_some())

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::internal;
-use warren_core::command::{Applied, Command, Entry, Placing, TaskEdge};
+use warren_core::command::{Applied, Command, Entry, Guard, Placing, TaskEdge};
 use warren_core::id::{Generation, LogIndex, RevisionNumber, ServiceId, Slot, TaskId};
 use warren_core::objects::service::Actor;
 use warren_core::objects::task::{StopReason, TaskEnd};
 use warren_core::observed::{Run, TaskObserved};
 use warren_core::report::{ServiceStatus, WaitReason};
-use warren_core::time::WallTime;
+use warren_core::time::{ClusterTime, WallTime};
 use warren_core::timings::Timings;
 
 /// A node, and a service with one task on it that is being prepared.
@@ -312,8 +312,10 @@ fn remaining_hold_counts_down_between_plans() {
     let mut scene = Scene::new();
     let begin = |scene: &mut Scene, to| {
         let live = scene.state.service(scene.service).unwrap().rollout.clone().unwrap();
-        let (service, rollout, seq) = (scene.service, live.id, live.seq);
-        scene.apply(Command::MoveRollout { service, rollout, seq, to });
+        let service = scene.service;
+        let rollout = live.id;
+        let guard = Guard::new(live.seq, ClusterTime::START);
+        scene.apply(Command::MoveRollout { service, rollout, guard, to });
     };
     // A first rollout has no step, so its hold is that of its monitoring.
     let service = scene.state.service(scene.service).unwrap().clone();

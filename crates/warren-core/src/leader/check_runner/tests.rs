@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::analysis::judge::CELL;
-use crate::command::{Applied, Command, Placing, TaskEdge};
+use crate::command::{Applied, Command, Guard, Placing, TaskEdge};
 use crate::converge::TaskStatus;
 use crate::id::{NodeId, RevisionNumber, ServiceId, Slot};
 use crate::leader::observer::Observer;
@@ -12,6 +12,7 @@ use crate::observed::Observed;
 use crate::rollout::{MetricFacts, MetricFinding, Phase, Transition};
 use crate::spec::{Image, Measuring, MetricName, Step, StepAnalysis, Strategy};
 use crate::state::tests::Feed;
+use crate::time::ClusterTime;
 use std::sync::Arc;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -92,8 +93,10 @@ impl Stage {
 
     fn moves(&mut self, to: Transition) {
         let live = self.live();
-        let (service, rollout, seq) = (self.web, live.id, live.seq);
-        self.feed.apply(Command::MoveRollout { service, rollout, seq, to }).unwrap();
+        let service = self.web;
+        let rollout = live.id;
+        let guard = Guard::new(live.seq, ClusterTime::START);
+        self.feed.apply(Command::MoveRollout { service, rollout, guard, to }).unwrap();
     }
 
     /// Splits the traffic again. Both revisions get the same weight as before.

@@ -10,7 +10,7 @@ use super::slots::{count, is_done};
 use super::task_view::TaskView;
 use super::verify::verify;
 use super::{Planner, baseline};
-use crate::command::Command;
+use crate::command::{Command, Guard};
 use crate::objects::app::{
     App, AppChange, Condition, Outcome, Progress, Release, Step, Transition,
 };
@@ -35,8 +35,8 @@ pub(super) fn plan(planner: &mut Planner<'_>, app: &App) {
         Some((failed, _)) => release_planner.roll_back(failed),
     };
 
-    for (seq, to) in (release.seq..).zip(transitions) {
-        let change = AppChange::Advance { release: release.number, seq, to };
+    for (guard, to) in Guard::chain(release.seq, planner.now).zip(transitions) {
+        let change = AppChange::Advance { release: release.number, guard, to };
         planner.plan.commands.push(Command::ChangeApp {
             name: app.name.clone(),
             change,

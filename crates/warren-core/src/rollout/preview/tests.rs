@@ -1,13 +1,14 @@
 //! Previews of updates to a service with one stable revision.
 
 use super::*;
-use crate::command::{Command, Placing};
+use crate::command::{Command, Guard, Placing};
 use crate::id::{ServiceId, Slot};
 use crate::objects::service::Actor;
 use crate::rollout::Transition;
 use crate::spec::{ApprovalRule, Hook, HookUrl, PinnedImage, Port, Protocol, Quantity, profile};
 use crate::spec::{FailureAction, Mount, MountKind, ProfileName, StepAnalysis, VolumeName};
 use crate::state::tests::Feed;
+use crate::time::ClusterTime;
 use std::sync::Arc;
 
 struct Scene {
@@ -36,8 +37,10 @@ impl Scene {
 
     fn go(&mut self, to: Transition) {
         let live = self.service().rollout.clone().unwrap();
-        let (service, rollout, seq) = (self.id, live.id, live.seq);
-        self.feed.apply(Command::MoveRollout { service, rollout, seq, to }).unwrap();
+        let service = self.id;
+        let rollout = live.id;
+        let guard = Guard::new(live.seq, ClusterTime::START);
+        self.feed.apply(Command::MoveRollout { service, rollout, guard, to }).unwrap();
     }
 
     /// The service's spec with another image, and with `change` applied.

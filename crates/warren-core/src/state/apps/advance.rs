@@ -1,6 +1,6 @@
 //! Applies the transitions of a release. Each uses what a user could do to the service by hand.
 
-use crate::command::{Applied, Rejection};
+use crate::command::{Applied, Guard, Rejection};
 use crate::objects::app::{AppEvent, Outcome, Progress, Release, Step, Transition};
 use crate::objects::event::ServiceChange;
 use crate::objects::run::RunChange;
@@ -18,12 +18,12 @@ impl State {
         now: Now,
         name: &AppName,
         number: u32,
-        seq: u64,
+        guard: Guard,
         transition: Transition,
     ) -> Result<Applied, Rejection> {
         let stale = || Rejection::Stale(format!("release {number} of {name} has moved on"));
         let mut release = match self.app(name).ok().and_then(|app| app.active_release()) {
-            Some(release) if release.number == number && release.seq == seq => {
+            Some(release) if release.number == number && release.seq == guard.expected => {
                 Release::clone(release)
             }
             Some(_) | None => return Err(stale()),
@@ -70,7 +70,7 @@ impl State {
             self.restore_moved_ports(now, name, &release)?;
         }
 
-        release.seq = seq + 1;
+        release.seq = guard.next;
         release.changed = now.at;
         if let Some(stored_release) = self.last_release_mut(name) {
             *stored_release = release;

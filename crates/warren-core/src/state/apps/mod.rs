@@ -94,8 +94,8 @@ impl State {
                 }
                 self.begin_rollback(now, name, rollback)
             }
-            AppChange::Advance { release, seq, to } => {
-                self.advance_release(now, name, release, seq, to)
+            AppChange::Advance { release, guard, to } => {
+                self.advance_release(now, name, release, guard, to)
             }
             AppChange::SetStopped { services, stopped } => {
                 self.set_stopped(now, name, &services, stopped, &by)

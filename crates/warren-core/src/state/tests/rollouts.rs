@@ -1,7 +1,7 @@
 //! Tests of user actions on rollouts: what they report, and what's rejected.
 
 use super::Feed;
-use crate::command::{Applied, Command, Rejection, RolloutAction};
+use crate::command::{Applied, Command, Guard, Rejection, RolloutAction};
 use crate::id::ServiceId;
 use crate::objects::service::Actor;
 use crate::rollout::{Back, Phase, Promotion, Skip, Transition};
@@ -19,8 +19,9 @@ fn by() -> Actor {
 
 fn moved(feed: &mut Feed, service: ServiceId, to: Transition) {
     let live = feed.state.service(service).unwrap().rollout.clone().unwrap();
-    let (rollout, seq) = (live.id, live.seq);
-    feed.apply(Command::MoveRollout { service, rollout, seq, to }).unwrap();
+    let rollout = live.id;
+    let guard = Guard::new(live.seq, ClusterTime::START);
+    feed.apply(Command::MoveRollout { service, rollout, guard, to }).unwrap();
 }
 
 /// A service that has completed its first rollout, and has started a canary with `change` applied.
@@ -81,6 +82,33 @@ fn pre_rollout_hooks_are_called_once_despite_split_changes() {
 }
 
 #[test]
+fn no_part_of_a_plan_applies_after_another_change() {
+    let changes: [fn(&mut Feed, ServiceId); 3] = [
+        rollback,
+        |feed, service| {
+            let steer = RolloutAction::Pause { reason: String::new() };
+            feed.apply(Command::SteerRollout { service, steer, by: by() }).unwrap();
+        },
+        // An earlier plan that timed out, but was committed after all.
+        |feed, service| moved(feed, service, Transition::Available(1)),
+    ];
+
+    for change in changes {
+        let (mut feed, service) = canary(|_| {});
+        let live = feed.state.service(service).unwrap().rollout.clone().unwrap();
+        let plan = [Transition::Available(1), Transition::Step(0), Transition::Accept];
+        let guards = Guard::chain(live.seq, ClusterTime::from_ms(1));
+
+        change(&mut feed, service);
+
+        for (guard, to) in guards.zip(plan) {
+            let result = feed.apply(Command::MoveRollout { service, rollout: live.id, guard, to });
+            assert!(matches!(result, Err(Rejection::Stale(_))), "{result:?}");
+        }
+    }
+}
+
+#[test]
 fn plan_from_before_a_freeze_cannot_pass_a_gate() {
     let freeze = |reason, seen| Command::SetFreeze { service: None, reason, by: by(), seen };
     let rolling = |update: &mut UpdateSettings| update.strategy = Strategy::Rolling;
@@ -89,8 +117,9 @@ fn plan_from_before_a_freeze_cannot_pass_a_gate() {
         (Transition::Enter(Phase::Updating), canary(rolling)),
     ] {
         let live = feed.state.service(web).unwrap().rollout.clone().unwrap();
-        let (rollout, seq) = (live.id, live.seq);
-        let late = Command::MoveRollout { service: web, rollout, seq, to };
+        let rollout = live.id;
+        let guard = Guard::new(live.seq, ClusterTime::START);
+        let late = Command::MoveRollout { service: web, rollout, guard, to };
         feed.apply(freeze(Some("holidays".to_owned()), None)).unwrap();
         assert!(matches!(feed.apply(late.clone()), Err(Rejection::Stale(_))));
         let seen = feed.state.freeze().cloned();

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use warren_core::analysis::checks::{Scrape, Series, SourceProblems, TaskMetrics};
-use warren_core::command::{Applied, Command, Placing};
+use warren_core::command::{Applied, Command, Guard, Placing};
 use warren_core::id::{Generation, NodeId, RevisionNumber, ServiceId, Slot, TaskId};
 use warren_core::lease::Suspect;
 use warren_core::objects::task::TaskPhase;
@@ -39,6 +39,7 @@ use warren_core::observed::Observed;
 use warren_core::report::Report;
 use warren_core::rollout::Transition;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, VolumeName};
+use warren_core::time::ClusterTime;
 use warren_core::timings::Timings;
 use warren_outbound::metric_server::fake::FakeMetricServers;
 use warren_raft::{
@@ -255,8 +256,9 @@ impl Cluster {
         let service: ServiceId = service.id.parse().unwrap();
         let state = Arc::clone(&self.raft.state().borrow());
         let live = state.service(service).unwrap().rollout.clone().unwrap();
-        let (rollout, seq) = (live.id, live.seq);
-        self.propose(Command::MoveRollout { service, rollout, seq, to }).await;
+        let rollout = live.id;
+        let guard = Guard::new(live.seq, ClusterTime::START);
+        self.propose(Command::MoveRollout { service, rollout, guard, to }).await;
     }
 
     /// Accepts and finishes the rollout of `service`.
