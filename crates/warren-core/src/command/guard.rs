@@ -11,6 +11,7 @@ use std::iter::successors;
 /// up, a user's rollback could take the place of the first, and the second would still apply. So each one leaves a
 /// number that only its own plan knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Guard {
     /// The transition is refused unless `seq` has this value.
     pub expected: u64,
