@@ -160,7 +160,12 @@ impl Cluster {
         member.up = true;
         member.partition = 0;
 
+        // There are no heartbeats here, so a leader has to retransmit its commit index if the next message is lost.
+        let commit_index = member.commit_index;
         for leader in 0..self.managers.len() {
+            if let Some(lead) = self.managers[leader].lead.as_mut() {
+                lead.matched[manager].commit_index = commit_index;
+            }
             for to in 0..self.managers.len() {
                 self.send_log(leader, to);
             }
