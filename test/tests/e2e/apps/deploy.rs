@@ -248,9 +248,9 @@ mod nightly {
             )
             .await?;
         customers.nothing_lost("a failed worker")?;
-        // Its checkout always fails, which only the analysis of requests can see.
+        // Without its migration, this version reads a column that doesn't exist.
         shop.write_code("v5")?;
-        project.says(ROLLED_BACK, "export MIGRATE=true; warren deploy", "✗ shop-web").await?;
+        project.says(ROLLED_BACK, "export MIGRATE=true; warren deploy", "✗ web ").await?;
         drop(customers);
         shop.check_out("v1").await?;
 

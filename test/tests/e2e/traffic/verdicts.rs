@@ -169,7 +169,11 @@ mod nightly {
             said = shop.used(shop.update(&["--env=VERSION=2"])) => said?,
             never = attack => never?,
         };
-        ensure!(said.code == Some(0) && said.talk.contains("mostly GET /boom"), "{said:?}");
+        ensure!(said.code == Some(0), "{said:?}");
+
+        // The judge has seen the attack, but one client's failures on a new URL only count once.
+        ensure!(said.talk.contains("errors 0.0% → "), "{said:?}");
+        ensure!(!said.talk.contains("→ 0.0%"), "{said:?}");
         Ok(())
     }
 }
