@@ -175,7 +175,10 @@ pub enum WaitReason {
         task: TaskId,
     },
     /// A task is up again after repeated crashes, and has to outlast its earlier runs.
-    Recovering,
+    Recovering {
+        /// How its last run ended. Empty if that's unknown.
+        detail: String,
+    },
     /// Tasks of another revision or restart round, or on a draining node, have to be replaced.
     Replacing {
         /// The number of tasks left.
@@ -259,12 +262,10 @@ impl fmt::Display for WaitReason {
             Self::DataRollback => f.write_str(DATA_ROLLBACK),
             Self::Transfer { name, kind } => write!(f, "waiting for the {kind} of volume {name}"),
             Self::BackOff { failures, last } => {
-                let times = counted(*failures, "time");
-                write!(f, "failed {times} in a row, last: {last}")
+                write!(f, "failed {} in a row, last: {last}", counted(*failures, "time"))
             }
             Self::Starting { task, node, phase, detail } => {
-                write!(f, "{task} is {phase} on {node}")?;
-                if detail.is_empty() { Ok(()) } else { write!(f, ": {detail}") }
+                write_with_detail(f, &format!("{task} is {phase} on {node}"), detail)
             }
             Self::CutOff { task, node } => {
                 write!(
@@ -280,7 +281,9 @@ impl fmt::Display for WaitReason {
                 if detail.is_empty() { Ok(()) } else { write!(f, ": {detail}") }
             }
             Self::MinReady { task } => write!(f, "{task} is ready and being watched"),
-            Self::Recovering => f.write_str("a task has crashed repeatedly, and is being watched"),
+            Self::Recovering { detail } => {
+                write_with_detail(f, "a task has crashed repeatedly, and is being watched", detail)
+            }
             Self::Replacing { left, revision, limit } => {
                 let tasks = counted(*left, "task");
                 write!(f, "{tasks} still to be replaced by {revision} ({limit})")
@@ -319,6 +322,10 @@ impl fmt::Display for WaitReason {
             }
         }
     }
+}
+
+fn write_with_detail(f: &mut fmt::Formatter<'_>, text: &str, detail: &str) -> fmt::Result {
+    if detail.is_empty() { f.write_str(text) } else { write!(f, "{text}: {detail}") }
 }
 
 /// Describes why a task cannot run on the node that has its volume, and what to do about it.

@@ -89,20 +89,21 @@ fn complete_report(
     report.running = count(tasks, |task| task.is_live() && task.phase == TaskPhase::Running);
     report.ready = count(tasks, |task| task.is_serving());
 
-    let recovers_at = recovers_at(service, tasks).filter(|at| *at > planner.now);
-    if let Some(at) = recovers_at {
+    let recovery = last_recovery(service, tasks).filter(|recovery| recovery.at > planner.now);
+    let is_recovering = recovery.is_some();
+    if let Some(Recovery { at, detail }) = recovery {
         planner.wake(at);
         if report.waits.is_empty() {
             report.wait(Wait {
                 slot: None,
-                reason: WaitReason::Recovering,
+                reason: WaitReason::Recovering { detail },
                 since: None,
                 until: Some(at),
             });
         }
     }
 
-    report.status = status(service, tasks, report, recovers_at.is_some());
+    report.status = status(service, tasks, report, is_recovering);
     report.generation = service.generation;
 }
 
@@ -213,9 +214,17 @@ fn delete(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) 
     report
 }
 
+/// A task that's up again after several crashes.
+struct Recovery {
+    /// When it will count as recovered.
+    at: ClusterTime,
+    /// How its last run ended.
+    detail: String,
+}
+
 /// When the tasks that are up again after several crashes will count as recovered. Without a health check, a task is
 /// ready as soon as it starts, so a crash loop would otherwise show as running between its crashes.
-fn recovers_at(service: &Service, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
+fn last_recovery(service: &Service, tasks: &[TaskView<'_>]) -> Option<Recovery> {
     let has_failed = |task: &&TaskView<'_>| {
         task.phase == TaskPhase::Failed
             && task.revision == service.current
@@ -226,10 +235,15 @@ fn recovers_at(service: &Service, tasks: &[TaskView<'_>]) -> Option<ClusterTime>
 
     let wanted = tasks.iter().filter(|task| task.is_wanted());
     let recoveries = wanted.filter_map(|task| {
-        recovery_after_restarts(service, task)
-            .or_else(|| recovery_after_replacement(service, task, failed.get(&task.slot)?))
+        if let Some(at) = recovery_after_restarts(service, task) {
+            return Some(Recovery { at, detail: task.status?.detail.clone() });
+        }
+
+        let predecessor = failed.get(&task.slot)?;
+        let at = recovery_after_replacement(service, task, predecessor)?;
+        Some(Recovery { at, detail: predecessor.end.as_ref()?.message.clone() })
     });
-    recoveries.max()
+    recoveries.max_by_key(|recovery| recovery.at)
 }
 
 fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<ClusterTime> {

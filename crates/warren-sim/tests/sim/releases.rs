@@ -381,6 +381,9 @@ fn slow_crash_loop_never_shows_as_running() {
         cluster.advance(secs(45));
         assert_eq!(status(&cluster) == ServiceStatus::CrashLooping, crashes > 1, "{crashes}");
         assert_eq!(cluster.report().services[&worker].waits.is_empty(), crashes == 1);
+        for wait in &cluster.report().services[&worker].waits {
+            assert!(wait.reason.to_string().contains("exit code 1"), "{crashes}: {wait:?}");
+        }
     }
 
     cluster.advance(secs(90));

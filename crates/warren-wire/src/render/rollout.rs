@@ -344,7 +344,7 @@ fn rollout_wait(reason: &WaitReason) -> Option<&RolloutWait> {
         | WaitReason::CutOff { .. }
         | WaitReason::NotReady { .. }
         | WaitReason::MinReady { .. }
-        | WaitReason::Recovering
+        | WaitReason::Recovering { .. }
         | WaitReason::Replacing { .. }
         | WaitReason::Held { .. }
         | WaitReason::Draining { .. }
