@@ -5,9 +5,10 @@ use anyhow::ensure;
 use warren_test::testbed;
 
 const NEEDS_CONFIRMATION: i32 = 2;
+const VOLUME: &str = "    volumes: ['data:/data']\nvolumes: {data: {}}\n";
 
 async fn live_site() -> anyhow::Result<Site> {
-    let site = Site::new("    volumes: ['data:/data']\nvolumes: {data: {}}\n").await?;
+    let site = Site::new(VOLUME).await?;
     site.deploy("v1", "converts", 0, "is live").await?;
     Ok(site)
 }
@@ -68,6 +69,11 @@ async fn only_task_serves_until_the_user_rolls_back() {
     let test = concat!(module_path!(), "::only_task_serves_until_the_user_rolls_back");
     let run = async {
         let site = live_site().await?;
+
+        // At standard timings, the shortened deadline would pass before the smoke test has failed.
+        let compose = super::COMPOSE.replace("healthy_deadline: 20s, ", "");
+        site.project.write("compose.yaml", &format!("{compose}{VOLUME}"))?;
+
         site.deploy("v2", "converts no-script", FAILED, "paused to protect its data").await?;
         site.serves("200 v2").await?;
         site.project.says(NEEDS_CONFIRMATION, "warren app rollback site", "older image").await?;
