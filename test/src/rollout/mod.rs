@@ -22,8 +22,8 @@ use crate::cluster::{Node, PORT, Runtime};
 use crate::watch::Watch;
 use crate::{dns, wait};
 
-/// The rollout timeout. Steps last seconds, but a slow engine may need seconds to start each container.
-const ROLLOUT_TIME_MAX: Duration = Duration::from_secs(180);
+/// The rollout timeout. Steps last seconds, but at standard timings the probation takes five minutes.
+const ROLLOUT_TIME_MAX: Duration = Duration::from_secs(480);
 /// The interval of the health checks. Warren probes a starting task more often anyway.
 const PROBE_INTERVAL: &str = "1s";
 /// A probe may take as long as the request of any other client in a test.

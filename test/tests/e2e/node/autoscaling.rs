@@ -11,8 +11,8 @@ use warren_test::wait;
 use super::{create_web, tasks};
 
 const PORT: u16 = 18_140;
-/// A generous timeout for several steps of the autoscaler.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// A generous timeout for several steps of the autoscaler, even at standard timings.
+const PATIENCE: Duration = Duration::from_secs(720);
 
 // req: E35
 #[tokio::test]
