@@ -20,6 +20,7 @@ mod smoke;
 mod start;
 mod task_view;
 mod transfers;
+mod transitions;
 mod verify;
 mod wanted_slots;
 

@@ -1,7 +1,7 @@
 //! Plans a rollout that's on probation. Its tasks are planned as if there were no rollout.
 
-use super::rollout::propose;
 use super::task_view::TaskView;
+use super::transitions::propose;
 use super::{Planner, baseline, data};
 use crate::objects::service::Service;
 use crate::recheck::Recheck;

@@ -4,10 +4,11 @@
 use super::health::{Health, failed_before_retry, health};
 use super::slots::{Goal, SlotPlanner, is_done, to_u32};
 use super::task_view::TaskView;
+use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
 use super::{data, smoke};
-use crate::command::{Command, Guard};
+use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
 use crate::objects::task::StopReason;
@@ -86,23 +87,6 @@ fn store_findings(planner: &mut Planner<'_>, service: &Service, rollout: &Rollou
     let findings =
         [newest_evidence(planner, service, rollout), newest_measurements(planner, rollout)];
     propose(planner, service, rollout, findings.into_iter().flatten());
-}
-
-/// Proposes transitions in order, each of which only applies after the one before it.
-pub(super) fn propose(
-    planner: &mut Planner<'_>,
-    service: &Service,
-    rollout: &Rollout,
-    transitions: impl IntoIterator<Item = Transition>,
-) {
-    for (guard, to) in Guard::chain(rollout.seq, planner.now).zip(transitions) {
-        planner.plan.commands.push(Command::MoveRollout {
-            service: service.id,
-            rollout: rollout.id,
-            guard,
-            to,
-        });
-    }
 }
 
 /// The evidence about the new revision, if it's time to store it. If it were stored whenever it rose, a new leader

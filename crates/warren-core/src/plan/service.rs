@@ -2,7 +2,7 @@
 
 use super::slots::{Goal, SlotPlanner, count};
 use super::task_view::TaskView;
-use super::{Planner, rollout};
+use super::{Planner, rollout, transitions};
 use crate::command::Command;
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::{StopReason, TaskPhase};
@@ -63,7 +63,7 @@ fn store_alert(planner: &mut Planner<'_>, service: &Service) {
     if let Some(release) = service.watched_rollout(planner.now)
         && let Some(text) = planner.observed.alerts.get(&release.id).cloned()
     {
-        rollout::propose(planner, service, release, [Transition::Alert { text }]);
+        transitions::propose(planner, service, release, [Transition::Alert { text }]);
     }
 }
 
@@ -128,7 +128,7 @@ fn await_reports(
     if let Some(rollout) =
         service.rollout.as_ref().filter(|rollout| rollout.eligible_since.is_some())
     {
-        rollout::propose(planner, service, rollout, [Transition::Clock { running: false }]);
+        transitions::propose(planner, service, rollout, [Transition::Clock { running: false }]);
     }
 
     let desired = planner.wanted(service).count();
