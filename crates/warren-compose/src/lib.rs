@@ -25,3 +25,7 @@ pub use keys::{Support, key_support};
 pub use load::{Options, Project, load};
 pub use node::{Position, Problem};
 pub use release::{ImageConfigs, Inputs, Release, UnsetReplicas, release};
+
+// `make fuzz` instruments the unit tests too, which then only link with libFuzzer.
+#[cfg(test)]
+use warren_fuzz as _;
