@@ -423,6 +423,11 @@ fn fuzz_path_and_cookies() {
         assert_eq!(url_path::normalize(&normal), normal);
         let Some(route) = routes.find_host(host, path) else { return false };
         assert!(routes.knows_host(host));
+
+        // The proxy refuses these.
+        if routes.is_ambiguous(host, path) {
+            return false;
+        }
         assert_eq!(resolved(path).first().map(String::as_str), Some("api"), "path traversal");
 
         let revision = |cookies: &[&str], turn| {
