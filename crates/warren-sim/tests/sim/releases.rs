@@ -4,14 +4,17 @@ use crate::history::secs;
 use crate::managers::draw_plain;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use warren_core::command::{Applied, Command, Rejection};
-use warren_core::id::{RevisionNumber, TaskId};
-use warren_core::objects::app::{AppChange, Condition, Member, Outcome, Progress, Release};
+use warren_core::command::{Applied, Command, Entry, Guard, Rejection};
+use warren_core::id::{LogIndex, RevisionNumber, TaskId};
+use warren_core::objects::app::{
+    AppChange, Condition, Member, Outcome, Progress, Release, Transition,
+};
 use warren_core::objects::service::Actor;
 use warren_core::observed::Observed;
 use warren_core::report::ServiceStatus;
 use warren_core::scheduler::choose_homes;
 use warren_core::split_mix::SplitMix;
+use warren_core::time::WallTime;
 use warren_sim::{Behaviour, Cluster};
 
 pub(crate) fn member(mut manifest: Value, image: u32, after: &[(&str, Condition)]) -> Member {
@@ -111,6 +114,30 @@ fn order_holds_and_a_migration_starts_once_whatever_fails() {
         outcomes.insert(outcome.to_string());
     }
     assert_eq!(Vec::from_iter(outcomes), ["rolled-back", "succeeded"]);
+}
+
+#[test]
+fn no_part_of_a_plan_applies_after_an_earlier_plan() {
+    let mut cluster = live(1);
+    cluster.request(deploy(shop(1, 2))).unwrap();
+    let release = last(&cluster);
+    let mut state = cluster.state().clone();
+    let now = state.time();
+    let mut advance = |guard, to| {
+        let command = change(AppChange::Advance { release: release.number, guard, to });
+        let index = LogIndex(state.applied().0 + 1);
+        state.apply(Entry { index, at: now, wall: WallTime(0), command })
+    };
+
+    // This plan timed out, but was committed after all.
+    advance(Guard::new(release.seq, now), Transition::Fail(0, "it crashed".to_owned())).unwrap();
+
+    let later = now.after(secs(5));
+    let first = Guard::new(release.seq, later);
+    for guard in [first, Guard::new(first.next, later)] {
+        let result = advance(guard, Transition::End(Outcome::Succeeded));
+        assert!(matches!(result, Err(Rejection::Stale(_))), "{result:?}");
+    }
 }
 
 #[test]
