@@ -16,6 +16,8 @@ use warren_test::{http, wait};
 
 /// With short timings, any further message about the same thing would come within this time.
 const QUIET: Duration = Duration::from_secs(20);
+/// With standard timings, a task has to stay up to count as recovered, and its problem must then stay away for a while.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(400);
 
 const COMPOSE: &str = "
 name: site
@@ -70,7 +72,7 @@ impl Receivers {
     /// Waits until the JSON channel has got exactly these titles after its test, and returns the last text. A final
     /// `*` matches anything.
     async fn expect(&self, titles: &[&str]) -> anyhow::Result<String> {
-        wait::until(&titles.join(" / "), SOON, async || {
+        wait::until(&titles.join(" / "), MESSAGE_TIMEOUT, async || {
             let mut messages = Vec::new();
             for body in self.received("/json/hunter2")?.iter().skip(1) {
                 messages.push(serde_json::from_str::<Value>(body)?);
