@@ -135,6 +135,8 @@ impl Cluster {
         // The kernel may have written entries that were not synced yet.
         let kept = if torn { first } else { self.rng.between(first, last) };
         let member = &mut self.managers[manager];
+        // A follower applies entries before they're on its own disk, so its snapshot may be ahead of its log.
+        let kept = kept.max(member.snapshot.index);
         member.truncate_after(kept);
         member.synced = kept;
 
