@@ -11,6 +11,11 @@ use crate::rollout::{PreStart, Rollout};
 use crate::scheduler::{self, Group, ImageFit, Obstacle, Presence};
 use crate::spec::{Placement, RUN_TIMEOUT};
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The least time that a run gets to start, which is as long as a node waits for an image. Stopping a run cancels its
+/// pull, so a short job with a large image would otherwise never start.
+const START_TIMEOUT_MIN: Duration = Duration::from_secs(20 * 60);
 
 /// Plans the runs of one service.
 pub(super) fn plan<'a>(
@@ -121,7 +126,8 @@ fn watch(
     let node = planner.node(task.node)?;
     let status = planner.observed.tasks.get(&task.id);
     let phase = status.map_or(task.phase, |status| status.phase.max(task.phase));
-    let deadline = task.created.after(run.timeout().unwrap_or(RUN_TIMEOUT));
+    let start_timeout = run.timeout().unwrap_or(RUN_TIMEOUT).max(START_TIMEOUT_MIN);
+    let deadline = task.created.after(start_timeout);
     // Enforce the deadline only for a task that's reported as still starting. Nodes time out running tasks
     // themselves, and a silent node may have started this one.
     let is_starting = phase < TaskPhase::Running && node.up && status.is_some();

@@ -4,11 +4,15 @@ use crate::history::secs;
 use crate::managers::draw_plain;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::leader::schedules::due;
 use warren_core::objects::run::{Cause, Run, RunOutcome};
 use warren_core::objects::service::Actor;
+use warren_core::objects::task::{StopReason, TaskPhase};
+use warren_core::observed::TaskObserved;
+use warren_core::plan::plan;
 use warren_core::split_mix::SplitMix;
 use warren_core::time::WallTime;
 use warren_sim::{Behaviour, Cluster, ClusterFault};
@@ -70,6 +74,32 @@ fn no_scheduled_time_starts_twice_and_every_run_ends() {
         started += runs(&cluster).iter().filter(|run| run.task.is_some()).count();
     }
     assert!(started > 100, "only {started} runs had a task");
+}
+
+#[test]
+fn short_timeout_leaves_time_to_pull_the_image() {
+    let mut cluster = with_job(1, json!({"schedule": "* * * * *", "timeout": "30s"}));
+    cluster.advance(secs(60));
+    for command in due(cluster.state(), cluster.wall()) {
+        cluster.request(command).unwrap();
+    }
+    cluster.advance(Duration::from_millis(100));
+    let task = cluster.state().tasks().next().unwrap();
+
+    let is_stopped = |phase, minutes: u64| {
+        let now = task.created.after(secs(60 * minutes));
+        let mut observed = cluster.observed().clone();
+        observed.nodes.get_mut(&task.node).unwrap().heard = now;
+        observed.tasks.insert(task.id, TaskObserved { phase, ..TaskObserved::default() });
+
+        let stop = Command::StopTasks { tasks: vec![task.id], reason: StopReason::NotStarted };
+        plan(cluster.state(), &observed, now).commands.contains(&stop)
+    };
+
+    for phase in [TaskPhase::Preparing, TaskPhase::Starting] {
+        assert!(!is_stopped(phase, 19), "{phase:?}");
+        assert!(is_stopped(phase, 21), "{phase:?}");
+    }
 }
 
 #[test]
