@@ -126,6 +126,8 @@ impl Apply {
             return Box::pin(self.preview(&client, file, &existing, specs)).await;
         }
 
+        // The first service's migration may end before the last service is sent, and its output must still be shown.
+        let wait = self.wait.with_shared_timeout();
         let mut pending = Vec::new();
         let mut exit_code = 0;
         for spec in specs {
@@ -156,7 +158,7 @@ impl Apply {
             }
         }
 
-        self.wait(&client, pending, &mut exit_code).await;
+        Self::wait(&client, pending, &wait, &mut exit_code).await;
         if exit_code == 0 { Ok(()) } else { Err(Error::code(exit_code)) }
     }
 
@@ -202,10 +204,9 @@ impl Apply {
     }
 
     /// Waits for the changed services, even if some fail.
-    async fn wait(&self, client: &Client, pending: Vec<Applied>, exit: &mut u8) {
-        let wait = self.wait.with_shared_timeout();
+    async fn wait(client: &Client, pending: Vec<Applied>, wait: &WaitArgs, exit: &mut u8) {
         for Applied { name, response, .. } in pending {
-            let result = AcceptedUpdate { name: &name, response }.wait(client, &wait).await;
+            let result = AcceptedUpdate { name: &name, response }.wait(client, wait).await;
             let Err(failure) = result else { continue };
             report_failure(&failure, exit);
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use warren_test::cluster::{Node, Runtime};
-use warren_test::wait;
+use warren_test::{binary, wait};
 
 use super::{SOON, web_manifest};
 
@@ -107,6 +107,25 @@ async fn schedule_starts_a_run_unless_it_is_paused() -> anyhow::Result<()> {
     ensure!(runs(&node, "paused").await?.len() == before);
     let listed = node.ok(&["job", "ls"]).await?;
     ensure!(listed.contains("paused by") && listed.contains("succeeded (run"), "{listed}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn slow_apply_shows_a_step_that_has_already_ended() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    let manifest = node.scratch("web.yaml");
+    let step = "pre_start: [{image: /bin/sh, args: [-c, 'echo migrated']}]\n";
+    std::fs::write(&manifest, web_manifest("v1").await? + step)?;
+
+    // A full pipe holds the command up after it has created the service, as a slow registry for the next one would.
+    let script = r#"{ head -c 65536 /dev/zero; "$0" apply --file "$1"; } | { sleep 8; cat; }"#;
+    let mut shell = tokio::process::Command::new("sh");
+    shell.args(["-c", script]).arg(binary::warren()?).arg(manifest);
+    shell.env("WARREN_DATA_DIR", node.data_dir()).kill_on_drop(true);
+    let output = tokio::time::timeout(SOON, shell.output()).await??;
+
+    let talk = String::from_utf8_lossy(&output.stderr);
+    ensure!(talk.contains("| migrated"), "{talk}");
     Ok(())
 }
 
