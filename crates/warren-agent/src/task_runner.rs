@@ -14,15 +14,13 @@ use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{ContainerKey, Failure, FailureKind, Fingerprint, RuntimeStep};
 use warren_core::id::TaskId;
-use warren_core::spec::{PinnedImage, PullPolicy, Template};
+use warren_core::spec::{PULL_TIMEOUT, PinnedImage, PullPolicy, Template};
 use warren_drivers::runtime::{
     Container, ContainerRuntime, ContainerSpec, Dns, Labels, PullProgress, RuntimeError,
 };
 
 use crate::cache::Membership;
 
-/// The timeout for pulling an image: 10 GB at 10 MB/s, and a little more.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// The timeout for one runtime call. A loaded engine takes seconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Extra time that a stop may take beyond the task's own stop timeout.
@@ -109,7 +107,7 @@ impl TaskRunner {
         let runtime = &self.runtime;
         match step {
             RuntimeStep::Fetch => {
-                let fetch = call_with_timeout("fetching the image", FETCH_TIMEOUT, self.fetch());
+                let fetch = call_with_timeout("fetching the image", PULL_TIMEOUT, self.fetch());
                 let fetched = tokio::select! {
                     fetched = fetch => fetched,
                     () = self.cancel.cancelled() => return Err(moot()),

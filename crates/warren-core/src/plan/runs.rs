@@ -9,13 +9,8 @@ use crate::objects::task::{StopReason, Task, TaskPhase};
 use crate::report::{ServiceReport, Wait, WaitReason};
 use crate::rollout::{PreStart, Rollout};
 use crate::scheduler::{self, Group, ImageFit, Obstacle, Presence};
-use crate::spec::{Placement, RUN_TIMEOUT};
+use crate::spec::{PULL_TIMEOUT, Placement, RUN_TIMEOUT};
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// The least time that a run gets to start, which is as long as a node waits for an image. Stopping a run cancels its
-/// pull, so a short job with a large image would otherwise never start.
-const START_TIMEOUT_MIN: Duration = Duration::from_secs(20 * 60);
 
 /// Plans the runs of one service.
 pub(super) fn plan<'a>(
@@ -126,7 +121,9 @@ fn watch(
     let node = planner.node(task.node)?;
     let status = planner.observed.tasks.get(&task.id);
     let phase = status.map_or(task.phase, |status| status.phase.max(task.phase));
-    let start_timeout = run.timeout().unwrap_or(RUN_TIMEOUT).max(START_TIMEOUT_MIN);
+
+    // Stopping a run cancels its pull, so with only its own timeout, a short job with a large image would never start.
+    let start_timeout = run.timeout().unwrap_or(RUN_TIMEOUT).max(PULL_TIMEOUT);
     let deadline = task.created.after(start_timeout);
     // Enforce the deadline only for a task that's reported as still starting. Nodes time out running tasks
     // themselves, and a silent node may have started this one.

@@ -110,7 +110,7 @@ pub use run_spec::RunSpec;
 pub use scrape_target::ScrapeTarget;
 pub use smoke::Smoke;
 pub use step::{APPROVAL_ROLES_MAX, ApprovalRule, Ramp, STEPS_MAX, Step, StepAnalysis, expand};
-pub use template::{PullPolicy, Signal, Stop, Template};
+pub use template::{PULL_TIMEOUT, PullPolicy, Signal, Stop, Template};
 pub use text::check_text;
 pub(crate) use traffic_rule::compile_pattern;
 pub use traffic_rule::{RuleSource, RuleValue, STICKY_COOKIE, Sticky, TrafficRule};

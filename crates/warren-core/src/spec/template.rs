@@ -17,6 +17,9 @@ use std::fmt;
 use std::time::Duration;
 use strum::{Display, EnumString, VariantNames};
 
+/// How long a node waits for an image: 10 GB at 10 MB/s, and a little more.
+pub const PULL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
 /// When a node pulls an image from its registry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[derive(Display, EnumString, VariantNames)]
