@@ -291,7 +291,7 @@ impl TaskRunner {
 
 /// The failure of a step that was canceled, or has nothing to work on.
 fn moot() -> Failure {
-    Failure { kind: FailureKind::Moot, message: String::new() }
+    Failure { kind: FailureKind::Moot, message: "the step is no longer needed".to_owned() }
 }
 
 fn labels(assignment: &Assignment, membership: &Membership) -> Labels {
