@@ -61,7 +61,7 @@ upgrade-test: ## build a mock next release, and upgrade a cluster to it under lo
 fuzz: ## fuzz the parsers of untrusted input: make fuzz [TIME=600] [TARGETS=manifest]
 	@./test/run fuzz $(TIME) $(TARGETS)
 
-coverage: ## measure line coverage without the cluster tests, which must exceed 80%
+coverage: ## measure line coverage of test and test-cluster, which must exceed 80%
 	@./test/run coverage
 
 sim: ## replay one simulation seed: make sim SEED=7 [MANAGERS=3]
