@@ -72,7 +72,7 @@ Warren uses its own manifests, proxy and hooks. They disagree on thresholds, so 
 measurements in a row: usually two, and five in `enterprise`, whose internal stage fails at the first error.
 
 A link means that a test or a section is tagged with the requirement. That's its author's claim: a check makes sure that
-every requirement has a tag, but not that the test covers all of it. The check for B37, line coverage, still fails.
+every requirement has a tag, but not that the test covers all of it.
 ";
 
 /// Reads the committed list of requirements, in order.
