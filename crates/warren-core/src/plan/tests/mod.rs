@@ -23,6 +23,7 @@ use crate::spec::{Image, Mode, Order, Port, Protocol, Quantity, RestartCondition
 use crate::state::State;
 use crate::state::tests::Feed;
 use crate::time::ClusterTime;
+use crate::traffic::{TTL, TTL_LIVE, TTL_SLACK};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -533,11 +534,50 @@ fn a_drained_task_stops_only_after_every_ack_and_the_ttl() {
     }
     let next = plan(&world.feed.state, &world.observed, world.now);
     assert!(next.commands.is_empty(), "no ack yet");
-    let let_go = crate::traffic::TTL + crate::traffic::TTL_SLACK;
+    let let_go = TTL + TTL_SLACK;
     let since = world.feed.state.time();
     assert!(next.wake_at.unwrap() >= since.after(let_go));
     let given_up = crate::traffic::SilenceDeadlines::of(&world.feed.state).given_up;
     assert!(next.wake_at.unwrap() <= since.after(given_up + let_go));
+}
+
+/// The simulator doesn't need this rule, because a DNS server that misses the start of a rollout also loses its traffic
+/// lease, and then uses the short TTL by itself.
+#[test]
+fn new_leader_waits_for_the_long_ttl_during_a_rollout() {
+    let mut world = World::new();
+    let web = world.feed.create("web", 2);
+    world.change(web, |spec| {
+        // Answers from before the rollout expire before the first task drains.
+        spec.update.min_ready = Duration::from_secs(30);
+        spec.update.drain = Duration::ZERO;
+    });
+    world.settle();
+
+    world.update(web, "web:v2");
+    let draining = run_until_a_task_drains(&mut world);
+    let acknowledged = world.now;
+
+    world.now = acknowledged.after(TTL_LIVE + TTL_SLACK);
+    assert!(stops(&world, draining), "this leader has published the rollout since its start");
+
+    world.observed.publishes_from = acknowledged;
+    assert!(!stops(&world, draining), "a new leader has only just published it");
+
+    world.now = acknowledged.after(TTL + TTL_SLACK);
+    assert!(stops(&world, draining));
+}
+
+fn run_until_a_task_drains(world: &mut World) -> TaskId {
+    for _ in 0..2_000 {
+        world.round();
+        for task in world.feed.state.tasks() {
+            if matches!(task.desired, Desired::Drain { .. }) {
+                return task.id;
+            }
+        }
+    }
+    panic!("no task drains");
 }
 
 #[test]
