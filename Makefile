@@ -52,8 +52,8 @@ soak: ## an hour of releases and accidents on three servers, checked from outsid
 platforms: ## try a client-only build, check it for macOS, and run the arm64 build in QEMU: [ONLY=client|macos|arm64]
 	@./test/run platforms $(ONLY)
 
-nightly: ## what takes hours: real timings, long simulations, torture, fuzzing, mutants and coverage
-	@./test/run nightly
+nightly: ## what takes hours: real timings, long simulations, torture, fuzzing, mutants and coverage: [ONLY=torture]
+	@./test/run nightly $(ONLY)
 
 upgrade-test: ## build a mock next release, and upgrade a cluster to it under load
 	@./test/run upgrade
