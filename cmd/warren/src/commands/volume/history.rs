@@ -72,8 +72,8 @@ pub(super) fn age(copy: &v1::VolumeCopy) -> String {
     warren_view::backups::age(copy.taken_unix_ms)
 }
 
-/// The copies of a volume, oldest first.
-async fn list(client: &Client, name: &str) -> Result<Vec<v1::VolumeCopy>> {
+/// The copies of a volume, oldest first, or those of all volumes if `name` is empty.
+pub(super) async fn list(client: &Client, name: &str) -> Result<Vec<v1::VolumeCopy>> {
     let message = request(v1::ListCopiesRequest { name: name.to_owned() });
     Ok(client.volumes().list_copies(message).await?.into_inner().copies)
 }

@@ -1,5 +1,6 @@
 //! `warren volume`
 
+mod companions;
 mod follow;
 mod history;
 mod lost;

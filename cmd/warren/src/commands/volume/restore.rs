@@ -1,13 +1,14 @@
 //! `warren volume restore` and `import`, which replace a volume's data.
 
 use super::follow::FollowArgs;
-use super::{history, lost};
+use super::{companions, history, lost};
 use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::{Run, confirm};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::output;
 use clap::Args;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use warren_core::spec::VolumeName;
 use warren_wire::v1;
 
@@ -15,6 +16,9 @@ use warren_wire::v1;
 ///
 /// Warren fills a new copy while the tasks keep running, then restarts them on it. The snapshot stays, and so does the
 /// replaced data, so you can undo this. It needs the snapshot's size in free space.
+///
+/// If that backup or snapshot includes other volumes of the same task, Warren offers to restore them too. With --yes,
+/// you have to name them.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren volume restore db-data",
@@ -52,26 +56,18 @@ impl Run for Restore {
             return lost::restore(&client, &options).await;
         }
 
-        let mut copy_ids = BTreeMap::new();
-        for reference in &self.names {
-            let copy = match reference.split_once('@') {
-                Some((name, id)) => history::find(&client, name, Some(id)).await?,
-                None => history::find(&client, reference, None).await?,
-            };
-
-            output::say(format_args!(
-                "{} is from {} ago",
-                history::reference(&copy),
-                history::age(&copy)
-            ));
-            if self.new_name.is_none() {
-                self.replace.confirm(&client, &copy.volume).await?;
+        let mut copies = self.find_copies(&client).await?;
+        if self.new_name.is_none() {
+            // Without a question, the user has only agreed to replace the volumes that the command names.
+            if !self.replace.yes && std::io::stdin().is_terminal() {
+                add_companions(&client, &mut copies).await?;
             }
-            copy_ids.insert(copy.volume, copy.id);
+            let names: Vec<_> = copies.iter().map(|copy| copy.volume.as_str()).collect();
+            self.replace.confirm(&client, &names).await?;
         }
 
         let message = v1::RestoreVolumeRequest {
-            copy_ids,
+            copy_ids: copies.into_iter().map(|copy| (copy.volume, copy.id)).collect(),
             new_name: self.new_name.map(String::from).unwrap_or_default(),
             node_id: self.node.unwrap_or_default(),
             accept_loss: self.replace.accept_loss,
@@ -84,6 +80,42 @@ impl Run for Restore {
         }
         Ok(())
     }
+}
+
+impl Restore {
+    /// Looks up the copies that the user has named, and says how old they are.
+    async fn find_copies(&self, client: &Client) -> Result<Vec<v1::VolumeCopy>> {
+        let mut copies: Vec<v1::VolumeCopy> = Vec::new();
+        for reference in &self.names {
+            let copy = match reference.split_once('@') {
+                Some((name, id)) => history::find(client, name, Some(id)).await?,
+                None => history::find(client, reference, None).await?,
+            };
+            if copies.iter().any(|earlier| earlier.volume == copy.volume) {
+                return Err(Error::usage(format!("volume {} is named twice", copy.volume))
+                    .hint("choose one copy of it"));
+            }
+
+            output::say(format_args!(
+                "{} is from {} ago",
+                history::reference(&copy),
+                history::age(&copy)
+            ));
+            copies.push(copy);
+        }
+        Ok(copies)
+    }
+}
+
+async fn add_companions(client: &Client, copies: &mut Vec<v1::VolumeCopy>) -> Result {
+    for companion in companions::find(client, copies).await? {
+        output::say(format_args!(
+            "{} also mounts {}, which was saved at the same time and has to be restored too",
+            companion.task, companion.copy.volume
+        ));
+        copies.push(companion.copy);
+    }
+    Ok(())
 }
 
 /// Fill a volume from a directory or a Docker volume on a node
@@ -112,7 +144,7 @@ pub struct Import {
 impl Run for Import {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        self.replace.confirm(&client, &self.name).await?;
+        self.replace.confirm(&client, &[&self.name]).await?;
 
         let message = v1::ImportVolumeRequest {
             name: self.name,
@@ -141,21 +173,36 @@ impl ReplaceArgs {
         lost::Consent { accept_loss: self.accept_loss, yes: self.yes }
     }
 
-    async fn confirm(&self, client: &Client, name: &str) -> Result {
-        let message = request(v1::GetVolumeRequest { name: name.to_owned() });
-        let volume = match client.volumes().get_volume(message).await {
-            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-            response => response?.into_inner().volume.unwrap_or_default(),
-        };
+    /// Asks once for all of these volumes, unless none of them exists.
+    async fn confirm(&self, client: &Client, names: &[&str]) -> Result {
+        let mut replaced = Vec::new();
+        let mut tasks = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
+        for &name in names {
+            let message = request(v1::GetVolumeRequest { name: name.to_owned() });
+            let volume = match client.volumes().get_volume(message).await {
+                Err(status) if status.code() == tonic::Code::NotFound => continue,
+                response => response?.into_inner().volume.unwrap_or_default(),
+            };
 
-        let mut question = format!("Replace the data of {name}");
-        if !volume.tasks.is_empty() {
-            question += &format!(", and restart {}", volume.tasks.join(", "));
+            replaced.push(name);
+            tasks.extend(volume.tasks);
+            nodes.insert(volume.node);
+        }
+        if replaced.is_empty() {
+            return Ok(());
+        }
+
+        let mut question = format!("Replace the data of {}", replaced.join(", "));
+        if !tasks.is_empty() {
+            question += &format!(", and restart {}", Vec::from_iter(tasks).join(", "));
         }
         confirm(self.yes, &format!("{question}?"))?;
 
         if self.accept_loss {
-            lost::await_node_verdict(client, &volume.node, self.consent()).await?;
+            for node in &nodes {
+                lost::await_node_verdict(client, node, self.consent()).await?;
+            }
         }
         Ok(())
     }

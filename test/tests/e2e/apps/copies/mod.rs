@@ -2,6 +2,7 @@
 
 mod attributes;
 mod backups;
+mod companions;
 mod drain;
 mod permissions;
 mod releases;
@@ -39,8 +40,13 @@ struct Shop {
 impl Shop {
     /// The database is on the last machine.
     async fn start(machines: usize) -> anyhow::Result<Self> {
+        Self::start_with(machines, COMPOSE).await
+    }
+
+    /// Like [`Self::start`], with a variant of [`COMPOSE`].
+    async fn start_with(machines: usize, compose: &str) -> anyhow::Result<Self> {
         let fleet = fleet_with(machines, &["postgres:17"]).await?;
-        let project = Project::new(&fleet, &[("compose.yaml", COMPOSE)])?;
+        let project = Project::new(&fleet, &[("compose.yaml", compose)])?;
         if machines > 1 {
             project.expect(0, &format!("warren volume create shop_db --node m{machines}")).await?;
         }
