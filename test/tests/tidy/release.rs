@@ -8,11 +8,15 @@ fn version_has_release_notes_and_frozen_formats() {
     let version = env!("CARGO_PKG_VERSION");
     let changelog = std::fs::read_to_string(tree::root().join("CHANGELOG.md")).unwrap();
     assert!(changelog.contains(&format!("\n## {version} (")), "CHANGELOG.md lacks {version}");
+
+    let frozen = tree::root().join("test/tests/formats/released").join(version);
     if changelog.contains(&format!("\n## {version} (unreleased)")) {
+        assert!(!frozen.exists(), "{version} is unreleased, so its formats aren't frozen yet");
         return;
     }
 
-    let frozen = tree::root().join("test/tests/formats/released").join(version);
+    let api = tree::root().join("proto/released.txt");
+    assert!(api.is_file(), "list the API in {}; see CONTRIBUTING.md", api.display());
     assert!(frozen.is_dir(), "copy the golden log, snapshot and state to {}", frozen.display());
 }
 

@@ -77,6 +77,8 @@ impl Up {
     pub fn run(self, client: &ClientArgs) -> Result {
         let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
         let config = node_config(&settings)?;
+        // The node checks this too, but by then `--detach` has opened its log in the data directory.
+        warren_node::check_format(&config.data_dir)?;
         if self.first {
             check_first(&config)?;
         }

@@ -10,6 +10,7 @@ use crate::config::NodeConfig;
 use crate::error::{Error, Kind, Result};
 use crate::identity::NodeFiles;
 use crate::storage::data_dir::running_process;
+use crate::storage::format::check_format;
 use serde::Serialize;
 use std::fmt::Display;
 
@@ -47,9 +48,10 @@ impl Check {
 /// Runs all checks for a node with these settings.
 ///
 /// # Errors
-/// This user can't read the data directory.
+/// This user can't read the data directory, or it has another format.
 pub async fn examine(config: &NodeConfig) -> Result<Vec<Check>> {
     let running = running_process(&config.data_dir)?;
+    check_format(&config.data_dir)?;
     let files = NodeFiles::read(&config.data_dir).ok();
     let member = files.as_ref().map(|files| &files.member);
 

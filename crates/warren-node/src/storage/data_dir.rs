@@ -2,6 +2,7 @@
 //! process exits.
 
 use crate::error::{Error, Kind, Result};
+use crate::storage::format::{FORMAT_FILE, check_format, has_cluster};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use warren_core::codec::FORMAT;
 use warren_drivers::private;
 use warren_drivers::runtime::RuntimeKind;
 
@@ -77,11 +79,18 @@ impl DataDir {
     /// Locks the directory, and creates it if it is missing.
     ///
     /// # Errors
-    /// The directory cannot be created or written, or another process has locked it. The error names that process.
+    /// The directory cannot be created or written, it has another format, or another process has locked it. The error
+    /// names that process.
     pub(crate) async fn claim(path: &Path) -> Result<Self> {
+        // This comes first, because even taking the lock writes to the directory.
+        check_format(path)?;
+
         ensure_writable(path)?;
         let lock = acquire_lock(path).await?;
         let claimed = Self { path: path.to_owned(), _lock: lock };
+        if !has_cluster(path) {
+            claimed.write_bytes(FORMAT_FILE, format!("{FORMAT}\n").as_bytes())?;
+        }
 
         // These files may be left from an earlier run.
         claimed.delete_run_info();

@@ -2,5 +2,6 @@
 
 pub(crate) mod data_dir;
 pub(crate) mod disk;
+pub(crate) mod format;
 pub(crate) mod permissions;
 pub(crate) mod recovery;

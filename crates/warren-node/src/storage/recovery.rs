@@ -87,11 +87,6 @@ pub fn check_empty(path: &Path) -> Result {
     }
 }
 
-/// Whether the data directory at `path` belongs to a node of a cluster.
-pub fn has_cluster(path: &Path) -> bool {
-    path.join("member.json").exists() || path.join("raft").exists()
-}
-
 /// Creates a manager from a backup in the empty directory `path`.
 ///
 /// # Errors

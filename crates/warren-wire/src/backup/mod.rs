@@ -15,12 +15,10 @@ use crate::pki::{SealKey, TrustError, hex, random, sha256, unhex};
 use crate::v1;
 use argon2::{Algorithm, Argon2, Params, Version};
 use serde::{Deserialize, Serialize};
+use warren_core::codec::FORMAT;
 use zeroize::Zeroizing;
 
 const MAGIC: &[u8; 8] = b"WARRENBK";
-
-/// The format version that this build writes. It reads this version and older ones.
-pub const FORMAT: u16 = 1;
 
 /// The length of the part before the header: magic, format, and length of the header.
 const PREFIX_BYTES: usize = 14;
@@ -155,11 +153,12 @@ pub enum BackupError {
     /// The file is not a backup.
     #[error("it is not a backup of Warren")]
     Foreign,
-    /// A newer build created the file.
+    /// An older or a newer build created the file.
     #[error(
-        "it has format {found}, and this version of Warren reads up to {FORMAT}: use the version that created it"
+        "it has format {found}, and this build of Warren only reads format {FORMAT}: restore it with the build that \
+         created it. Backups of volumes don't need that build: see \"Restore without Warren\" in docs/guides/backups.md"
     )]
-    TooNew {
+    OtherFormat {
         /// The format version of the file.
         found: u16,
     },
@@ -314,8 +313,8 @@ impl<'a> Backup<'a> {
         // The magic, the format version, and the header's length.
         let [_, _, _, _, _, _, _, _, f0, f1, h0, h1, h2, h3] = *prefix;
         let format = u16::from_le_bytes([f0, f1]);
-        if format > FORMAT || format == 0 {
-            return Err(BackupError::TooNew { found: format });
+        if format != FORMAT {
+            return Err(BackupError::OtherFormat { found: format });
         }
 
         let header_bytes = u32::from_le_bytes([h0, h1, h2, h3]) as usize;

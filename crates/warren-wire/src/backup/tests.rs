@@ -99,10 +99,11 @@ fn each_defect_has_its_own_error() {
     let cut = why(&file[..file.len() - 1]);
     assert_eq!(cut, BackupError::Short { found: file.len() - 1, wanted: file.len() });
     assert_eq!(why(&[&file[..], b"x"].concat()), BackupError::Long(1));
-    let mut newer = file.clone();
-    newer[8] = 2;
-    assert_eq!(why(&newer), BackupError::TooNew { found: 2 });
-    assert!(why(&newer).to_string().contains("format 2"));
+    for found in [FORMAT - 1, FORMAT + 1] {
+        let mut other = file.clone();
+        other[8..10].copy_from_slice(&found.to_le_bytes());
+        assert_eq!(why(&other), BackupError::OtherFormat { found });
+    }
     let mut damaged = file.clone();
     let middle = file.len() - DIGEST_BYTES - 3;
     damaged[middle] ^= 1;

@@ -16,6 +16,7 @@ mod engine;
 mod examples;
 mod expectations;
 mod faults;
+mod formats;
 mod guide;
 mod hostile;
 mod input;

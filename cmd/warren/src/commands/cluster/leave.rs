@@ -49,6 +49,7 @@ pub struct Leave {
 impl Run for Leave {
     async fn run(self, client: &ClientArgs) -> Result {
         let dir = client.data_dir();
+        warren_node::check_format(&dir)?;
         let files = NodeFiles::read(&dir)?;
         let member = files.member.clone();
         let node = member.node;

@@ -77,6 +77,10 @@ impl Install {
         // Do not install settings that the node would refuse.
         let node_settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
         let node = node_config(&node_settings)?;
+        if paths.is_running_system() {
+            // The installed binary may be the only one that can read the data directory.
+            warren_node::check_format(&node.data_dir)?;
+        }
         if should_start {
             block_on(doctor::preflight(&node))?;
         }
