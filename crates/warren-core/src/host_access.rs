@@ -4,6 +4,7 @@
 use crate::State;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
+use crate::objects::volume_copy::Storage;
 use crate::spec::{
     Constraint, ContainerOptions, HTTP_PORT, HTTPS_PORT, IngressRoute, Mount, MountKind,
     NetworkMode, Placement, ServiceName, ServiceSpec, Subject, Template, VolumeName,
@@ -87,7 +88,7 @@ impl fmt::Display for HostUse {
     }
 }
 
-/// Every field of `spec` that needs the permission `host`.
+/// Every field of `spec` that needs the permission `host` in any cluster. [`node_mounts`] finds the rest.
 #[must_use]
 pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
     // Every field is named here and below, so that a new one can't be forgotten.
@@ -131,17 +132,56 @@ pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
 /// stays protected while it isn't the current one.
 #[must_use]
 pub fn version_uses(
+    state: &State,
     service: &Service,
     version: Option<RevisionNumber>,
     open: &[OpenPath],
 ) -> Vec<HostUse> {
-    let own = match version {
-        Some(number) => {
-            service.revisions.get(&number).map(|kept| template_uses(&kept.template, open))
+    let mut found = uses(&service.spec, open);
+    found.extend(node_mounts(state, &service.spec.template));
+
+    if let Some(number) = version {
+        if let Some(kept) = service.revisions.get(&number) {
+            found.extend(template_uses(&kept.template, open));
+            found.extend(node_mounts(state, &kept.template));
         }
-        None => service.queued.as_ref().map(|queued| uses(&queued.spec, open)),
-    };
-    [uses(&service.spec, open), own.unwrap_or_default()].concat()
+    } else if let Some(queued) = &service.queued {
+        found.extend(uses(&queued.spec, open));
+        found.extend(node_mounts(state, &queued.spec.template));
+    }
+    found
+}
+
+/// The mounts of a template whose volume gives access to its node, although the template doesn't show that.
+#[must_use]
+pub fn node_mounts(state: &State, template: &Template) -> Vec<HostUse> {
+    let mut uses = Vec::new();
+    for (i, mount) in template.mounts.iter().enumerate() {
+        let found = match &mount.kind {
+            MountKind::Volume(name) => is_node_mount(state, name).then_some(name),
+            // Every slot counts, because scaling doesn't need the permission.
+            MountKind::VolumePerTask(_) => state
+                .volumes()
+                .filter(|volume| volume.current == Storage::AdoptedMount)
+                .map(|volume| &volume.name)
+                .find(|name| mount.kind.may_be(name)),
+            MountKind::Bind(_) | MountKind::Tmpfs { .. } => None,
+        };
+        let Some(name) = found else { continue };
+
+        uses.push(HostUse {
+            field: format!("mounts[{i}].volume"),
+            does: format!("mounts volume {name}, which is a bind or another mount of its node"),
+            instead: "use another volume",
+        });
+    }
+    uses
+}
+
+/// Whether a volume was adopted with a driver or options, so that it may be any directory of its node.
+#[must_use]
+pub fn is_node_mount(state: &State, name: &VolumeName) -> bool {
+    state.volume(name).is_some_and(|volume| volume.current == Storage::AdoptedMount)
 }
 
 /// Finds a port that belongs to the node. It may be free only for a moment, for example while sshd restarts.
@@ -159,7 +199,7 @@ pub fn hostnames(state: &State, spec: &ServiceSpec, open: &[OpenPath]) -> Vec<Ho
     let existing = state.service_named(&spec.name).map_or(&[][..], |service| &service.spec.routes);
     let added = spec.routes.iter().enumerate().filter(|(_, route)| !existing.contains(route));
     let is_protected = |other: &Service| {
-        other.revisions.keys().any(|kept| !version_uses(other, Some(*kept), open).is_empty())
+        other.revisions.keys().any(|kept| !version_uses(state, other, Some(*kept), open).is_empty())
     };
 
     let mut uses = Vec::new();
@@ -397,15 +437,20 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
 #[must_use]
 pub fn owner<'a>(state: &'a State, volume: &VolumeName) -> Option<&'a Service> {
     let mut services = state.services();
-    services.find(|service| version_with(service, volume, &[]).is_some()).map(AsRef::as_ref)
+    services.find(|service| version_with(state, service, volume, &[]).is_some()).map(AsRef::as_ref)
 }
 
 /// The volumes of `template` that another version of `service` uses, too, if that version has access to its node. After
 /// a rollback, that version may run what is in them.
 #[must_use]
-pub fn shared_versions(service: &Service, template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
+pub fn shared_versions(
+    state: &State,
+    service: &Service,
+    template: &Template,
+    open: &[OpenPath],
+) -> Vec<HostUse> {
     let shared = volume_names(template).into_iter().filter_map(|volume| {
-        let version = version_with(service, volume, open)?;
+        let version = version_with(state, service, volume, open)?;
         Some(HostUse {
             field: "mounts".to_owned(),
             does: format!(
@@ -419,6 +464,7 @@ pub fn shared_versions(service: &Service, template: &Template, open: &[OpenPath]
 
 /// A version of `service` that mounts `volume` and has access to its node.
 fn version_with(
+    state: &State,
     service: &Service,
     volume: &VolumeName,
     open: &[OpenPath],
@@ -429,8 +475,10 @@ fn version_with(
         let may_share = |other: &VolumeName| {
             other == volume || other.is_of_slot(volume) || volume.is_of_slot(other)
         };
-        volume_names(template).into_iter().any(may_share)
-            && !template_uses(template, open).is_empty()
+        let has_access = || {
+            !template_uses(template, open).is_empty() || !node_mounts(state, template).is_empty()
+        };
+        volume_names(template).into_iter().any(may_share) && has_access()
     });
     found.map(|revision| revision.number)
 }
@@ -576,8 +624,8 @@ mod tests {
         // The service's own versions count too: a rollback would run them again.
         let agent = Service::clone(state.services().next().unwrap());
         let harmless = &now.spec.template;
-        assert_eq!(shared_versions(&agent, harmless, &[]), []);
-        assert_eq!(shared_versions(&agent, &web.template, &[]).len(), 1);
+        assert_eq!(shared_versions(&state, &agent, harmless, &[]), []);
+        assert_eq!(shared_versions(&state, &agent, &web.template, &[]).len(), 1);
         // Once someone with the permission has mounted it, the service can be changed without the permission.
         let mut shared = Service::clone(now);
         shared.spec = web.clone();

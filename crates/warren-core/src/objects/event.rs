@@ -438,6 +438,7 @@ impl VolumeChange {
             Self::Created(Some(node)) => format!("created on {}", host(node)),
             Self::Created(None) => "created for all nodes".to_owned(),
             Self::Adopted(node) => format!("adopted on {}", host(node)),
+            Self::AdoptedMount(node) => format!("adopted on {}, with access to it", host(node)),
             Self::Forgotten => "forgotten".to_owned(),
             Self::Deleted => "deleted".to_owned(),
             Self::Measured { .. } => "measured".to_owned(),

@@ -102,6 +102,8 @@ pub enum VolumeChange {
     Created(Option<NodeId>),
     /// It exists on this node with data, although Warren didn't create it.
     Adopted(NodeId),
+    /// The same for one that isn't a plain volume: see [`Storage::AdoptedMount`].
+    AdoptedMount(NodeId),
     /// Its data is only kept as a copy. The next task that mounts it creates a new one.
     Forgotten,
     /// It was deleted from its node.
@@ -121,7 +123,7 @@ impl VolumeChange {
     pub const fn verb(self) -> &'static str {
         match self {
             Self::Created(_) => "create",
-            Self::Adopted(_) => "adopt",
+            Self::Adopted(_) | Self::AdoptedMount(_) => "adopt",
             Self::Forgotten => "forget",
             Self::Deleted => "rm",
             Self::Measured { .. } => "measure",

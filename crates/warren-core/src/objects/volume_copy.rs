@@ -21,11 +21,20 @@ pub enum Storage {
     Named,
     /// The same, but something else has created it, so it lacks Warren's label.
     Adopted,
+    /// Adopted too, but its driver or options make the node mount something else, such as one of its own directories.
+    /// Whoever writes to it has access to the node.
+    AdoptedMount,
     /// Under the name `VOLUME.copy_ID`.
     Copy(CopyId),
 }
 
 impl Storage {
+    /// Whether something other than Warren has created it.
+    #[must_use]
+    pub const fn is_adopted(self) -> bool {
+        matches!(self, Self::Adopted | Self::AdoptedMount)
+    }
+
     /// The ID in its name, if there is one.
     #[must_use]
     pub const fn id(self) -> Option<CopyId> {
@@ -52,7 +61,7 @@ impl From<VolumeName> for EngineVolume {
 impl fmt::Display for EngineVolume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.storage {
-            Storage::Named | Storage::Adopted => self.volume.fmt(f),
+            Storage::Named | Storage::Adopted | Storage::AdoptedMount => self.volume.fmt(f),
             Storage::Copy(id) => write!(f, "{}{}{id}", self.volume, VolumeName::COPY_INFIX),
         }
     }
@@ -96,7 +105,7 @@ impl VolumeCopy {
 pub struct DataOwner {
     /// The app that owned the volume.
     pub app: Option<AppName>,
-    /// Whether a service with access to its node mounted it.
+    /// Whether a service with access to its node mounted it, or it gave such access itself.
     pub has_host_access: bool,
 }
 

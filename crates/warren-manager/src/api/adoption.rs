@@ -1,24 +1,85 @@
-//! What a release takes over from a compose project.
+//! Adopts Docker volumes, and whatever else a release takes over from a compose project.
 
 use super::host::HOST_HINT;
-use super::lookup;
 use super::trial::try_on;
-use warren_wire::convert::text;
-
+use super::{Api, lookup};
 use crate::access::{Permission, Principal};
+use crate::relay::FoundVolume;
 use warren_core::State;
 use warren_core::command::{Command, Rejection};
+use warren_core::id::NodeId;
 use warren_core::objects::app::Member;
 use warren_core::objects::volume::VolumeChange;
+use warren_core::objects::volume_copy::{EngineVolume, Storage};
 use warren_core::spec::{AppName, PinnedImage, VolumeName};
+use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
 /// The maximum number of adopted volumes, each of which is a log entry.
 const VOLUMES_MAX: usize = 256;
 
+impl Api {
+    /// The change that adopts a Docker volume. Only its node knows whether it's a bind, and so needs the permission
+    /// `host`.
+    pub(super) async fn adoption_of(
+        &self,
+        name: &VolumeName,
+        node: NodeId,
+    ) -> Result<VolumeChange, ApiError> {
+        let state = self.state();
+        // After a switch, the user means the current copy, and Warren only creates plain ones.
+        if state.volume(name).is_some_and(|known| known.current.id().is_some()) {
+            return Ok(VolumeChange::Adopted(node));
+        }
+
+        let location = EngineVolume { volume: name.clone(), storage: Storage::Adopted };
+        match self.manager.relay().find_volume(node, &location).await? {
+            FoundVolume::Plain => Ok(VolumeChange::Adopted(node)),
+            FoundVolume::Other => Ok(VolumeChange::AdoptedMount(node)),
+            FoundVolume::Missing => {
+                let why = format!("{} has no Docker volume {name} to adopt", state.host(node));
+                let hint = "check the name with `docker volume ls` there";
+                Err(ApiError::new(Code::FailedPrecondition, why).hint(hint))
+            }
+        }
+    }
+
+    /// Refuses to point a volume that has had data at something on `node` that isn't a plain volume, unless the caller
+    /// has the permission `host`. Nodes mount such a volume without checking its label, in case it was adopted.
+    pub(super) async fn may_recreate_volume(
+        &self,
+        principal: &Principal,
+        name: &VolumeName,
+        node: NodeId,
+    ) -> Result<(), ApiError> {
+        let state = self.state();
+        let Some(known) = state.volume(name) else { return Ok(()) };
+        if known.used.is_none() || principal.may(Permission::Host) {
+            return Ok(());
+        }
+
+        let mut location = known.location();
+        // An adoption only holds on its own node.
+        if location.storage.is_adopted() && known.node != Some(node) {
+            location.storage = Storage::Named;
+        }
+        if self.manager.relay().find_volume(node, &location).await? != FoundVolume::Other {
+            return Ok(());
+        }
+
+        let why = format!(
+            "the Docker volume {name} on {} may be a bind, or another application's, so using it needs the permission \
+             `host`",
+            state.host(node)
+        );
+        Err(ApiError::new(Code::PermissionDenied, why).hint(HOST_HINT))
+    }
+}
+
 /// Adopts the volumes in a copy of the state, and returns the commands that do.
-pub(super) fn stage_volumes(
+pub(super) async fn stage_volumes(
+    api: &Api,
     state: &mut State,
     principal: &Principal,
     app: &AppName,
@@ -46,11 +107,8 @@ pub(super) fn stage_volumes(
                 && volume.used.is_some()
         });
         if !is_adopted {
-            let command = Command::ChangeVolume {
-                name,
-                change: VolumeChange::Adopted(node),
-                by: principal.actor(),
-            };
+            let change = api.adoption_of(&name, node).await?;
+            let command = Command::ChangeVolume { name, change, by: principal.actor() };
             try_on(state, command.clone())?;
             commands.push(command);
         }

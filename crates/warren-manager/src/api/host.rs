@@ -42,6 +42,7 @@ impl Api {
             return Ok(());
         }
         let uses = host_access::uses(spec, &self.open_paths).into_iter();
+        let uses = uses.chain(host_access::node_mounts(&self.state(), &spec.template));
         let uses = uses.chain(host_access::hostnames(state, spec, &self.open_paths));
         let uses = uses.chain(host_access::shared_network(&self.state(), &spec.name));
         let Some(first_use) = uses.chain(host_access::volumes(state, current, spec)).next() else {
@@ -62,9 +63,13 @@ impl Api {
         service: &Service,
     ) -> Result<(), ApiError> {
         let open = &self.open_paths;
+        let state = self.state();
+        let template = &service.spec.template;
+
         let mut uses = host_access::uses(&service.spec, open);
-        uses.extend(host_access::shared_versions(service, &service.spec.template, open));
-        uses.extend(host_access::shared_network(&self.state(), &service.spec.name));
+        uses.extend(host_access::node_mounts(&state, template));
+        uses.extend(host_access::shared_versions(&state, service, template, open));
+        uses.extend(host_access::shared_network(&state, &service.spec.name));
         refuse(principal, "changing it", service, uses)
     }
 
@@ -97,33 +102,37 @@ impl Api {
         template: &Template,
     ) -> Result<(), ApiError> {
         let open = &self.open_paths;
+        let state = self.state();
+
         // The command gets the service's secrets, so it's protected like them, even if it has no such access itself.
-        let mut uses = host_access::version_uses(service, Some(revision), open);
+        let mut uses = host_access::version_uses(&state, service, Some(revision), open);
         uses.extend(host_access::template_uses(template, open));
-        uses.extend(host_access::shared_versions(service, template, open));
-        uses.extend(host_access::shared_network(&self.state(), &service.spec.name));
+        uses.extend(host_access::shared_versions(&state, service, template, open));
+        uses.extend(host_access::shared_network(&state, &service.spec.name));
         refuse(principal, "running a command in it", service, uses)
     }
 
-    /// Refuses to replace a volume of a service with access to its node, which may run what is in the volume. Callers
-    /// with the permission `host` may do it.
+    /// Refuses to replace a volume that gives access to its node, or one of a service with such access, which may run
+    /// what is in the volume. Callers with the permission `host` may do it.
     pub(super) fn may_change_volume(
         &self,
         principal: &Principal,
         state: &State,
         name: &VolumeName,
     ) -> Result<(), ApiError> {
-        match host_access::owner(state, name) {
-            Some(owner) if !principal.may(Permission::Host) => {
-                let message = format!(
-                    "service {} mounts volume {name} and has access to its node, so changing the volume needs the \
-                     permission `host`",
-                    owner.spec.name
-                );
-                Err(ApiError::new(Code::PermissionDenied, message).hint(HOST_HINT))
-            }
-            Some(_) | None => Ok(()),
+        if principal.may(Permission::Host) {
+            return Ok(());
         }
+
+        let reason = if host_access::is_node_mount(state, name) {
+            format!("volume {name} is a bind or another mount of its node")
+        } else if let Some(owner) = host_access::owner(state, name) {
+            format!("service {} mounts volume {name} and has access to its node", owner.spec.name)
+        } else {
+            return Ok(());
+        };
+        let message = format!("{reason}, so changing the volume needs the permission `host`");
+        Err(ApiError::new(Code::PermissionDenied, message).hint(HOST_HINT))
     }
 
     /// The same for restoring or removing a copy. The service that its data is from may be gone.
@@ -182,7 +191,12 @@ impl Api {
                 dashboard::refuse(principal, &format!("{verb} its {kind} {name}"))?;
             }
             if let Some(service) = state.service_named(&usage.service) {
-                let uses = host_access::version_uses(service, usage.revision, &self.open_paths);
+                let uses = host_access::version_uses(
+                    &self.state(),
+                    service,
+                    usage.revision,
+                    &self.open_paths,
+                );
                 refuse(principal, &format!("{verb} its {kind} {name}"), service, uses)?;
             }
         }

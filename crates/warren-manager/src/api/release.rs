@@ -81,7 +81,9 @@ impl Api {
         }
 
         if let Some(adoption) = &request.adoption {
-            uploads.extend(adoption::stage_volumes(&mut state, principal, &app, adoption)?);
+            uploads.extend(
+                adoption::stage_volumes(self, &mut state, principal, &app, adoption).await?,
+            );
         }
 
         let mut members = parse_members(&request.members, &versions)?;

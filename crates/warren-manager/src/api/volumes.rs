@@ -40,12 +40,16 @@ impl Volumes for Api {
 
             self.may_change_volume(&author.principal, &state, &name)?;
             let change = match (request.adopt, node) {
-                (false, node) => VolumeChange::Created(node),
+                (false, None) => VolumeChange::Created(None),
+                (false, Some(node)) => {
+                    self.may_recreate_volume(&author.principal, &name, node).await?;
+                    VolumeChange::Created(Some(node))
+                }
                 (true, None) => {
                     return Err(ApiError::field("adopt", "needs the node that has the volume"));
                 }
                 (true, Some(node)) if author.principal.may(Permission::Host) => {
-                    VolumeChange::Adopted(node)
+                    self.adoption_of(&name, node).await?
                 }
                 (true, Some(_)) => {
                     let why = "a volume that Warren didn't create may hold anything, so adopting it needs the permission `host`";

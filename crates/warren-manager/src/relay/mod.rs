@@ -56,6 +56,17 @@ pub type Input = BoxStream<'static, Result<v1::ExecRequest, Status>>;
 /// node too.
 pub type Replies = BoxStream<'static, Result<Reply, ApiError>>;
 
+/// What a node has under the name of a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FoundVolume {
+    /// Nothing.
+    Missing,
+    /// A directory that its container engine manages.
+    Plain,
+    /// One with a driver or options, such as a bind, or one that's neither Warren's nor adopted.
+    Other,
+}
+
 /// Sends requests to nodes.
 #[async_trait]
 pub trait NodeAccess: Send + Sync + 'static {
@@ -209,13 +220,24 @@ impl Relay {
         node: NodeId,
         volume: &EngineVolume,
     ) -> Result<bool, ApiError> {
+        Ok(self.find_volume(node, volume).await? == FoundVolume::Missing)
+    }
+
+    /// Asks a node what it has under a volume's name.
+    ///
+    /// # Errors
+    /// The node is unreachable, or its runtime doesn't respond.
+    pub(crate) async fn find_volume(
+        &self,
+        node: NodeId,
+        volume: &EngineVolume,
+    ) -> Result<FoundVolume, ApiError> {
         let request =
             Request::FindVolume(internal::VolumeRef { volume: convert::volume::render(volume) });
         match self.first_reply(node, request, RESPONSE_TIMEOUT).await {
-            Ok(_) => Ok(false),
-            Err(error) if error.code == Code::NotFound => Ok(true),
-            // It's there, although it couldn't be copied.
-            Err(error) if error.code == Code::FailedPrecondition => Ok(false),
+            Ok(_) => Ok(FoundVolume::Plain),
+            Err(error) if error.code == Code::NotFound => Ok(FoundVolume::Missing),
+            Err(error) if error.code == Code::FailedPrecondition => Ok(FoundVolume::Other),
             Err(error) => Err(error),
         }
     }

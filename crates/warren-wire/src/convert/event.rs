@@ -126,7 +126,9 @@ const fn file_action(change: FileChange) -> &'static str {
 
 const fn volume_action(change: VolumeChange) -> &'static str {
     match change {
-        VolumeChange::Created(_) | VolumeChange::Adopted(_) => "created",
+        VolumeChange::Created(_) | VolumeChange::Adopted(_) | VolumeChange::AdoptedMount(_) => {
+            "created"
+        }
         VolumeChange::Forgotten => "forgotten",
         VolumeChange::Deleted => "deleted",
         VolumeChange::Measured { .. } => "measured",

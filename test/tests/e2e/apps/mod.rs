@@ -1,6 +1,7 @@
 //! Third-party software, run the way people run it.
 
 mod adopt;
+mod adopted_binds;
 mod bucket;
 mod compose;
 mod copies;

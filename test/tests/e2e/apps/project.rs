@@ -29,6 +29,18 @@ impl Project {
         Ok(project)
     }
 
+    /// The directory of a user who has logged in with a new token. `flags` are those of `warren token create`.
+    pub(super) async fn logged_in(fleet: &Fleet, name: &str, flags: &str) -> anyhow::Result<Self> {
+        let mut user = Self::new(fleet, &[])?;
+        let token = user.expect(0, &format!("warren token create {name} {flags} --quiet")).await?;
+
+        let home = user.path("").display().to_string();
+        user.environment = vec![("HOME", home.clone()), ("XDG_CONFIG_HOME", home)];
+        let login = format!("echo {} | warren login {}", token.trim(), fleet.node(0).listen());
+        user.expect(0, &login).await?;
+        Ok(user)
+    }
+
     /// A home directory on a machine that isn't a node. `make platforms` names a client-only build for it.
     pub(super) fn on_laptop() -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;

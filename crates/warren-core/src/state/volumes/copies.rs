@@ -154,7 +154,7 @@ impl State {
             }
 
             // Only the last data that the volume had may return, and only by `--adopt` or `--all-nodes`.
-            let is_requested = storage == Storage::Adopted || node.is_none();
+            let is_requested = storage.is_adopted() || node.is_none();
             if copy.cause != CopyCause::Forgotten || !is_requested {
                 return Err(Rejection::NotNow(format!(
                     "what {host} has under that name is an outdated copy: choose one from `warren volume history \
@@ -232,7 +232,8 @@ impl State {
     pub(in crate::state) fn data_owner(&self, name: &VolumeName) -> DataOwner {
         DataOwner {
             app: self.volume(name).and_then(|volume| volume.app.clone()),
-            has_host_access: host_access::owner(self, name).is_some(),
+            has_host_access: host_access::owner(self, name).is_some()
+                || host_access::is_node_mount(self, name),
         }
     }
 

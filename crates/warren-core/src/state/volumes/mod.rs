@@ -8,6 +8,7 @@ mod settings;
 
 use super::{Now, State};
 use crate::command::{Applied, Placing, Rejection};
+use crate::host_access;
 use crate::id::{CopyId, NodeId, ServiceId, Slot, TaskId};
 use crate::objects::event::EventKind;
 use crate::objects::service::{Actor, Service};
@@ -301,7 +302,12 @@ impl State {
             }
             VolumeChange::Adopted(node) => {
                 self.check_creation(&name, Some(node))?;
-                self.adopt_volume(now, &name, node, by)?;
+                self.adopt_volume(now, &name, node, Storage::Adopted, by)?;
+            }
+            VolumeChange::AdoptedMount(node) => {
+                self.check_creation(&name, Some(node))?;
+                self.check_not_awaited(&name)?;
+                self.adopt_volume(now, &name, node, Storage::AdoptedMount, by)?;
             }
             VolumeChange::Forgotten | VolumeChange::Deleted => {
                 self.unused_volume(&name)?;
@@ -347,6 +353,32 @@ impl State {
         Ok(())
     }
 
+    /// Refuses to give access to a node to a service that named the volume beforehand. Anybody may have written that
+    /// service, and scaling it up or rolling it back doesn't need the permission `host`.
+    fn check_not_awaited(&self, name: &VolumeName) -> Result<(), Rejection> {
+        // Its services have needed the permission all along.
+        if host_access::is_node_mount(self, name) {
+            return Ok(());
+        }
+
+        let mut specs = Vec::new();
+        for service in self.services() {
+            let mut kept = service.revisions.values();
+            if kept.any(|revision| revision.template.may_mount(name)) {
+                return Err(awaited(name, &service.spec.name));
+            }
+            specs.extend(service.queued.as_ref().map(|queued| &queued.spec));
+        }
+        for release in self.apps().filter_map(|app| app.active_release()) {
+            specs.extend(release.steps.iter().map(|step| &step.member.spec));
+        }
+
+        match specs.into_iter().find(|spec| spec.template.may_mount(name)) {
+            Some(spec) => Err(awaited(name, &spec.name)),
+            None => Ok(()),
+        }
+    }
+
     fn create_volume(
         &mut self,
         now: Now,
@@ -362,7 +394,7 @@ impl State {
         let current = match (node, self.volume(name)) {
             (None, _) => Storage::Named,
             // Only a user with the permission `host` may adopt, and that was on one node.
-            (Some(_), Some(known)) if known.current != Storage::Adopted || known.node == node => {
+            (Some(_), Some(known)) if !known.current.is_adopted() || known.node == node => {
                 known.current
             }
             (Some(node), None) if has_stale_data(node) => Storage::Copy(self.new_copy_id(now)),
@@ -380,11 +412,12 @@ impl State {
         now: Now,
         name: &VolumeName,
         node: NodeId,
+        storage: Storage,
         by: Actor,
     ) -> Result<(), Rejection> {
         // After a switch, the data under the volume's own name is stale. The user means the current copy then.
         let switched = self.volume(name).and_then(|known| known.current.id());
-        let current = switched.map_or(Storage::Adopted, Storage::Copy);
+        let current = switched.map_or(storage, Storage::Copy);
         self.reclaim(name, Some(node), current)?;
 
         self.forget_missing(name);
@@ -453,6 +486,13 @@ fn failed_without(task: &Task, name: &VolumeName) -> bool {
 fn volumes_of(service: &Service, placing: &Placing) -> Vec<VolumeName> {
     let revision = service.revisions.get(&placing.revision);
     revision.into_iter().flat_map(|revision| revision.template.volumes(placing.slot)).collect()
+}
+
+fn awaited(volume: &VolumeName, service: &ServiceName) -> Rejection {
+    Rejection::NotNow(format!(
+        "volume {volume} has a driver or options that give access to its node, and a version of {service} already \
+         mounts that name. Remove the service, adopt the volume, and then create the service again"
+    ))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::time::Duration;
-use warren_core::objects::volume_copy::{EngineVolume, Storage};
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::{self, HealthCheck, Resources, ServiceName, Signal, Template, VolumeName};
 use warren_core::units::Bytes;
 
@@ -109,7 +109,7 @@ pub(super) async fn check_volume(
     let name = volume.to_string();
     let what = format!("volume {name}");
     match client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str())).await {
-        Ok(_) if volume.storage == Storage::Adopted => Ok(true),
+        Ok(_) if volume.storage.is_adopted() => Ok(true),
         Ok(found) if found.labels.contains_key(label::VOLUME) => Ok(true),
         Ok(_) => {
             let why = format!(

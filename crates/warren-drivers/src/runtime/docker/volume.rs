@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use warren_core::objects::volume::VolumeSize;
-use warren_core::objects::volume_copy::{EngineVolume, Storage};
+use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::VolumeName;
 
 /// Limits for measuring a volume. Most volumes have fewer files, and keeping the disk busy for this long is acceptable.
@@ -122,7 +122,7 @@ pub(super) async fn measure(
 
     // Only measure plain directories. With driver options, the data could be on an NFS server that might hang.
     let is_local = details.driver == "local" && details.options.is_empty();
-    let is_ours = details.labels.contains_key(label::VOLUME) || volume.storage == Storage::Adopted;
+    let is_ours = details.labels.contains_key(label::VOLUME) || volume.storage.is_adopted();
     if !is_local || !is_ours {
         return Ok(None);
     }

@@ -5,20 +5,6 @@ use crate::apps::project::Project;
 use anyhow::{Context as _, ensure};
 use warren_test::testbed;
 
-async fn log_in(shop: &Shop, name: &str, flags: &str) -> anyhow::Result<Project> {
-    let token = shop.run(&format!("warren token create {name} {flags} --quiet")).await?;
-
-    let mut user = Project::new(&shop.fleet, &[])?;
-    user.environment =
-        ["HOME", "XDG_CONFIG_HOME"].map(|name| (name, user.path("").display().to_string())).into();
-    user.expect(
-        0,
-        &format!("echo {} | warren login {}", token.trim(), shop.fleet.node(0).listen()),
-    )
-    .await?;
-    Ok(user)
-}
-
 #[tokio::test]
 async fn each_role_only_reaches_its_part_of_the_data() {
     let test = concat!(module_path!(), "::each_role_only_reaches_its_part_of_the_data");
@@ -31,12 +17,12 @@ async fn each_role_only_reaches_its_part_of_the_data() {
 
         // Each of these may do whatever those before them may.
         let users = [
-            log_in(&shop, "stranger", "--role deployer --app blog").await?,
-            log_in(&shop, "reader", "--role viewer").await?,
-            log_in(&shop, "on-call", "--role operator").await?,
-            log_in(&shop, "pipeline", "--role deployer --app shop").await?,
-            log_in(&shop, "developer", "--role deployer").await?,
-            log_in(&shop, "owner", "--role admin").await?,
+            Project::logged_in(&shop.fleet, "stranger", "--role deployer --app blog").await?,
+            Project::logged_in(&shop.fleet, "reader", "--role viewer").await?,
+            Project::logged_in(&shop.fleet, "on-call", "--role operator").await?,
+            Project::logged_in(&shop.fleet, "pipeline", "--role deployer --app shop").await?,
+            Project::logged_in(&shop.fleet, "developer", "--role deployer").await?,
+            Project::logged_in(&shop.fleet, "owner", "--role admin").await?,
         ];
         for (first_allowed, command) in [
             (1, "volume history shop_db"),
