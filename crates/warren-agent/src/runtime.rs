@@ -69,6 +69,7 @@ pub(crate) fn container(listed: &Container) -> converge::Container {
             }
             ContainerState::Created | ContainerState::Exited(_) => Duration::ZERO,
         },
+        writable_volumes: listed.writable_volumes.clone(),
         health: listed.health.clone(),
         oom_kills: listed.oom_kills.map_or(0, |kills| u32::try_from(kills).unwrap_or(u32::MAX)),
     }

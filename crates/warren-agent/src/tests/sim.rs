@@ -246,6 +246,7 @@ impl ContainerRuntime for Sim {
                 labels: spec.labels.clone(),
                 address: Some(spec.address),
                 state: ContainerState::Created,
+                writable_volumes: spec.template.writable_volumes(spec.labels.slot).collect(),
                 health: None,
             };
             let made = SimContainer { listed, spec: spec.clone(), lines: Vec::new() };

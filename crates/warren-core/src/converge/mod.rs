@@ -13,6 +13,7 @@ mod mounts;
 mod shared_network;
 mod smoke;
 mod task_state;
+mod writers;
 
 pub use checks::Check;
 pub use failure::{Failure, FailureKind};
@@ -22,7 +23,7 @@ pub use task_state::{TaskState, TaskStatus};
 use crate::assignment::{Assignment, Assignments, Want};
 use crate::id::{RevisionNumber, ServiceId, TaskId};
 use crate::objects::task::TaskPhase;
-use crate::spec::{HealthCheck, Stop};
+use crate::spec::{HealthCheck, Stop, VolumeName};
 use crate::time::Tick;
 use crate::traffic::forgotten_within;
 use shared_network::{Action, Owner};
@@ -80,6 +81,8 @@ pub struct Container {
     pub epoch: u32,
     /// The current state.
     pub state: ContainerState,
+    /// The volumes that it can write to. An orphan has no assignment that would say so.
+    pub writable_volumes: Vec<VolumeName>,
     /// The health check that the container's image defines.
     pub health: Option<HealthCheck>,
     /// How many processes of the current run were OOM-killed. 0 if the runtime doesn't know.
@@ -349,8 +352,12 @@ fn task_steps(
     }
 
     let is_running = container.is_some_and(Container::is_running);
-    if is_wanted && !is_running && has_earlier_writer(inputs, assignment) {
-        task_state.note("waits until an earlier task no longer writes to its volume".to_owned());
+    if is_wanted
+        && !is_running
+        && let Some(writer) = writers::find_earlier(inputs, assignment)
+    {
+        task_state
+            .note(format!("waits until the earlier task {writer} no longer writes to its volume"));
         return Vec::new();
     }
 
@@ -392,29 +399,6 @@ fn task_steps(
         }
         None => Vec::new(),
     }
-}
-
-/// Whether a container still runs that the cluster has stopped or given up, while the new task writes to a volume. It
-/// may write to the same one, for example after its node was considered lost. If it has no assignment, this holds for
-/// any service, because a service may have been deleted and created again.
-fn has_earlier_writer(inputs: Inputs<'_>, assignment: &Assignment) -> bool {
-    let may_write = |other: &Container| {
-        let is_same_service = other.service == assignment.service;
-        match inputs.assignments.get(&other.task) {
-            Some(assigned) => {
-                is_same_service && assigned.want != Want::Run && assigned.run.is_none()
-            }
-            None => is_same_service || other.epoch == inputs.epoch,
-        }
-    };
-    let mut running = inputs.containers.iter().filter(|container| container.is_running());
-    // A job that has not been cancelled in time may still start its container.
-    let may_start = |task: &TaskId| {
-        inputs.assignments.get(task).is_none_or(|assigned| assigned.want != Want::Run)
-    };
-
-    assignment.template.exclusive_volume(1).is_some()
-        && (running.any(may_write) || inputs.busy.iter().any(may_start))
 }
 
 impl RuntimeStep {

@@ -146,6 +146,10 @@ impl Node {
                     revision: assignment.revision,
                     epoch: 1,
                     state: ContainerState::Created,
+                    writable_volumes: assignment
+                        .template
+                        .writable_volumes(assignment.slot)
+                        .collect(),
                     health: self.image_health.clone(),
                 });
             }
@@ -849,6 +853,53 @@ fn a_task_waits_until_an_earlier_one_no_longer_writes_to_its_volume() {
     assert!(node.is_running(2) && !node.is_running(3));
     node.settle();
     assert!(!node.is_running(2) && node.is_running(3));
+}
+
+#[test]
+fn only_a_writer_of_the_same_volume_delays_a_task() {
+    let mount = |name: &str| Mount::new(MountKind::Volume(name.parse().unwrap()), "/data");
+    let read_only = Mount { read_only: true, ..mount("data") };
+
+    for (mounts, must_wait) in [
+        (vec![], false),
+        (vec![mount("other")], false),
+        (vec![read_only], false),
+        (vec![mount("data")], true),
+    ] {
+        // The earlier task is of another service. It's stopping, was given up, or has no record any more.
+        for want in [Some(Want::Stop), Some(Want::Keep), None] {
+            for is_busy in [false, true] {
+                let mut node = Node::new([1]);
+                node.edit(1, |earlier| earlier.template.mounts.clone_from(&mounts));
+                node.settle();
+                match want {
+                    Some(want) => node.edit(1, |earlier| earlier.want = want),
+                    None => node.assignments.clear(),
+                }
+                if is_busy {
+                    node.busy.insert(TaskId(1));
+                }
+
+                let mut next = Assignment { service: ServiceId(2), ..assignment(2) };
+                next.template.mounts = vec![mount("data")];
+                node.assignments.insert(TaskId(2), next);
+                let waits = !node.converge().jobs.contains_key(&TaskId(2));
+                assert_eq!(waits, must_wait, "{mounts:?}, {want:?}, busy: {is_busy}");
+            }
+        }
+    }
+}
+
+#[test]
+fn task_waits_for_a_cancelled_start_that_may_mount_its_volume() {
+    let mounts = vec![Mount::new(MountKind::Volume("data".parse().unwrap()), "/data")];
+    let mut node = Node::new([2]);
+    node.edit(2, |assignment| assignment.template.mounts = mounts);
+
+    node.busy.insert(TaskId(1));
+    assert!(node.converge().jobs.is_empty());
+    node.busy.clear();
+    assert!(node.converge().jobs.contains_key(&TaskId(2)));
 }
 
 #[test]

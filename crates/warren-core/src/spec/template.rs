@@ -203,6 +203,12 @@ impl Template {
         self.mounts.iter().filter_map(move |mount| mount.kind.volume(slot))
     }
 
+    /// The volumes that the task in `slot` can write to.
+    pub fn writable_volumes(&self, slot: Slot) -> impl Iterator<Item = VolumeName> {
+        let writable = self.mounts.iter().filter(|mount| !mount.read_only);
+        writable.filter_map(move |mount| mount.kind.volume(slot))
+    }
+
     /// Whether a task in any slot would mount this volume.
     #[must_use]
     pub fn may_mount(&self, volume: &VolumeName) -> bool {

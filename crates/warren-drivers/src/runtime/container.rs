@@ -72,6 +72,8 @@ pub struct Container {
     /// The current state, with wall-clock times in [`unix_nanos`]. Docker misses an OOM kill if it sees the exit before
     /// the OOM event.
     pub state: ContainerState,
+    /// The volumes that it can write to, whichever of their copies it mounts.
+    pub writable_volumes: Vec<VolumeName>,
     /// The health check that its image defines. The runtime itself does not run it.
     pub health: Option<HealthCheck>,
     /// How many processes were OOM-killed in the current run, if the runtime knows.

@@ -27,6 +27,7 @@ impl World {
             revision: assignment.revision,
             epoch: 0,
             state: ContainerState::Created,
+            writable_volumes: assignment.template.writable_volumes(assignment.slot).collect(),
             health: None,
             oom_kills: 0,
             age: Duration::ZERO,

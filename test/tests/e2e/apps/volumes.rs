@@ -1,10 +1,11 @@
-//! Which volumes go with an app. Their names must play no part in that.
+//! Which volumes go with an app, and which tasks wait for each other because of one.
 
 use anyhow::ensure;
-use warren_test::testbed;
+use warren_test::{testbed, wait};
 
 use super::project::Project;
 use super::{docker, fleet_with};
+use crate::node::SOON;
 
 const PROJECT: &str = "
 name: pics
@@ -65,4 +66,43 @@ async fn run() -> anyhow::Result<()> {
     let left = on_disk()?;
     ensure!(left.lines().eq(kept), "{left}");
     Ok(())
+}
+
+#[tokio::test]
+async fn task_only_waits_for_writers_of_its_own_volume() {
+    let test = concat!(module_path!(), "::task_only_waits_for_writers_of_its_own_volume");
+    testbed::or_skip(test, Box::pin(slow_neighbour()).await);
+}
+
+async fn slow_neighbour() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &["musl:v1"]).await?;
+    let project = Project::new(&fleet, &[])?;
+    // As PID 1, `sleep` ignores SIGTERM, so these tasks only stop when they're killed.
+    let create = |name: &str, volume: &str, flags: &str| {
+        format!(
+            "warren service create {name} --image musl:v1 --min-ready 0s --mount source={volume},target=/data \
+             {flags} -- sleep 1d"
+        )
+    };
+    let container_of = |name: &str| {
+        docker(&fleet, 0, &["ps", "--quiet", &format!("--filter=label=warren.service={name}")])
+    };
+
+    project.expect(0, &create("slow", "queue", "--stop-timeout 5m")).await?;
+    project.expect(0, "warren service scale slow 0 --detach").await?;
+    project.expect(0, &create("heir", "queue", "--stop-timeout 1s --detach")).await?;
+    wait::until("the next writer says what it waits for", SOON, async || {
+        project.says(0, "warren service ps heir", "no longer writes to its volume").await
+    })
+    .await?;
+
+    project.expect(0, &create("db", "orders", "--stop-timeout 1s --wait-timeout 40s")).await?;
+    ensure!(container_of("heir")?.trim().is_empty(), "the volume has two writers");
+
+    docker(&fleet, 0, &["kill", container_of("slow")?.trim()])?;
+    wait::until("the next writer starts", SOON, async || {
+        ensure!(!container_of("heir")?.trim().is_empty());
+        Ok(())
+    })
+    .await
 }

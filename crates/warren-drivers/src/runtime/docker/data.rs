@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume_copy::EngineVolume;
-use warren_core::spec::VolumeName;
 
 /// The start time of a container that has never started: Go's zero time.
 const NEVER: &str = "0001-01-01";
@@ -89,13 +88,12 @@ pub(super) async fn check_current(
         .flatten()
         .filter(|mount| mount.driver.as_deref() == Some("local"))
     {
-        let marker = Path::new(&mount.source.unwrap_or_default()).with_file_name(OUTDATED_MARKER);
+        let marker =
+            Path::new(mount.source.as_deref().unwrap_or_default()).with_file_name(OUTDATED_MARKER);
         let is_outdated =
             tokio::fs::read_to_string(marker).await.is_ok_and(|cluster| cluster == scope.cluster);
 
-        let engine_name = mount.name.unwrap_or_default();
-        let volume = engine_name.split(VolumeName::COPY_INFIX).next().unwrap_or_default();
-        if is_outdated && let Ok(name) = VolumeName::parse(volume) {
+        if is_outdated && let Some(name) = super::read::volume_of(&mount) {
             return Err(RuntimeError::VolumeMissing { name });
         }
     }

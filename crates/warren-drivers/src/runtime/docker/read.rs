@@ -8,13 +8,15 @@ use crate::runtime::{
     unix_nanos,
 };
 use bollard::models::{
-    self, ContainerInspectResponse, ContainerMemoryStats, ContainerStateStatusEnum, NetworkSettings,
+    self, ContainerInspectResponse, ContainerMemoryStats, ContainerStateStatusEnum, MountPoint,
+    NetworkSettings,
 };
 use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilder};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::net::Ipv4Addr;
 use std::time::{Duration, SystemTime};
 use warren_core::smoke::Sockets;
+use warren_core::spec::VolumeName;
 use warren_core::units::Bytes;
 
 /// How many containers are inspected concurrently: enough to hide each call's latency, but not enough to slow down the
@@ -70,14 +72,24 @@ async fn oom_kills(id: &ContainerKey, pid: Option<i64>) -> Option<u64> {
 fn read(found: ContainerInspectResponse) -> Result<Container, String> {
     let labels = found.config.and_then(|config| config.labels).unwrap_or_default();
     let health = labels.get(label::HEALTH).and_then(|check| serde_json::from_str(check).ok());
+    let writable_mounts = found.mounts.iter().flatten().filter(|mount| mount.rw == Some(true));
+    let writable_volumes = writable_mounts.filter_map(volume_of).collect();
+
     Ok(Container {
         id: ContainerKey(found.id.unwrap_or_default()),
         labels: Labels::from_map(&labels).map_err(|error| error.to_string())?,
         address: found.network_settings.and_then(address),
         state: state(found.state.unwrap_or_default()),
+        writable_volumes,
         health,
         oom_kills: None,
     })
+}
+
+/// The volume that a mount is a copy of. `None` for a bind mount or a tmpfs.
+pub(super) fn volume_of(mount: &MountPoint) -> Option<VolumeName> {
+    let name = mount.name.as_deref()?.split(VolumeName::COPY_INFIX).next()?;
+    VolumeName::parse(name).ok()
 }
 
 /// The address that the container was created with. The engine forgets the current address when the container exits.

@@ -207,6 +207,7 @@ impl TaskDir {
             labels,
             address: Some(record.address),
             state: self.state()?,
+            writable_volumes: Vec::new(),
             health: None,
             oom_kills: None,
         }))
