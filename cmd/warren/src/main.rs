@@ -3,6 +3,8 @@
 #![allow(unreachable_pub, reason = "in a binary, pub says what a module offers to the others")]
 
 mod block_on;
+#[cfg(node)]
+mod boot;
 mod cli;
 mod client;
 mod commands;
@@ -25,6 +27,8 @@ mod rollout;
 mod runs;
 mod short_names;
 mod ssh;
+#[cfg(node)]
+mod systemd;
 mod task_output;
 mod top;
 

@@ -55,6 +55,45 @@ async fn unit_loads_the_bridge_filter_with_full_privileges() -> anyhow::Result<(
     Ok(())
 }
 
+#[tokio::test]
+async fn restored_node_is_set_up_to_start_at_boot() -> anyhow::Result<()> {
+    let name = "restored_node_is_set_up_to_start_at_boot";
+    let Some(machine) = machine(name).await else { return Ok(()) };
+    let shell = async |line: &str| {
+        let said = machine.run(&["sh", "-c", &format!("PATH=/opt:$PATH; {line} 2>&1")]).await?;
+        ensure!(said.code == Some(0), "{line}: {said:?}");
+        anyhow::Ok(said.out)
+    };
+
+    shell("warren up --detach --runtime process").await?;
+    shell("echo correct-horse >/tmp/passphrase").await?;
+    shell("warren cluster backup /tmp/backup --passphrase-file /tmp/passphrase").await?;
+    shell("warren down --yes && mv /var/lib/warren /var/lib/warren.lost").await?;
+    let advice =
+        shell("warren cluster restore /tmp/backup --passphrase-file /tmp/passphrase").await?;
+    ensure!(advice.contains("next: `warren install`"), "{advice}");
+
+    // Somebody ignores that advice, and is told twice.
+    let started = shell("warren up --detach").await?;
+    ensure!(started.contains("won't start at boot"), "{started}");
+    let checks = shell("warren doctor").await?;
+    ensure!(checks.contains("! boot") && checks.contains("warren install"), "{checks}");
+
+    shell("warren service create web --image /opt/web --replicas 2 --port http=8080").await?;
+    let tasks = programs(&machine).await?;
+    shell("warren install").await?;
+    goes_on(&machine, &tasks).await?;
+    ensure!(machine.ok(&["systemctl", "is-enabled", "warren"]).await? == "enabled\n");
+    let checks = shell("warren doctor").await?;
+    ensure!(checks.contains("✓ boot"), "{checks}");
+
+    // A build that can't read the data directory must not replace the one that can.
+    shell("rm /var/lib/warren/format && cp /opt/warren /usr/local/bin/newer && echo >>/usr/local/bin/newer").await?;
+    let refusal = machine.run(&["/usr/local/bin/newer", "install"]).await?;
+    ensure!(refusal.talk.contains("an earlier build"), "{refusal:?}");
+    machine.ok(&["cmp", "/opt/warren", WARREN]).await.map(drop)
+}
+
 async fn installed(machine: &Machine) -> anyhow::Result<Vec<String>> {
     let said = machine.run(&["/opt/warren", "install", "--runtime", "quantum"]).await?;
     ensure!(said.code == Some(2) && said.talk.contains("--runtime"), "{said:?}");

@@ -181,12 +181,14 @@ fn unreachable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error 
     let (why, hint) = match io.map(std::io::Error::kind) {
         Some(ErrorKind::NotFound) => (
             format!("Warren is not running here: there is no socket {shown}"),
-            "start it with `warren up --detach`, or name its data directory with --data-dir or \
-             WARREN_DATA_DIR\n  To set up a server from here instead: warren node add USER@HOST",
+            "start it with `warren install` on a server, or with `warren up --detach` until the next boot. Or name its \
+             data directory with --data-dir or WARREN_DATA_DIR\n  \
+             To set up a server from here instead: warren node add USER@HOST",
         ),
         Some(ErrorKind::ConnectionRefused) => (
             format!("Warren is no longer running on {shown}"),
-            "start it again with `warren up --detach` and the same --data-dir; its tasks still run",
+            "start it again with `warren install` on a server, or else with `warren up --detach` and the same \
+             --data-dir; its tasks still run unless the machine has rebooted",
         ),
         Some(ErrorKind::PermissionDenied) => (
             format!("permission denied: {shown}"),

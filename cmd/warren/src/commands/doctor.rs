@@ -1,11 +1,13 @@
 //! `warren doctor`
 
-use crate::client::ClientArgs;
+use crate::boot::Boot;
+use crate::client::{ClientArgs, data_dir_flag};
 use crate::commands::Run;
 use crate::config::{NodeFlags, node_config, settings};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use clap::Args;
+use std::path::Path;
 use warren_core::units::counted;
 use warren_node::config::NodeConfig;
 use warren_node::doctor::{self, Check, Status};
@@ -13,7 +15,8 @@ use warren_node::doctor::{self, Check, Status};
 /// Check whether this machine can be a node
 ///
 /// This checks Docker, the kernel, the firewall, ports, subnets, the disk, the clock and the paths to other nodes, and
-/// changes nothing. Before the machine joins, pass the flags that you'd give to `warren up`.
+/// changes nothing. On a node, it also checks that Warren starts at boot. Before the machine joins, pass the flags that
+/// you'd give to `warren up`.
 ///
 /// It exits with 1 if a check fails, and with 0 if there are only warnings.
 #[derive(Args, Debug)]
@@ -31,7 +34,12 @@ pub struct Doctor {
 impl Run for Doctor {
     async fn run(self, client: &ClientArgs) -> Result {
         let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
-        let checks = Box::pin(doctor::examine(&node_config(&settings)?)).await?;
+        let config = node_config(&settings)?;
+        let mut checks = Box::pin(doctor::examine(&config)).await?;
+        if warren_node::has_cluster(&config.data_dir) {
+            checks.push(check_boot(&config.data_dir));
+        }
+
         let printed =
             output::print(self.output.output, &checks, |checks| checks.iter().map(line).collect());
         output::ignore_broken_pipe(printed)?;
@@ -52,6 +60,36 @@ pub async fn preflight(config: &NodeConfig) -> Result {
         output::say(format_args!("warning: {warning}"));
     }
     Ok(())
+}
+
+fn check_boot(data_dir: &Path) -> Check {
+    let check = |status, message| Check { name: "boot", status, message };
+    let install = format!("`sudo warren install{}`", data_dir_flag(data_dir));
+
+    match Boot::of(data_dir) {
+        Boot::Starts => check(Status::Ok, "systemd starts this node at boot".to_owned()),
+        Boot::NotEnabled => check(
+            Status::Warning,
+            format!(
+                "this node and its tasks won't start at boot: run {install}, which keeps them running"
+            ),
+        ),
+        Boot::OtherNode(other) => check(
+            Status::Warning,
+            format!(
+                "this node won't start at boot, because systemd starts the one in {}. To replace that, run {install}",
+                other.display()
+            ),
+        ),
+        Boot::NoSystemd => check(
+            Status::Warning,
+            format!(
+                "this machine has no systemd, so the node won't start at boot unless your init system \
+                 runs `warren up{}`",
+                data_dir_flag(data_dir)
+            ),
+        ),
+    }
 }
 
 fn line(check: &Check) -> String {

@@ -1,6 +1,7 @@
 //! `warren up`
 
 use crate::block_on::block_on;
+use crate::boot::{Boot, installed_data_dir};
 use crate::client::{ClientArgs, data_dir_flag};
 use crate::config::{NodeFlags, Setting, Settings, Source, node_config, setting_changes, settings};
 use crate::error::{Error, Exit, Result};
@@ -38,7 +39,8 @@ const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 
 /// Start Warren on this machine, and create a cluster if there is none
 ///
-/// The node keeps the settings that you pass here for its next start.
+/// The node keeps the settings that you pass here for its next start. It doesn't start again when the machine boots, so
+/// use `warren install` on a server.
 ///
 /// Ctrl-C and SIGTERM stop only the node. Its tasks keep running, and the node manages them again after the next start.
 /// To stop the tasks too, use `warren down`.
@@ -204,6 +206,10 @@ async fn detach(data_dir: &Path, settings: &Settings) -> Result {
     match wait_ready(&mut child, data_dir).await {
         Ok(text) => {
             output::say(text);
+            // A node in any other directory is more likely an experiment than a server.
+            if data_dir == installed_data_dir() && Boot::of(data_dir) == Boot::NotEnabled {
+                output::say("It won't start at boot until you run `warren install`.");
+            }
             Ok(())
         }
         Err(failure) => Err(failure.hint(log_tail(&log_path, start_offset))),

@@ -1,6 +1,7 @@
 //! `warren cluster recover`
 
-use crate::client::{ClientArgs, data_dir_flag};
+use crate::boot::start_command;
+use crate::client::ClientArgs;
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Result};
 use crate::output;
@@ -38,10 +39,10 @@ impl Run for Recover {
         let old_log = survivor.continue_alone()?;
         output::say(format_args!(
             "this is now the only manager of the cluster; its old log is in {}\n\
-             next: `systemctl start warren` if it's installed, or else `warren up --detach{}`; then delete the data \
-             directories of the other managers, and join them again with `warren cluster token manager`",
+             next: `{}`; then delete the data directories of the other managers, and join them again with `warren \
+             cluster token manager`",
             old_log.display(),
-            data_dir_flag(&dir)
+            start_command(&dir)
         ));
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use super::backup;
 use super::download::Download;
+use crate::boot::start_command;
 use crate::client::{ClientArgs, data_dir_flag};
 use crate::commands::Run;
 use crate::commands::backup::BucketArgs;
@@ -18,8 +19,8 @@ use warren_node::Restore as RestoreOptions;
 /// Restore the cluster from a backup, on a machine without a data directory
 ///
 /// The cluster continues from the backup in a new epoch, with this machine as its only manager. Start it with `warren
-/// up`. All other managers of the old cluster must stay off, because they no longer belong to it. Workers keep their
-/// tasks running once they find the new manager; see docs/guides/disaster-recovery.md.
+/// install`. All other managers of the old cluster must stay off, because they no longer belong to it. Workers keep
+/// their tasks running once they find the new manager; see docs/guides/disaster-recovery.md.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren cluster restore s3:https://s3.example.com/acme --env-file s3.env --key-file backup.key",
@@ -77,10 +78,11 @@ impl Run for Restore {
         }
 
         let flag = data_dir_flag(&dir);
+        let start = start_command(&dir);
         output::say(format_args!(
             "restored cluster {} as epoch {} with {} as its only manager, up to entry {}\n\
-             next: `warren up --detach{flag}`; if the manager has a new address, restart each worker with `warren up \
-             --detach --join HOST:7400`\n\
+             next: `{start}`; if the manager has a new address, run `warren install --join HOST:7400` on each \
+             worker, or restart it with that flag\n\
              check `warren node ls` and `warren token ls`: nodes and tokens that were removed after the backup are \
              back; join tokens are invalid, so create new ones",
             restored.cluster, restored.epoch, restored.node, backup.header.index

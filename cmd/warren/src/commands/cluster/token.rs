@@ -93,14 +93,17 @@ impl Run for Token {
             let manager = response.managers.first().map_or("HOST:7400", String::as_str);
             let until = output::moment(response.expires_unix_ms);
             let join = join_command(manager, &response.token);
-            format!("To add a {role}, run this on the machine (until {until}):\n\n    {join}\n")
+            format!(
+                "To add a {role}, run this on the machine (until {until}):\n\n    {join}\n\n\
+                 Without systemd, replace `install` with `up --detach`.\n"
+            )
         })
     }
 }
 
-/// The command that adds a machine. With systemd, `warren install` takes the same flags.
+/// The command that adds a machine. It's `install` rather than `up`, so that the node survives a reboot.
 fn join_command(manager: &str, token: &str) -> String {
-    format!("warren up --detach --join {manager} --token {token}")
+    format!("warren install --join {manager} --token {token}")
 }
 
 #[cfg(test)]

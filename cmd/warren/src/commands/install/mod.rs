@@ -2,18 +2,18 @@
 
 mod config;
 mod files;
-mod systemd;
 mod uninstall;
 
 pub use uninstall::Uninstall;
 
 use crate::block_on::block_on;
 use crate::client::ClientArgs;
-use crate::commands::doctor;
+use crate::commands::down::Down;
 use crate::commands::reference::manual;
+use crate::commands::{Run as _, doctor};
 use crate::config::{NodeFlags, node_config, settings};
 use crate::error::{Error, Exit, Result};
-use crate::output;
+use crate::{output, systemd};
 use clap::{Args, ValueEnum};
 use files::InstallPaths;
 use nix::unistd::geteuid;
@@ -38,6 +38,8 @@ pub enum UnitOf {
 /// This copies the binary to /usr/local/bin, adds the given flags to the settings in /etc/warren/warren.toml, writes
 /// the systemd unit and starts it. To upgrade the node, run the same command with a newer binary. Tasks keep running
 /// while the node restarts.
+///
+/// The node then starts at every boot. If `warren up` has already started it, systemd takes it over.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren install",
@@ -113,7 +115,7 @@ impl Install {
         }
 
         if should_start {
-            return start_node(!changed_paths.is_empty());
+            return start_node(client, !changed_paths.is_empty());
         }
         output::say("Warren was not started; to start it: systemctl enable --now warren");
         Ok(())
@@ -154,9 +156,17 @@ fn own_binary() -> Result<Vec<u8>> {
     std::fs::read(path).map_err(|error| files::cannot("read", path, &error))
 }
 
-fn start_node(changed: bool) -> Result {
+fn start_node(client: &ClientArgs, changed: bool) -> Result {
     systemd::systemctl(&["daemon-reload"])?;
     let was_active = systemd::is_active()?;
+
+    // The unit can't start while a node from `warren up` holds the data directory.
+    if !was_active && warren_node::running_process(&client.data_dir())?.is_some() {
+        output::say("handing the running node over to systemd");
+        let keep_tasks = true;
+        block_on(Down::quietly(keep_tasks).run(client))?;
+    }
+
     systemd::systemctl(&["enable", "--now", "warren"])?;
     if was_active && (changed || systemd::runs_replaced_binary()?) {
         output::say("restarting the node; its tasks keep running");

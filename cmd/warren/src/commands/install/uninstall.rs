@@ -1,13 +1,13 @@
 //! `warren uninstall`
 
+use super::check_prerequisites;
 use super::files::{self, InstallPaths};
-use super::{check_prerequisites, systemd};
 use crate::client::ClientArgs;
 use crate::commands::down::Down;
 use crate::commands::reference::manual;
 use crate::commands::{Run, confirm};
 use crate::error::Result;
-use crate::output;
+use crate::{output, systemd};
 use clap::Args;
 use std::path::PathBuf;
 

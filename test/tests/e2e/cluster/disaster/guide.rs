@@ -58,7 +58,8 @@ impl Site {
         let own: Vec<String> = own.collect();
         let words: Vec<&str> = own.iter().map(String::as_str).collect();
         match &words[..] {
-            ["warren", "up", "--detach", more @ ..] => {
+            // These machines have no systemd. `install.rs` restores a cluster on one that does.
+            ["warren", "install", more @ ..] => {
                 let hostname = ["--hostname", name].map(str::to_owned).to_vec();
                 let more = more.iter().map(|word| self.meant(word));
                 let more = more.collect::<anyhow::Result<Vec<_>>>()?;
@@ -301,7 +302,7 @@ async fn full(mut node: Node, disk: &Disk) -> anyhow::Result<()> {
     std::fs::remove_file(ballast)?;
     let mut site = Site::new(vec![("m1", node)]);
     if site.machines.get_mut("m1").context("it")?.has_ended()? {
-        site.do_as("m1", "warren up --detach").await?;
+        site.do_as("m1", "warren install").await?;
     }
     site.follow("The disk of a manager is full").await?;
     ensure!(node_named(site.machine("m1")?, "m1").await?["labels"]["room"] == "made");

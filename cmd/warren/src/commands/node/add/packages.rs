@@ -48,8 +48,9 @@ impl System {
             return Err(Error::new(Exit::Failed, why));
         }
         if !system.has("systemd") {
-            return Err(Error::new(Exit::Failed, format!("{host} doesn't run systemd"))
-                .hint("install Warren there by hand, and start it with `warren up --detach`"));
+            return Err(Error::new(Exit::Failed, format!("{host} doesn't run systemd")).hint(
+                "install Warren there by hand, and have its init system run `warren up` at boot",
+            ));
         }
         Ok(system)
     }

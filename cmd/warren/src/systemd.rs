@@ -31,6 +31,12 @@ pub fn is_active() -> Result<bool> {
     Ok(run(&["is-active", "--quiet", "warren"])?.status.success())
 }
 
+/// Whether the unit exists, and starts at boot.
+pub fn is_enabled() -> bool {
+    // The exit code is also 0 for a unit that's only enabled until the next boot.
+    run(&["is-enabled", "warren"]).is_ok_and(|output| output.stdout.trim_ascii() == b"enabled")
+}
+
 /// Whether the node's binary has been replaced since it started, as the install script does. If that
 /// can't be checked, it may have been.
 ///
