@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use warren_compose::{Build, Deployed, FileTree, FileType, Plan, Problem, Source};
-use warren_core::spec::FileKind;
+use warren_core::spec::{FileKind, PullPolicy};
 use warren_wire::v1;
 
 /// More files don't fit into an upload, so there's no point in walking through the rest of a photo library.
@@ -213,13 +213,29 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
     Ok(())
 }
 
-/// The configs of a plan's images, by name.
-pub async fn inspect(client: &Client, plan: &Plan) -> Result<BTreeMap<String, serde_json::Value>> {
-    let templates = plan.members.iter().map(|member| &member.spec.template);
-    let images: BTreeMap<_, _> =
-        templates.map(|template| (template.image.to_string(), template.pull.to_string())).collect();
+/// The configs of a plan's images, by name. The tags of the `refreshed` members are looked up again.
+pub async fn inspect(
+    client: &Client,
+    plan: &Plan,
+    refreshed: &[String],
+) -> Result<BTreeMap<String, serde_json::Value>> {
+    let mut images = BTreeMap::new();
+    for member in &plan.members {
+        let template = &member.spec.template;
+        let request =
+            images.entry(template.image.to_string()).or_insert_with(|| v1::InspectImageRequest {
+                image: template.image.to_string(),
+                pull: template.pull.to_string(),
+                app: plan.app.clone(),
+                refresh: false,
+            });
 
-    let lookups = images.iter().map(|(image, pull)| inspect_image(client, &plan.app, image, pull));
+        // One member takes along all that share its image.
+        let is_named = refreshed.iter().any(|name| name == member.spec.name.as_str());
+        request.refresh |= is_named || template.pull == PullPolicy::Always;
+    }
+
+    let lookups = images.values().map(|request| inspect_image(client, request));
     let results: Vec<_> =
         futures::stream::iter(lookups).buffered(INSPECT_CONCURRENCY).collect().await;
 
@@ -244,15 +260,10 @@ pub async fn inspect(client: &Client, plan: &Plan) -> Result<BTreeMap<String, se
 
 async fn inspect_image(
     client: &Client,
-    app: &str,
-    image: &str,
-    pull: &str,
+    message: &v1::InspectImageRequest,
 ) -> Result<serde_json::Value> {
-    let mut request = failover_request(v1::InspectImageRequest {
-        image: image.to_owned(),
-        pull: pull.to_owned(),
-        app: app.to_owned(),
-    });
+    let image = &message.image;
+    let mut request = failover_request(message.clone());
     request.set_timeout(INSPECT_TIMEOUT);
 
     let mut images = client.images();

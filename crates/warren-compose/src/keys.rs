@@ -232,7 +232,13 @@ const SERVICE_KEYS: &[Key] = &[
         Refused("Warren only runs images"),
     ),
     key("pull_policy", Text),
-    entry("pull_refresh_after", Text, Noted("every deploy looks up the tag again")),
+    entry(
+        "pull_refresh_after",
+        Text,
+        Noted(
+            "a tag is only looked up again with `pull_policy: always` or `warren deploy --refresh`",
+        ),
+    ),
     key("read_only", Bool),
     key("restart", Text),
     key("runtime", Text),

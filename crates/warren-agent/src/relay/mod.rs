@@ -166,6 +166,7 @@ impl Relays {
             | Request::CheckLogin(_)
             | Request::InspectImage(_)
             | Request::FindPlatforms(_)
+            | Request::FindRebuilt(_)
             | Request::FindData(_)
             | Request::RemoveVolume(_)
             | Request::MeasureVolume(_)
@@ -270,6 +271,7 @@ impl Accepted {
             }
             Request::InspectImage(request) => inspect(request, &runtime, replies).await,
             Request::FindPlatforms(request) => find_platforms(request, &runtime, replies).await,
+            Request::FindRebuilt(request) => find_rebuilt(request, &runtime, replies).await,
             Request::FindData(request) => {
                 let volumes: Result<Vec<_>, _> =
                     request.volumes.iter().map(|name| volume(name)).collect();
@@ -390,6 +392,20 @@ async fn find_platforms(
         replies.send(Reply::Text(platform)).await?;
     }
     Ok(())
+}
+
+async fn find_rebuilt(
+    request: internal::InspectImage,
+    runtime: &Arc<dyn ContainerRuntime>,
+    replies: &Replies,
+) -> Result<(), Status> {
+    let pull = request.image.as_ref().and_then(|image| image.pull.parse().ok()).unwrap_or_default();
+    let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
+
+    match runtime.find_rebuilt(&image, &pinned, pull).await.map_err(to_status)? {
+        Some(rebuilt) => replies.send(Reply::Pinned(rebuilt.0)).await,
+        None => Ok(()),
+    }
 }
 
 /// An image that the leader asks about, and a runtime that's logged in to its registry.

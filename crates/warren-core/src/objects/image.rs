@@ -2,6 +2,7 @@
 
 use crate::id::NodeId;
 use crate::objects::actor::Actor;
+use crate::objects::registry::full_name;
 use crate::spec::{Image, PinnedImage};
 use crate::time::WallTime;
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,22 @@ impl Image {
     #[must_use]
     pub fn is_pushed(&self) -> bool {
         self.as_str().starts_with(PUSHED)
+    }
+
+    /// Whether both are the same reference, however they're spelled: `redis` is `library/redis:latest`.
+    #[must_use]
+    pub fn is_same_reference(&self, other: &Self) -> bool {
+        if self.is_exact() || other.is_exact() {
+            return self == other;
+        }
+        full_name(self) == full_name(other)
+            && self.repository_and_tag().1 == other.repository_and_tag().1
+    }
+
+    /// Whether it names a digest, and so can't move.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        PinnedImage::parse(self.as_str()).is_some()
     }
 
     /// Its repository and its tag, which is `latest` by default.

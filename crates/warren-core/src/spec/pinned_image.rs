@@ -17,6 +17,12 @@ impl PinnedImage {
         let is_exact = text.starts_with("sha256:") || text.contains("@sha256:");
         (is_exact && Image::parse(text).is_ok()).then(|| Self(text.to_owned()))
     }
+
+    /// Whether it came from a registry, rather than being built, loaded or pushed to the cluster.
+    #[must_use]
+    pub fn is_in_registry(&self) -> bool {
+        self.0.contains('@')
+    }
 }
 
 impl fmt::Display for PinnedImage {

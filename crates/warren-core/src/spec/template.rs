@@ -28,7 +28,7 @@ pub enum PullPolicy {
     /// If the image is missing on the node.
     #[default]
     Missing,
-    /// Each time a revision is created.
+    /// Each time a revision is created, or its app is deployed.
     Always,
     /// Never. The image must already be on the node.
     Never,
@@ -114,7 +114,7 @@ pub struct Template {
     /// manifest.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub pinned: Option<PinnedImage>,
-    /// When to pull the image: if it's `missing` on the node, `always` for a new version, or `never`.
+    /// When to pull the image: if it's `missing` on the node, `always` for a new version or a deploy, or `never`.
     #[serde(default)]
     pub pull: PullPolicy,
     /// Replaces the image's entrypoint; `[""]` clears it. At most 128 KiB, together with `args`.

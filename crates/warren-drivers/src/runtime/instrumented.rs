@@ -59,6 +59,7 @@ measured! {
     info() -> RuntimeInfo;
     prepare_network(spec: &NetworkSpec) -> ();
     resolve(image: &Image, pull: PullPolicy) -> PinnedImage;
+    find_rebuilt(name: &Image, running: &PinnedImage, pull: PullPolicy) -> Option<PinnedImage>;
     pull(image: &PinnedImage, name: &Image, progress: &watch::Sender<PullProgress>) -> ();
     with_login(login: Login) -> Option<std::sync::Arc<dyn ContainerRuntime>>;
     check_login(login: &Login) -> ();

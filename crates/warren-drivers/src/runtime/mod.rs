@@ -97,6 +97,20 @@ pub trait ContainerRuntime: Send + Sync {
     /// if the registry rejects the credentials.
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, RuntimeError>;
 
+    /// The image that was built or loaded here under `name` since that resolved to `running`, if there is one. A pull
+    /// doesn't count, and an unreachable registry is no error.
+    ///
+    /// # Errors
+    /// [`RuntimeError::NotFound`] if this machine has no image of that name.
+    async fn find_rebuilt(
+        &self,
+        name: &Image,
+        _running: &PinnedImage,
+        _pull: PullPolicy,
+    ) -> Result<Option<PinnedImage>, RuntimeError> {
+        Err(RuntimeError::NotFound { what: format!("image {name}") })
+    }
+
     /// Pulls `image` if this machine does not have it, and reports to `progress`. `name` is the name that `image` was
     /// resolved from. A runtime without registries checks whether `name` still has the same content on this machine.
     ///

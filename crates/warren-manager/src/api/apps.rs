@@ -24,8 +24,12 @@ impl Apps for Api {
     ) -> RpcResult<v1::PlanReleaseResponse> {
         let principal = principal(&request);
         let work = Box::pin(async move {
-            let prepared = self.prepare_release(request.into_inner(), &principal, None).await?;
-            plan(prepared)
+            let mut prepared = self.prepare_release(request.into_inner(), &principal, None).await?;
+            let kept_images = std::mem::take(&mut prepared.kept_images);
+
+            let mut plan = plan(prepared)?;
+            self.report_newer_images(&kept_images, &mut plan).await;
+            Ok(plan)
         });
         self.call("PlanRelease", RESOLVE_CALL_TIMEOUT, work).await
     }
@@ -239,6 +243,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         changed: result.changed,
         services,
         warnings,
+        newer_images: Vec::new(),
     })
 }
 

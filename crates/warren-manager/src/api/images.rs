@@ -72,6 +72,18 @@ pub(crate) fn nodes_with_image(state: &State, pinned: &PinnedImage) -> BTreeSet<
     nodes_serving(state, |service| service.spec.template.pinned.as_ref() == Some(pinned))
 }
 
+/// The nodes that are up, and have started exactly this image for a service that still has it.
+pub(crate) fn nodes_that_ran(state: &State, pinned: &PinnedImage) -> BTreeSet<NodeId> {
+    let mut templates = state.services().map(|service| &service.spec.template);
+    let template = templates.find(|template| template.pinned.as_ref() == Some(pinned));
+    let Some(facts) = template.and_then(|template| state.image_facts(template)) else {
+        return BTreeSet::new();
+    };
+
+    let is_up = |id: &NodeId| state.node(*id).is_some_and(|node| node.up);
+    facts.nodes.iter().copied().filter(is_up).collect()
+}
+
 fn has_repository(service: &Service, image: &Image) -> bool {
     full_name(&service.spec.template.image) == full_name(image)
 }

@@ -496,6 +496,15 @@ mod tests {
             Err(ApiError::unavailable("not here"))
         }
 
+        async fn find_rebuilt(
+            &self,
+            _: &Image,
+            _: &PinnedImage,
+            _: PullPolicy,
+        ) -> Result<Option<PinnedImage>, ApiError> {
+            Ok(None)
+        }
+
         async fn remove_volume(&self, _: NodeId, _: &EngineVolume) -> Result<(), ApiError> {
             Err(ApiError::unavailable("not here"))
         }

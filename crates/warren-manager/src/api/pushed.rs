@@ -2,6 +2,7 @@
 
 use super::actor::principal;
 use super::images::{config_summary, platforms};
+use super::resolve::Lookup;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, scoped};
 use crate::blobs::missing;
@@ -11,7 +12,7 @@ use tonic::{Request, Streaming};
 use v1::images_server::Images;
 use warren_core::command::{Command, Rejection};
 use warren_core::objects::image::{Digest, LAYERS_MAX, PUSHED, PushedImage};
-use warren_core::spec::{Image, PinnedImage, Template};
+use warren_core::spec::{AppName, Image, PinnedImage, Template};
 use warren_core::time::WallTime;
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
@@ -125,8 +126,14 @@ impl Images for Api {
                 scoped::check_image(scope, &image)?;
             }
 
-            self.linearizable_read().await?;
-            let pinned = self.resolve("", &image, request.pull.parse().unwrap_or_default()).await?;
+            // Describe the image that the app's next release gets, which may not be what the tag points to now.
+            let state = self.linearizable_read().await?.state;
+            let app = request.app.parse::<AppName>().ok();
+            let running = app.and_then(|app| state.app_pin(&app, &image));
+            let pull = request.pull.parse().unwrap_or_default();
+            let lookup = if request.refresh { Lookup::Refresh } else { Lookup::Keep };
+            let pinned = self.resolve_again("", &image, pull, running, lookup).await?;
+
             Ok(v1::InspectImageResponse {
                 config: self.image_config(&request.app, &image, &pinned).await?,
             })

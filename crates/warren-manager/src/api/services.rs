@@ -2,6 +2,7 @@
 
 use super::actor::{actor, principal};
 use super::admission::Origin;
+use super::resolve::Lookup;
 use super::rollouts::check_reason;
 use super::update::Resolved;
 use super::write::{Author, Written};
@@ -388,7 +389,13 @@ impl Api {
             {
                 spec.template.pinned = Some(cached.pinned.clone());
             } else {
-                let pinned = self.resolve(field, &image, pull).await?;
+                let current = &service.spec.template;
+                let pinned = if current.image.is_same_reference(&image) {
+                    let running = current.pinned.as_ref();
+                    self.resolve_again(field, &image, pull, running, Lookup::Refresh).await?
+                } else {
+                    self.resolve(field, &image, pull).await?
+                };
                 spec.template.pinned = Some(pinned.clone());
                 *resolved = Some(Resolved { image, pull, pinned });
             }

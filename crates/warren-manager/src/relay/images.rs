@@ -2,7 +2,7 @@
 
 use super::{Relay, connection_lost, not_leading};
 use crate::api::images::{
-    candidates, config_summary, nodes_to_update, nodes_with_image, platforms,
+    candidates, config_summary, nodes_that_ran, nodes_to_update, nodes_with_image, platforms,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,10 +33,13 @@ impl Relay {
         pinned: &PinnedImage,
     ) -> Result<String, ApiError> {
         let state = Arc::clone(&self.raft.state().borrow());
-        let is_in_registry = pinned.0.contains('@');
 
         let mut preferred_nodes = nodes_with_image(&state, pinned);
-        if preferred_nodes.is_empty() && is_in_registry {
+        // A job or a stopped app serves nothing, but deploying it again shouldn't need the registry either.
+        if preferred_nodes.is_empty() {
+            preferred_nodes = nodes_that_ran(&state, pinned);
+        }
+        if preferred_nodes.is_empty() && pinned.is_in_registry() {
             preferred_nodes = nodes_to_update(&state, app, image);
         }
         if let Some(node) = preferred_nodes.first()

@@ -76,6 +76,17 @@ pub trait NodeAccess: Send + Sync + 'static {
     /// No node could be reached, or none could resolve the image.
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, ApiError>;
 
+    /// The image that was built or loaded on a node under the name `image`, since that resolved to `running`.
+    ///
+    /// # Errors
+    /// A node that may have one doesn't respond.
+    async fn find_rebuilt(
+        &self,
+        image: &Image,
+        running: &PinnedImage,
+        pull: PullPolicy,
+    ) -> Result<Option<PinnedImage>, ApiError>;
+
     /// Deletes a volume and its data from `node`. Idempotent.
     ///
     /// # Errors
@@ -141,6 +152,33 @@ impl NodeAccess for Relay {
             }
         }
         Err(last_error)
+    }
+
+    /// The first node that has an image of that name decides.
+    async fn find_rebuilt(
+        &self,
+        image: &Image,
+        running: &PinnedImage,
+        pull: PullPolicy,
+    ) -> Result<Option<PinnedImage>, ApiError> {
+        for node in self.resolvers(image)? {
+            // A compromised worker must not be able to replace an image that came from a registry.
+            if running.is_in_registry() && !self.is_manager(node) {
+                continue;
+            }
+
+            let request = Request::FindRebuilt(internal::InspectImage {
+                image: Some(self.image_request(node, image, pull)?),
+                pinned: running.0.clone(),
+            });
+            match self.first_reply(node, request, RESPONSE_TIMEOUT).await {
+                Ok(None) => return Ok(None),
+                Ok(reply) => return self.accept_resolution(node, image, reply).map(Some),
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
     }
 
     async fn remove_volume(&self, node: NodeId, volume: &EngineVolume) -> Result<(), ApiError> {
@@ -306,9 +344,9 @@ impl Relay {
         pull: PullPolicy,
     ) -> Result<internal::ResolveImage, ApiError> {
         let state = std::sync::Arc::clone(&self.raft.state().borrow());
-        let is_manager = state.node(node).is_some_and(|node| node.role == Role::Manager);
         // A worker only gets the logins that its own tasks need.
-        let may_log_in = is_manager || nodes_with_repository(&state, image).contains(&node);
+        let may_log_in =
+            self.is_manager(node) || nodes_with_repository(&state, image).contains(&node);
         let login = if may_log_in { state.login_for(image) } else { None };
         let login = login.map(|login| self.secrets.credentials(login)).transpose()?;
         Ok(internal::ResolveImage { image: image.to_string(), pull: pull.to_string(), login })
@@ -320,17 +358,29 @@ impl Relay {
         image: &Image,
         pull: PullPolicy,
     ) -> Result<PinnedImage, ApiError> {
-        let is_manager =
-            self.raft.state().borrow().node(node).is_some_and(|node| node.role == Role::Manager);
         let request = self.image_request(node, image, pull)?;
         let reply = self.first_reply(node, Request::Resolve(request), RESPONSE_TIMEOUT).await?;
+        self.accept_resolution(node, image, reply)
+    }
+
+    /// Checks what a node says that `image` resolves to.
+    fn accept_resolution(
+        &self,
+        node: NodeId,
+        image: &Image,
+        reply: Option<Reply>,
+    ) -> Result<PinnedImage, ApiError> {
         let Some(Reply::Pinned(pinned)) = reply else { return Err(connection_lost(node)) };
 
-        if !is_valid_resolution(image.as_str(), &pinned, is_manager) {
+        if !is_valid_resolution(image.as_str(), &pinned, self.is_manager(node)) {
             let why = format!("{node} says that {image} is {pinned}, which is another image");
             return Err(ApiError::new(Code::Internal, why));
         }
         Ok(PinnedImage(pinned))
+    }
+
+    fn is_manager(&self, node: NodeId) -> bool {
+        self.raft.state().borrow().node(node).is_some_and(|node| node.role == Role::Manager)
     }
 
     /// Sends a lookup to a node, and waits up to `limit` for its first reply. `None` if it finishes without one.

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use warren_compose::{Deployed, ImageConfigs, Project};
 use warren_core::State;
 use warren_core::objects::source::{Declaration, Source};
-use warren_core::spec::{AppName, ServiceName, Template};
+use warren_core::spec::{AppName, PullPolicy, ServiceName, Template};
 use warren_outbound::git::Repository;
 use warren_raft::Raft;
 use warren_wire::status::{ApiError, Code};
@@ -325,7 +325,7 @@ impl SourcePoller {
     }
 
     /// The config of an image. One that the app has kept is taken as it was pinned, so a tag that has moved
-    /// changes nothing.
+    /// changes nothing, unless its pull policy is `always`.
     async fn image_config(
         &self,
         client: &dyn ReleaseClient,
@@ -339,9 +339,9 @@ impl SourcePoller {
             .filter(|revision| revision.template.image == *image)
             .find_map(|revision| revision.template.pinned.clone());
 
-        let pinned = match kept_pin {
-            Some(pinned) => pinned,
-            None => client.pin_image(image, template.pull).await?,
+        let pinned = match state.app_pin(app, image).cloned().or(kept_pin) {
+            Some(pinned) if template.pull != PullPolicy::Always => pinned,
+            Some(_) | None => client.pin_image(image, template.pull).await?,
         };
         client.read_image_config(app, image, &pinned).await
     }

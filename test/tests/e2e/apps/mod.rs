@@ -27,6 +27,7 @@ mod short_names;
 mod sources;
 mod ssh;
 mod stock;
+mod tags;
 mod volumes;
 
 use anyhow::Context as _;

@@ -2,10 +2,12 @@
 
 mod adopt;
 mod plan;
+mod refresh;
 
 pub use plan::page;
 
 use self::adopt::Adoption;
+use self::refresh::RefreshArgs;
 use crate::client::{Client, ClientArgs, change, read_spec};
 use crate::commands::{Run, confirm, confirm_interruption};
 use crate::error::{Error, Exit, Result};
@@ -27,6 +29,9 @@ use warren_wire::v1::{self, PlannedAction, ServiceStatus};
 /// Warren reads the same files as `docker compose`, builds and pushes the images that have `build`, and prints a plan.
 /// The cluster then updates the services in the order of `depends_on`, and runs migrations. If anything fails, the
 /// app returns to its previous release, and the exit code is 6. The release continues if this command is interrupted.
+///
+/// A service keeps its image until you change the reference or build it again, even if the tag has moved in its
+/// registry. To follow the tag, use --refresh or --pull always, or set `pull_policy: always`.
 ///
 /// The service `web` of the app `shop` is called `shop-web`. In the project's directory, commands accept `web` too.
 #[derive(Args, Debug)]
@@ -68,6 +73,8 @@ pub struct Deploy {
     /// Compose key that Warren should ignore instead of refusing it (repeatable)
     #[arg(long = "ignore", value_name = "KEY")]
     ignored: Vec<String>,
+    #[command(flatten)]
+    refresh: RefreshArgs,
     /// Delete the app's services that are no longer in the files; their volumes stay
     #[arg(long)]
     prune: bool,
@@ -131,11 +138,12 @@ impl Run for Deploy {
             check_members(&client, &request, &self.wait).await?;
         }
 
-        let page = if is_unfinished {
+        let mut page = if is_unfinished {
             format!("No changes, but release {} of {app} hasn't finished\n", plan.number)
         } else {
             page(&app, &plan)?
         };
+        page += &self.describe_newer_images(&request, &plan)?;
         output::ignore_broken_pipe(output::print(self.output, &plan, |_| page))?;
 
         if self.dry_run {
@@ -186,6 +194,7 @@ impl Deploy {
         prepared.request.reason = self.reason.clone().unwrap_or_default();
         prepared.request.once = self.overrides();
         prepared.request.prune = self.prune;
+        prepared.request.refresh = self.refresh.members(&prepared.request)?;
         Ok(prepared)
     }
 
@@ -305,7 +314,8 @@ impl Deploy {
         };
 
         // Convert without the images first, so that mistakes in the files show before anything is built.
-        let draft = convert(&ImageConfigs::new())?.plan;
+        let Release { plan: draft, request } = convert(&ImageConfigs::new())?;
+        let refreshed = self.refresh.members(&request)?;
         project::warn_of_untracked(&draft);
         for warning in &draft.warnings {
             output::say(format_args!("warning: {warning}"));
@@ -324,7 +334,7 @@ impl Deploy {
             None => {
                 self.confirm_empty_volumes(&draft)?;
                 project::build(&client, &draft).await?;
-                project::inspect(&client, &draft).await?
+                project::inspect(&client, &draft, &refreshed).await?
             }
         };
 

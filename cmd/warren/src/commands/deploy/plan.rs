@@ -30,6 +30,9 @@ impl Entry {
 /// # Errors
 /// This version of Warren can't read a spec in it.
 pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
+    if !plan.changed && !plan.newer_images.is_empty() {
+        return Ok(format!("No changes to {app} (release {})\n", plan.number));
+    }
     if !plan.changed {
         return Ok(format!("{app} is up to date (release {})\n", plan.number));
     }

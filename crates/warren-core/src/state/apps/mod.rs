@@ -3,6 +3,7 @@
 mod advance;
 mod draft;
 mod handover;
+mod pins;
 mod snapshots;
 mod stop;
 mod volumes;

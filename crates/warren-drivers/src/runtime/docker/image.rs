@@ -33,13 +33,13 @@ use warren_core::spec::{Image, PinnedImage, PullPolicy};
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long a registry gets to confirm that it has a local image. The image works without it.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of local tags listed in the error for a missing image.
 const TAGS_MAX: usize = 5;
 
 /// The prefix of image IDs and digests.
-const SHA256: &str = "sha256:";
+pub(super) const SHA256: &str = "sha256:";
 
 pub(super) async fn resolve(
     client: &Client,
@@ -124,7 +124,7 @@ fn with_local_tags(mut error: RuntimeError, name: &str, tags: &[String]) -> Runt
 }
 
 /// The image's digest in the registry of `name`. If it has none, the digest of its config.
-async fn identify(
+pub(super) async fn identify(
     client: &Client,
     options: &DockerOptions,
     name: &str,
@@ -144,7 +144,7 @@ async fn identify(
 }
 
 /// The digest that the engine has recorded for the repository of `name`.
-fn repo_digest<'a>(name: &str, found: &'a ImageInspect) -> Option<&'a String> {
+pub(super) fn repo_digest<'a>(name: &str, found: &'a ImageInspect) -> Option<&'a String> {
     let wanted = familiar(repository(name));
     let digests = found.repo_digests.iter().flatten();
     digests.filter(|digest| familiar(repository(digest)) == wanted).find(|digest| {
@@ -153,7 +153,7 @@ fn repo_digest<'a>(name: &str, found: &'a ImageInspect) -> Option<&'a String> {
 }
 
 /// The digest of an image's config. The pin tag caches it where it's expensive to find.
-async fn config_digest(
+pub(super) async fn config_digest(
     client: &Client,
     scope: &Scope,
     found: &ImageInspect,
@@ -197,35 +197,7 @@ pub(super) async fn locate(
     Ok(None)
 }
 
-pub(super) async fn platforms(
-    client: &Client,
-    options: &DockerOptions,
-    image: &PinnedImage,
-    name: &Image,
-) -> Result<Vec<String>, RuntimeError> {
-    if image.0.starts_with(SHA256) {
-        let found = locate(client, &options.scope, image, name).await?;
-        let found = found.ok_or_else(|| missing_locally(image))?;
-        return Ok(Vec::from_iter(platform(found.os, found.architecture)));
-    }
-
-    // A local copy only has one of the platforms behind a registry's digest.
-    let listed = inspect_in_registry(client, options, &image.0).await?.platforms;
-    if !listed.is_empty() {
-        let listed = listed.into_iter();
-        return Ok(listed.filter_map(|entry| platform(entry.os, entry.architecture)).collect());
-    }
-
-    // Docker lists nothing for a single OCI manifest.
-    let found = find(client, &image.0).await?;
-    Ok(Vec::from_iter(found.and_then(|found| platform(found.os, found.architecture))))
-}
-
-fn platform(os: Option<String>, architecture: Option<String>) -> Option<String> {
-    Some(format!("{}/{}", os?, architecture?))
-}
-
-async fn inspect_in_registry(
+pub(super) async fn inspect_in_registry(
     client: &Client,
     options: &DockerOptions,
     name: &str,
@@ -242,7 +214,7 @@ async fn inspect_in_registry(
     }
 }
 
-async fn resolve_in_registry(
+pub(super) async fn resolve_in_registry(
     client: &Client,
     options: &DockerOptions,
     name: &str,

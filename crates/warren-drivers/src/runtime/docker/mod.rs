@@ -17,8 +17,10 @@ mod mounts;
 mod network;
 mod options;
 mod pause;
+mod platforms;
 mod progress;
 mod read;
+mod rebuilt;
 mod restic;
 mod store;
 mod stream;
@@ -127,6 +129,15 @@ impl ContainerRuntime for Docker {
         image::resolve(&self.client, &self.options, image, pull).await
     }
 
+    async fn find_rebuilt(
+        &self,
+        name: &Image,
+        running: &PinnedImage,
+        pull: PullPolicy,
+    ) -> Result<Option<PinnedImage>, RuntimeError> {
+        rebuilt::find_rebuilt(&self.client, &self.options, name, running, pull).await
+    }
+
     async fn pull(
         &self,
         image: &PinnedImage,
@@ -162,7 +173,7 @@ impl ContainerRuntime for Docker {
         image: &PinnedImage,
         name: &Image,
     ) -> Result<Vec<String>, RuntimeError> {
-        image::platforms(&self.client, &self.options, image, name).await
+        platforms::platforms(&self.client, &self.options, image, name).await
     }
 
     async fn find_data(

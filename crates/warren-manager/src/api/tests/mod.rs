@@ -356,6 +356,15 @@ impl NodeAccess for FakeNodes {
         known.map(PinnedImage).ok_or_else(missing)
     }
 
+    async fn find_rebuilt(
+        &self,
+        _: &Image,
+        _: &PinnedImage,
+        _: PullPolicy,
+    ) -> Result<Option<PinnedImage>, ApiError> {
+        Ok(None)
+    }
+
     async fn remove_volume(&self, node: NodeId, name: &EngineVolume) -> Result<(), ApiError> {
         self.volumes.lock().unwrap().push((node, name.volume.clone()));
         Ok(())

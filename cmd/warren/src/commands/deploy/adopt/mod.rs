@@ -107,7 +107,7 @@ impl Adoption {
         let mut rest = plan.clone();
         rest.members.retain(|member| !configs.contains_key(member.spec.template.image.as_str()));
         project::build(client, &rest).await?;
-        configs.extend(project::inspect(client, &rest).await?);
+        configs.extend(project::inspect(client, &rest, &[]).await?);
         Ok(configs)
     }
 

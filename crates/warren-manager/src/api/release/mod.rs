@@ -1,5 +1,8 @@
 //! Turns a request for a release into commands, after trying them on a copy of the state.
 
+mod images;
+
+use self::images::{Reference, Refresh};
 use super::admission::Origin;
 use super::app_node::pin_to_node;
 use super::services::check_capabilities;
@@ -47,6 +50,8 @@ pub(super) struct Prepared {
     /// The number of the release, and whether it's new.
     pub(super) result: v1::ReleaseResponse,
     pub(super) warnings: Vec<String>,
+    /// The references that keep their digests, although their registry may have a newer image.
+    pub(super) kept_images: Vec<Reference>,
 }
 
 /// The version of each uploaded file that has the uploaded content.
@@ -90,7 +95,7 @@ impl Api {
         adoption::carry_over(&state, &app, request.adoption.as_ref(), &mut members)?;
         if commit.is_some() {
             for member in &mut members {
-                keep_pins(&state, &mut member.spec);
+                keep_pins(&state, &app, &mut member.spec);
             }
         }
         let node = pin_to_node(&state, &app, &request.node_id, &mut members)?;
@@ -99,7 +104,8 @@ impl Api {
         self.check_members(principal, &state, origin, &app, &mut members)?;
 
         // Signatures are for digests, so the images must be resolved before the policy is checked.
-        self.resolve_all(&mut members).await?;
+        let refresh = Refresh::of(origin, &request, &members)?;
+        let kept_images = self.pin_members(&state, &app, &mut members, &refresh).await?;
         for Member { spec, .. } in &members {
             self.check_policy_on(&mut state, spec)
                 .await
@@ -133,7 +139,7 @@ impl Api {
         };
 
         let result = response(&try_on(&mut state, release.clone())?);
-        Ok(Prepared { app, uploads, release, before, state, result, warnings })
+        Ok(Prepared { app, uploads, release, before, state, result, warnings, kept_images })
     }
 
     /// Commits what a release needs first, and returns the command that starts it.
@@ -317,42 +323,6 @@ impl Api {
 
         files::pin(state, &mut spec.template)
     }
-
-    /// Resolves every image that isn't pinned yet, because a tag may have moved.
-    async fn resolve_all(&self, members: &mut [Member]) -> Result<(), ApiError> {
-        let mut unpinned_images = Vec::new();
-        for member in members.iter() {
-            let template = &member.spec.template;
-            if template.pinned.is_some() {
-                continue;
-            }
-            let key = (template.image.clone(), template.pull);
-            if !unpinned_images.contains(&key) {
-                unpinned_images.push(key);
-            }
-        }
-
-        let mut lookups = Vec::new();
-        for (image, pull) in &unpinned_images {
-            lookups.push(self.resolve("", image, *pull));
-        }
-        let results: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
-
-        for ((image, pull), pinned) in unpinned_images.iter().zip(collect_all(results)?) {
-            for member in members.iter_mut() {
-                let template = &mut member.spec.template;
-                if template.pinned.is_none() && template.image == *image && template.pull == *pull {
-                    template.pinned = Some(pinned.clone());
-                }
-            }
-        }
-
-        for Member { spec, .. } in members {
-            let resolved = self.resolve_steps(&mut spec.template).await;
-            resolved.map_err(|error| with_context(spec.name.as_str(), error))?;
-        }
-        Ok(())
-    }
 }
 
 fn override_checks(members: &mut [Member], once: &v1::SafetyChecks) -> Result<(), ApiError> {
@@ -473,7 +443,7 @@ fn parse_external_volumes(names: &[String]) -> Result<Vec<VolumeName>, ApiError>
 
 /// If a service has kept a revision with this template, takes that one's digest and versions of secrets. So a commit
 /// only updates the services that it changes, and a revert needs no registry.
-fn keep_pins(state: &State, spec: &mut ServiceSpec) {
+fn keep_pins(state: &State, app: &AppName, spec: &mut ServiceSpec) {
     let Some(service) = state.service_named(&spec.name) else { return };
     service.adapt(spec);
 
@@ -488,6 +458,17 @@ fn keep_pins(state: &State, spec: &mut ServiceSpec) {
     };
     if let Some(old) = [&service.spec.template].into_iter().chain(kept).find(is_same) {
         spec.template = old.clone();
+    }
+
+    // A reference that's in use has one digest. Reverting some other setting must not downgrade the image.
+    let template = &mut spec.template;
+    if state.app_pin(app, &template.image).is_some() {
+        template.pinned = None;
+    }
+    for step in &mut template.pre_start {
+        if step.image.as_ref().is_some_and(|image| state.app_pin(app, image).is_some()) {
+            step.pinned = None;
+        }
     }
 }
 
