@@ -26,5 +26,5 @@ mod world;
 
 pub use cluster::{Cluster, ClusterFault, FaultTrigger};
 pub use fault::{Answering, Behaviour, Disturbance, Fault};
-pub use scenario::{play, play_with_seed};
+pub use scenario::{Scenario, play, play_with_seed};
 pub use trace::{Finish, NODES_MAX, Risk, Scene, Simulation, TASKS_MAX, Tasks, Trace};

@@ -39,7 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection};
-use warren_core::id::{NodeId, RevisionNumber, TaskId};
+use warren_core::id::{NodeId, RevisionNumber, ServiceId, TaskId};
 use warren_core::invariant::Violation;
 use warren_core::leader::reconcile::decide;
 use warren_core::observed::Observed;
@@ -270,6 +270,29 @@ impl Cluster {
     /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do so at once.
     pub fn set_behaviour(&mut self, revision: RevisionNumber, how: Behaviour) {
         self.world.set_behaviour(revision, how);
+    }
+
+    /// Gives one task a fault of its own, which lasts through restarts. Its replacement behaves like its revision.
+    pub fn sicken(&mut self, task: TaskId, how: Behaviour) {
+        self.world.sick_tasks.insert(task);
+        self.world.set_task_behaviour(task, how);
+    }
+
+    /// Ends the faults of single tasks, and those of requests.
+    pub fn cure_tasks(&mut self) {
+        self.world.cure_tasks();
+    }
+
+    /// For how long visitors of a service have found no ready task, since it first had one.
+    #[must_use]
+    pub fn downtime(&self, service: ServiceId) -> Duration {
+        self.world.downtime(service)
+    }
+
+    /// The revisions that visitors of a service get.
+    #[must_use]
+    pub fn serving(&self, service: ServiceId) -> BTreeSet<RevisionNumber> {
+        self.world.serving_revisions(service)
     }
 
     /// Tells the current leader that every node has these problems, and no others. Their tasks aren't affected.
@@ -541,6 +564,8 @@ impl Cluster {
         let leader_state = leader.and_then(|manager| self.managers[manager].leader());
 
         self.world.leader.leads = leader.is_some();
+        self.world.leader.is_slowed =
+            self.managers.iter().any(|manager| manager.stalled_until > now);
         if let Some(leader_state) = leader_state {
             let version = current_leader
                 .map(|leader| ObservedVersion { leader, changes: leader_state.changes });

@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// Sets the percentage of its requests that a task fails.
-    pub(crate) fn fail_requests(&mut self, task: TaskId, percent: u32) {
+    pub fn fail_requests(&mut self, task: TaskId, percent: u32) {
         self.world.requests.outliers.insert(task, percent);
     }
 

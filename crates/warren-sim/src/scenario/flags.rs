@@ -83,6 +83,16 @@ impl<'a> Flags<'a> {
         if let Some(max) = self.parsed("max-per-node")? {
             spec.placement.max_per_node = Some(max);
         }
+        if let Some(constraint) = self.parsed("constraint")? {
+            spec.placement.constraints = vec![constraint];
+        }
+        if let Some(cpus) = self.parsed("reserve-cpus")? {
+            spec.template.resources.reserve_cpus = Some(cpus);
+        }
+        if let Some(variable) = self.value("env") {
+            let (name, value) = variable.split_once('=').ok_or("write it as in LOG=debug")?;
+            spec.template.env.insert(name.to_owned(), value.to_owned());
+        }
         if let Some(port) = self.value("publish") {
             spec.publish = vec![port.parse()?];
         }
@@ -151,7 +161,8 @@ fn apply_update_flag(update: &mut UpdateSettings, flag: &str, value: &str) -> Re
             update.hooks.push(Hook::new(on.parse()?, HookUrl::parse(url)?));
         }
         "image" | "advance" | "replicas" | "restart-attempts" | "profile" | "canary-window"
-        | "analyze" | "cause" | "expect" | "override-freeze" | "max-per-node" | "publish" => {}
+        | "analyze" | "cause" | "expect" | "override-freeze" | "max-per-node" | "publish"
+        | "constraint" | "reserve-cpus" | "env" => {}
         flag => return Err(format!("there is no flag --{flag}")),
     }
     Ok(())
@@ -161,12 +172,16 @@ fn number<N: FromStr>(text: &str) -> Result<N, String> {
     text.parse().map_err(|_| format!("{text:?} is not a number"))
 }
 
-/// Parses a canary step: `25`, or `25:2m` with a hold time, or `25:2m:captain` with an approval by that role.
+/// Parses a canary step: `25`, or `25:2m` with a hold time, or `25:2m:captain` with an approval by that role, or
+/// by `anyone`.
 fn step(text: &str) -> Result<Step, String> {
     let mut parts = text.split(':');
     let share = parts.next().unwrap_or_default().parse()?;
     let hold = parts.next().map_or(Ok(UpdateSettings::CANARY_WINDOW), span)?;
     let role = parts.next().map(RoleName::parse).transpose().map_err(|error| error.to_string())?;
-    let approve = role.map(|role| ApprovalRule { roles: vec![role], min: 1 });
+    let approve = role.map(|role| {
+        let roles = if role.as_str() == "anyone" { Vec::new() } else { vec![role] };
+        ApprovalRule { roles, min: 1 }
+    });
     Ok(Step { approve, ..Step::weight(share, hold) })
 }

@@ -18,12 +18,15 @@
 //! makes the task in slot 2 fail 20 % of its requests. All metrics are good until a fault, such as
 //! `metric:v2:memory=95%`. `client /boom 30` adds 30 requests per second to one path, and between `mute` and `unmute`,
 //! no proxy's counts reach the leader.
+//!
+//! `fault` affects the tasks of a revision that start later, and `turn` the running ones too. `sicken web 2
+//! never-ready:v1` affects only the task of v1 in slot 2, until `cure`. Each node has 64 CPUs for `--reserve-cpus`.
 
 mod flags;
 mod show;
 
 use super::cluster::Cluster;
-use super::fault::{Fault, span};
+use super::fault::{Behaviour, Fault, span};
 use flags::Flags;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -47,12 +50,7 @@ pub fn play(text: &str) -> String {
 /// Like [`play`], with a different seed.
 #[must_use]
 pub fn play_with_seed(text: &str, seed: u64) -> String {
-    let mut scenario = Scenario {
-        seed,
-        cluster: Cluster::new(3, seed),
-        printed_up_to: LogIndex(0),
-        by: String::new(),
-    };
+    let mut scenario = Scenario::new(seed);
     let mut out = String::new();
     for line in text.lines() {
         let Some(command) = line.strip_prefix("> ") else {
@@ -82,7 +80,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 /// How often `wait` checks the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Scenario {
+/// A scenario in progress, for tests that choose their next command by what has happened. A clone continues on its own.
+#[derive(Clone, Debug)]
+pub struct Scenario {
     seed: u64,
     cluster: Cluster,
     /// The last log entry whose events were printed.
@@ -93,7 +93,22 @@ struct Scenario {
 type Output = Result<String, String>;
 
 impl Scenario {
-    fn perform(&mut self, line: &str) -> Output {
+    /// Starts with a cluster of three nodes. `seed` determines all random values.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self { seed, cluster: Cluster::new(3, seed), printed_up_to: LogIndex(0), by: String::new() }
+    }
+
+    /// The simulated cluster.
+    pub const fn cluster(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
+    /// Runs one command, without its `> `, and returns its output.
+    ///
+    /// # Errors
+    /// The command is invalid, or the cluster has refused it.
+    pub fn perform(&mut self, line: &str) -> Result<String, String> {
         let words = flags::split(line);
         let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
 
@@ -108,7 +123,7 @@ impl Scenario {
         let output = match *verb {
             "cluster" | "advance" | "wait" | "kill" | "start" | "drain" | "activate" | "fault"
             | "turn" | "crash" | "fail" | "requests" | "remember" | "client" | "mute"
-            | "unmute" => self.change_environment(verb, &flags)?,
+            | "unmute" | "sicken" | "cure" => self.change_environment(verb, &flags)?,
             "now" => {
                 let now = ClusterTime::START.after(self.cluster.elapsed());
                 return Ok(format!("{}\n", show::clock(now)));
@@ -144,23 +159,22 @@ impl Scenario {
                     self.cluster.disturb(&fault.parse()?)?;
                 }
             }
-            "turn" => match flags.arg(0)?.parse()? {
-                Fault::Behave { revision, how, .. } => self.cluster.set_behaviour(revision, how),
-                Fault::NodeLoss(_)
-                | Fault::Partition(_)
-                | Fault::LeaderChange { .. }
-                | Fault::QuorumLoss { .. }
-                | Fault::ClockJump { .. }
-                | Fault::Answer { .. }
-                | Fault::Metric { .. }
-                | Fault::HookFails { .. } => return Err("write it as in turn crash:v2".to_owned()),
-            },
+            "turn" => {
+                let (revision, how) = behaviour(flags.arg(0)?)?;
+                self.cluster.set_behaviour(revision, how);
+            }
+            "sicken" => {
+                let (revision, how) = behaviour(flags.arg(2)?)?;
+                let task = self.task_in_slot(flags, Some(revision))?;
+                self.cluster.sicken(task, how);
+            }
+            "cure" => self.cluster.cure_tasks(),
             "fail" => {
-                let task = self.task_in_slot(flags)?;
+                let task = self.task_in_slot(flags, None)?;
                 self.cluster.fail_requests(task, flags.number(2)?);
             }
             _ => {
-                let task = self.task_in_slot(flags)?;
+                let task = self.task_in_slot(flags, None)?;
                 self.cluster.kill(task);
             }
         }
@@ -179,13 +193,18 @@ impl Scenario {
         Ok(())
     }
 
-    /// The task that the arguments `SERVICE SLOT` name.
-    fn task_in_slot(&self, flags: &Flags<'_>) -> Result<TaskId, String> {
+    /// The task that the arguments `SERVICE SLOT` name: that of `revision`, or else the newest.
+    fn task_in_slot(
+        &self,
+        flags: &Flags<'_>,
+        revision: Option<RevisionNumber>,
+    ) -> Result<TaskId, String> {
         let service = self.service(flags.arg(0)?)?;
         let slot: u32 = flags.number(1)?;
 
         let tasks = self.cluster.state().tasks_of(service.id);
         let in_slot = tasks.filter(|task| task.is_wanted() && task.slot.0 == slot);
+        let in_slot = in_slot.filter(|task| revision.is_none_or(|only| task.revision == only));
         in_slot.map(|task| task.id).last().ok_or_else(|| "no task runs in that slot".to_owned())
     }
 
@@ -364,6 +383,14 @@ impl Scenario {
         self.printed_up_to = self.cluster.state().applied();
         out
     }
+}
+
+/// Parses a revision's behaviour, such as `crash:v2`.
+fn behaviour(text: &str) -> Result<(RevisionNumber, Behaviour), String> {
+    let Fault::Behave { revision, how, .. } = text.parse()? else {
+        return Err(format!("{text:?}: write it as in crash:v2"));
+    };
+    Ok((revision, how))
 }
 
 fn is_printed(event: &Event) -> bool {

@@ -161,29 +161,44 @@ impl World {
     pub(crate) fn set_behaviour(&mut self, revision: RevisionNumber, how: Behaviour) {
         self.behave(revision, how, 100);
 
-        let mut changes = Vec::new();
-        let of_revision = |container: &&mut Container| container.listed.revision == revision;
-        for container in self.containers.values_mut().filter(of_revision) {
-            container.how = how;
-            container.next = 0;
-            if container.run().is_none() {
-                continue;
-            }
+        let of_revision = |container: &&Container| container.listed.revision == revision;
+        let containers = self.containers.values().filter(of_revision);
+        let tasks: Vec<_> = containers.map(|container| container.listed.task).collect();
+        for task in tasks {
+            self.set_task_behaviour(task, how);
+        }
+    }
 
-            let change = match (how, container.ready) {
-                (Behaviour::Crash { .. }, _) => Change::End,
-                (Behaviour::Flap { .. } | Behaviour::NeverReady, true) => Change::Unready,
-                (Behaviour::Healthy | Behaviour::Slow { .. }, false) => Change::Ready,
-                (Behaviour::Flap { .. } | Behaviour::NeverReady, false)
-                | (Behaviour::Healthy | Behaviour::Slow { .. }, true)
-                | (Behaviour::NoImage, _) => continue,
-            };
-            changes.push((container.listed.task, change));
+    /// Sets the behaviour of one task, which it keeps through restarts. Its replacement behaves like its revision.
+    pub(crate) fn set_task_behaviour(&mut self, task: TaskId, how: Behaviour) {
+        let Some(container) = self.containers.get_mut(&task) else { return };
+        container.how = how;
+        container.next = 0;
+        if container.run().is_none() {
+            return;
         }
 
-        for (task, change) in changes {
-            let wait = self.rng.span(10, 2_000);
-            self.change_later(task, wait, change);
+        let change = match (how, container.ready) {
+            (Behaviour::Crash { .. }, _) => Change::End,
+            (Behaviour::Flap { .. } | Behaviour::NeverReady, true) => Change::Unready,
+            (Behaviour::Healthy | Behaviour::Slow { .. }, false) => Change::Ready,
+            (Behaviour::Flap { .. } | Behaviour::NeverReady, false)
+            | (Behaviour::Healthy | Behaviour::Slow { .. }, true)
+            | (Behaviour::NoImage, _) => return,
+        };
+        let wait = self.rng.span(10, 2_000);
+        self.change_later(task, wait, change);
+    }
+
+    /// Ends the faults of single tasks, and those of requests.
+    pub(crate) fn cure_tasks(&mut self) {
+        self.requests.faults.clear();
+        self.requests.outliers.clear();
+
+        for task in std::mem::take(&mut self.sick_tasks) {
+            if let Some(container) = self.containers.get(&task) {
+                self.set_task_behaviour(task, self.behaviour(container.listed.revision));
+            }
         }
     }
 }

@@ -37,6 +37,7 @@ impl World {
             queue: Queue::default(),
             changes: 0,
             behaviours: BTreeMap::new(),
+            sick_tasks: [].into(),
             requests: Requests::default(),
             metrics: MetricValues::new(),
             hooks_that_fail: Vec::new(),

@@ -14,8 +14,11 @@ use warren_core::spec::{
     Quantity, ServiceName, ServiceSpec, Step, Strategy, UpdateSettings,
 };
 use warren_core::split_mix::SplitMix;
-use warren_core::units::Weight;
+use warren_core::units::{MilliCpu, Weight};
 use warren_sim::{Behaviour, Cluster, ClusterFault, Disturbance, Fault};
+
+/// What each task of `web` reserves. Without [`Op::Fill`], one node has room for all of them.
+const CPUS_PER_TASK: u32 = 4;
 
 /// One operation in a history.
 #[derive(Clone, Debug)]
@@ -48,6 +51,10 @@ pub(crate) enum Op {
     Kill(u64),
     Behave(u64, Behaviour),
     Turn(u64, Behaviour),
+    /// One of the running tasks gets a fault of its own.
+    Sicken(u64, Behaviour),
+    /// Another service reserves this many of each node's 64 CPUs. Each task of `web` reserves [`CPUS_PER_TASK`].
+    Fill(u32),
     Fault(Fault),
     Inject(ClusterFault),
     Return,
@@ -80,7 +87,27 @@ pub(crate) fn draw(seed: u64) -> Vec<Op> {
             ops.push(Op::Wait(Duration::from_millis(rng.between(10, longest))));
         }
     }
+    add_trouble(&mut rng, &mut ops);
     ops
+}
+
+/// Adds sick tasks, failing requests and full nodes to half of the histories, and time for them to do harm.
+fn add_trouble(rng: &mut SplitMix, ops: &mut Vec<Op>) {
+    if rng.one_in(2) {
+        return;
+    }
+
+    for _ in 0..rng.between(1, 3) {
+        let trouble = match rng.between(0, 4) {
+            0 | 1 => Op::Sicken(rng.draw(), Behaviour::NeverReady),
+            2 => Op::Sicken(rng.draw(), behaviour(rng)),
+            3 => Op::Fault(format!("errors:v{}=100%", rng.between(1, 3)).parse().unwrap()),
+            _ => Op::Fill(one_of(rng, &[40, 50, 56])),
+        };
+        let position = usize::try_from(rng.between(1, ops.len() as u64)).unwrap();
+        ops.insert(position, trouble);
+    }
+    ops.push(Op::Wait(secs(90)));
 }
 
 pub(crate) fn op(rng: &mut SplitMix) -> Op {
@@ -250,7 +277,7 @@ pub(crate) fn live(managers: usize, seed: u64, ops: &[Op]) -> Ended {
 }
 
 fn web(cluster: &Cluster) -> Option<Arc<Service>> {
-    cluster.state().services().next().cloned()
+    cluster.state().services().find(|service| service.spec.name.as_str() != "filler").cloned()
 }
 
 pub(crate) fn by() -> Actor {
@@ -278,6 +305,15 @@ pub(crate) fn perform(cluster: &mut Cluster, op: &Op) {
             cluster.disturb(&fault).unwrap();
         }
         Op::Turn(number, how) => cluster.set_behaviour(revision(number), *how),
+        Op::Sicken(number, how) => {
+            let tasks = web(cluster).map(|web| cluster.state().tasks_of(web.id));
+            let running = tasks.into_iter().flatten().filter(|task| task.is_routable());
+            let running: Vec<TaskId> = running.map(|task| task.id).collect();
+            if !running.is_empty() {
+                cluster.sicken(running[nth(number) % running.len()], *how);
+            }
+        }
+        Op::Fill(cpus) => cluster.submit(create_filler(*cpus)),
         Op::Fault(fault) => cluster.disturb(fault).unwrap(),
         Op::Inject(fault) => cluster.inject(fault),
         Op::Return => cluster.heal_nodes(),
@@ -312,7 +348,16 @@ pub(crate) fn create(replicas: u32, update: &UpdateSettings) -> Command {
     let publish = if is_published { vec!["8080:80".parse().unwrap()] } else { Vec::new() };
     let (name, image) = (ServiceName::parse("web").unwrap(), Image::parse("web:1").unwrap());
     let (mode, update) = (Mode::Replicated { replicas }, update.clone());
-    let spec = ServiceSpec { mode, update, publish, ..ServiceSpec::new(name, image) };
+    let mut spec = ServiceSpec { mode, update, publish, ..ServiceSpec::new(name, image) };
+    spec.template.resources.reserve_cpus = Some(MilliCpu(CPUS_PER_TASK * 1000));
+    Command::CreateService { spec: Box::new(spec.checked().unwrap()), by: by() }
+}
+
+fn create_filler(cpus: u32) -> Command {
+    let name = ServiceName::parse("filler").unwrap();
+    let mut spec = ServiceSpec::new(name, Image::parse("filler:1").unwrap());
+    spec.mode = Mode::Replicated { replicas: 3 };
+    spec.template.resources.reserve_cpus = Some(MilliCpu(cpus * 1000));
     Command::CreateService { spec: Box::new(spec.checked().unwrap()), by: by() }
 }
 
@@ -376,6 +421,10 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
 /// and I17 (nothing is then left to plan, and the cluster has converged).
 pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
     cluster.heal();
+    cluster.cure_tasks();
+    if let Some(filler) = cluster.state().service_named(&ServiceName::parse("filler").unwrap()) {
+        cluster.submit(Command::DeleteService { service: filler.id, by: by() });
+    }
     cluster.advance(secs(30));
     let nodes: Vec<NodeId> = cluster.state().nodes().map(|node| node.id).collect();
     for node in nodes {

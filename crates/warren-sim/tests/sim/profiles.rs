@@ -227,7 +227,7 @@ fn a_gradual_rollback_becomes_an_immediate_one_if_it_has_to() {
         let (_, back) = seen.split_once("rolls back gradually").unwrap();
         assert!(back.contains(share), "{share}: {seen}");
     }
-    let worse = "> wait web rolling-back\n> fault errors:v2=50%\n> wait web rolled-back\n";
+    let worse = "> wait web rolling-back\n> fault errors:v2=30%\n> wait web rolled-back\n";
     let seen = half_way(worse);
     let (_, back) = seen.split_once("rolls back gradually").unwrap();
     assert!(back.contains("returns all traffic at once: error_rate "), "{seen}");
@@ -235,7 +235,7 @@ fn a_gradual_rollback_becomes_an_immediate_one_if_it_has_to() {
 
 #[test]
 fn nothing_hastens_a_gradual_rollback_if_warren_only_observes() {
-    let then = "> wait web step 5\n> wait web holding\n> fault errors:v2=50%\n> advance 3m\n\
+    let then = "> wait web step 5\n> wait web holding\n> fault errors:v2=30%\n> advance 3m\n\
                 > rollback web --gradual\n> wait web rolled-back\n";
     let seen = roll_out(ProfileName::Progressive, "--analysis observe", "healthy:v2", then);
     assert!(seen.contains("error_rate is ") && seen.contains("40% of the traffic"), "{seen}");

@@ -1,7 +1,10 @@
 //! Checks the invariants of rollouts (I1 to I21) that involve several log entries or the passing of time. The
 //! invariants of a single state are in [`warren_core::invariant`].
+//!
+//! Those say what Warren must not do. `promises` says what visitors and operators can count on.
 
 mod holds;
+mod promises;
 mod tasks;
 mod traffic;
 
@@ -39,6 +42,7 @@ impl World {
 
         invariant::check(&self.state).map_err(about)?;
         self.check_services(before, command).map_err(about)?;
+        self.check_promises_of_entry(before, command).map_err(about)?;
         self.check_tasks(before, command).map_err(about)
     }
 
@@ -76,7 +80,9 @@ impl World {
     }
 
     /// L4: every wait has a reason, and either a timer or a named user ends it.
-    pub(crate) fn check_plan(&self, plan: &Plan) -> Checked {
+    pub(crate) fn check_plan(&mut self, plan: &Plan) -> Checked {
+        self.note_reports(&plan.report);
+
         for service in self.state.services() {
             let Some(rollout) = &service.rollout else { continue };
             let concerns = |command: &Command| service_of(command) == Some(service.id);
@@ -95,7 +101,8 @@ impl World {
     /// Checks the invariants that depend on time. Nothing has changed for the last `passed`.
     pub(super) fn check_passed(&mut self, passed: Duration) -> Checked {
         self.count_holds(passed);
-        self.check_answers()
+        self.check_answers()?;
+        self.check_promises_over_time(passed)
     }
 }
 

@@ -9,7 +9,9 @@ mod volume;
 mod worker;
 mod world;
 
-pub(crate) use checker::{Checked, Checker, HoldTimer, RollbackDeadline, ensure};
+pub(crate) use checker::{
+    Checked, Checker, HoldTimer, Ledger, RollbackDeadline, Witnessed, ensure,
+};
 pub(crate) use container::{BehaviourFault, Change, Container};
 pub(crate) use conversions::Conversions;
 pub(crate) use requests::{PAGES, Page, PersistentClient, Requests, ResponseFault};

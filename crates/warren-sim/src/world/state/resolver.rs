@@ -1,10 +1,12 @@
 //! The DNS server of a simulated node, and what it answers.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use warren_core::id::{RevisionNumber, TaskId};
+use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::time::millis;
+use warren_core::traffic::dns::Index;
+use warren_core::traffic::route::Routes;
 use warren_core::traffic::{ServiceTraffic, TrafficView};
 use warren_core::units::Weight;
 
@@ -14,6 +16,8 @@ pub(crate) struct Answers {
     pub(crate) view: TrafficView,
     /// The tasks that answers may contain, each with its revision.
     pub(crate) tasks: BTreeMap<TaskId, RevisionNumber>,
+    index: OnceLock<Index>,
+    routes: OnceLock<Routes>,
 }
 
 /// The DNS server of a simulated node.
@@ -43,7 +47,18 @@ impl Answers {
                 }
             }
         }
-        Self { view, tasks }
+        Self { view, tasks, ..Self::default() }
+    }
+
+    /// The index of a DNS server with this view.
+    pub(in crate::world) fn index(&self) -> &Index {
+        self.index.get_or_init(|| Index::new(&self.view, &BTreeSet::new(), None))
+    }
+
+    /// The routing table of a proxy with this view. Simulated nodes all reach the same tasks.
+    pub(in crate::world) fn routes(&self) -> &Routes {
+        let node = self.view.hosts.values().next().map_or(NodeId(0), |host| host.node);
+        self.routes.get_or_init(|| Routes::new(&self.view, node, &BTreeSet::new()))
     }
 
     /// What a DNS server answers without contact to a leader.

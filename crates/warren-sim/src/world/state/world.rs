@@ -52,6 +52,8 @@ pub(crate) struct Node {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderView {
     pub(crate) leads: bool,
+    /// Whether a stalled disk may hold up its commands.
+    pub(crate) is_slowed: bool,
     pub(crate) since: TermStart,
     pub(crate) observed: Observed,
 }
@@ -97,6 +99,8 @@ pub(crate) struct World {
     pub(crate) changes: u64,
     /// The behaviour of new tasks of each revision.
     pub(in crate::world) behaviours: BTreeMap<RevisionNumber, BehaviourFault>,
+    /// The tasks that have a fault of their own.
+    pub(crate) sick_tasks: BTreeSet<TaskId>,
     pub(crate) requests: Requests,
     /// The metrics of tasks that a fault has set.
     pub(crate) metrics: MetricValues,
