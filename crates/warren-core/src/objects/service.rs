@@ -207,6 +207,12 @@ impl Service {
         self.revisions.values().any(|revision| revision.template == *template)
     }
 
+    /// Whether a kept revision has ever been accepted, even if it was rolled back by hand since.
+    #[must_use]
+    pub fn has_accepted(&self, revision: RevisionNumber) -> bool {
+        self.revisions.get(&revision).is_some_and(|kept| kept.last_good.is_some())
+    }
+
     /// Whether its current revision is the stable one, and no old task is about to stop.
     #[must_use]
     pub fn is_settled(&self) -> bool {

@@ -27,9 +27,11 @@ impl State {
         if let Some(to) = to.filter(|to| !service.revisions.contains_key(to)) {
             return Err(not_kept(service, to));
         }
-        if let Some(to) = to.filter(|to| service.next_step(*to).is_some()) {
+
+        // A rollback passes every gate, which only a version that has passed them once may do.
+        if let Some(to) = to.filter(|to| !service.has_accepted(*to)) {
             return Err(Rejection::NotNow(format!(
-                "the pre_start steps of {to} never succeeded, and a rollback doesn't run them: update the service instead"
+                "{to} was never accepted, so it can't be rolled back to: release it with `warren service update`"
             )));
         }
 
@@ -149,8 +151,8 @@ impl State {
                 format!("{stable} is the first version")
             } else {
                 format!(
-                    "no version before {stable} was ever accepted, or none is kept: name one with --to (see `warren \
-                     service history {}`)",
+                    "no version before {stable} was ever accepted, or none is kept: see `warren \
+                     service history {}`",
                     service.spec.name
                 )
             }));
@@ -160,11 +162,12 @@ impl State {
         }
         self.check_ports_of(id, to)?;
 
-        // A recently accepted revision, within `rollback_window`, skips the steps of the strategy.
+        // A recently accepted revision, within `rollback_window`, skips the steps of the strategy. So does one that a
+        // rollback has left, and so removed from the list.
         let service = self.service_mut(id)?;
         let distance = service.accepted.iter().rev().position(|number| *number == to);
         let window = service.spec.update.rollback_window as usize;
-        let is_fast = !careful && distance.is_some_and(|distance| distance <= window);
+        let is_fast = !careful && distance.is_none_or(|distance| distance <= window);
         let mut begin = without_steps(service, to, by.clone(), reason);
         if !is_fast {
             begin.settings = service.spec.update.clone();

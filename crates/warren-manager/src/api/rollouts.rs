@@ -8,10 +8,12 @@ use crate::leader::freeze::is_window;
 use futures::stream::BoxStream;
 use tonic::{Code, Request, Status};
 use v1::rollouts_server::Rollouts;
+use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection, RolloutAction};
 use warren_core::id::{RevisionNumber, RolloutId};
-use warren_core::objects::service::Service;
+use warren_core::objects::service::{Revision, Service};
 use warren_core::rollout::{Back, Promotion, REASON_BYTES_MAX};
+use warren_core::spec::ServiceSpec;
 use warren_core::units::Weight;
 use warren_wire::status::ApiError;
 use warren_wire::{convert, render, v1};
@@ -218,15 +220,70 @@ impl Api {
             return Err(ApiError::field("gradual", problem));
         }
 
-        let service =
-            lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
+        let state = self.linearizable_read().await?.state;
+        let service = lookup::service(&state, &request.service_id)?;
+        let to = (request.to_version != 0).then_some(RevisionNumber(request.to_version));
+        if let Some(revision) = to.and_then(|to| service.revisions.get(&to))
+            && !service.has_accepted(revision.number)
+        {
+            if request.gradual {
+                let problem = format!(
+                    "{} was never accepted, so it's released by its strategy's steps",
+                    revision.number
+                );
+                return Err(ApiError::field("gradual", problem));
+            }
+            return self
+                .update_to_revision(&state, &service, revision, request.reason, author)
+                .await;
+        }
+
         let command = Command::RollbackService {
-            service,
-            to: (request.to_version != 0).then_some(RevisionNumber(request.to_version)),
+            service: service.id,
+            to,
             careful: request.careful,
             back: if request.gradual { Back::Gradual } else { Back::Immediate },
             by: author.by.clone(),
             reason: request.reason,
+        };
+        self.commit_as(&author, command).await
+    }
+
+    /// Releases a kept revision that was never accepted. That's no way back but an update, with its role and its gates.
+    async fn update_to_revision(
+        &self,
+        state: &State,
+        service: &Service,
+        revision: &Revision,
+        reason: String,
+        author: Author,
+    ) -> Result<Written, ApiError> {
+        // A token that's scoped to apps only changes them through releases.
+        if !author.principal.may(Permission::Deploy) || author.principal.scope().is_some() {
+            let why = format!(
+                "{} was never accepted, so releasing it is an update, which needs the permission `deploy` for the whole cluster",
+                revision.number
+            );
+            let hint = format!(
+                "see the accepted versions with `warren service history {}`",
+                service.spec.name
+            );
+            return Err(ApiError::new(Code::PermissionDenied, why).hint(hint));
+        }
+
+        let spec = ServiceSpec { template: revision.template.clone(), ..service.spec.clone() };
+        let spec = spec.checked()?;
+        self.check_new_spec(&author.principal, state, service, &spec)?;
+        self.check_policy(Some(service), &spec.template).await?;
+        self.authorize_new_secrets(&author.principal, state, Some(&service.spec), &spec).await?;
+
+        let command = Command::UpdateService {
+            service: service.id,
+            expect: service.generation,
+            spec: Box::new(spec),
+            by: author.by.clone(),
+            cause: reason,
+            freeze_override: None,
         };
         self.commit_as(&author, command).await
     }

@@ -431,17 +431,28 @@ impl Api {
             update::check_seen(&service.spec, seen, &spec)?;
         }
 
-        self.admit(principal, state, Origin::Service, Some(service), &spec)?;
-        check_capabilities(state, &spec)?;
-        check_constraints(state, service, &spec)?;
-        state.check_mounts(&spec).map_err(|error| error.within("spec"))?;
-        state.check_ports(&spec)?;
-        if spec.routes != service.spec.routes {
-            self.check_route_secrets(state, &spec)?;
-        }
-
+        self.check_new_spec(principal, state, service, &spec)?;
         files::pin(state, &mut spec.template)?;
         Ok(spec)
+    }
+
+    /// Checks that the caller may give `service` this spec, and that the cluster can run it.
+    pub(super) fn check_new_spec(
+        &self,
+        principal: &Principal,
+        state: &State,
+        service: &Service,
+        spec: &ServiceSpec,
+    ) -> Result<(), ApiError> {
+        self.admit(principal, state, Origin::Service, Some(service), spec)?;
+        check_capabilities(state, spec)?;
+        check_constraints(state, service, spec)?;
+        state.check_mounts(spec).map_err(|error| error.within("spec"))?;
+        state.check_ports(spec)?;
+        if spec.routes != service.spec.routes {
+            self.check_route_secrets(state, spec)?;
+        }
+        Ok(())
     }
 
     async fn scale(

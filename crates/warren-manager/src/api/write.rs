@@ -101,7 +101,11 @@ impl Written {
 
     /// The rollout that was started or acted on. A retry returns the same one, even if it has since ended.
     pub(super) fn rollout(&self) -> Result<v1::Rollout, ApiError> {
-        let id = if let Applied::Rollout { id, .. } = &self.applied { Some(*id) } else { None };
+        let id = match &self.applied {
+            Applied::Rollout { id, .. } | Applied::Queued { rollout: id, .. } => Some(*id),
+            Applied::Service { rollout, .. } => *rollout,
+            _ => None,
+        };
         self.snapshot.rollout(self.service_record()?, id)
     }
 

@@ -155,11 +155,14 @@ async fn failed_pre_start_step_stops_the_rollout() -> anyhow::Result<()> {
     );
     ensure!(super::tasks(&node, "web").await?[0]["id"] == before[0]["id"]);
     let said = node.command(&["service", "rollback", "web", "--to=v3"]).await?;
-    ensure!(said.code == Some(1) && said.talk.contains("never succeeded"), "{said:?}");
+    ensure!(
+        said.code == Some(1) && said.talk.contains("pre_start step 1"),
+        "it's an update: {said:?}"
+    );
     ensure!(apply("v2", "echo migrated again").await?.code == Some(0));
     node.ok(&["service", "scale", "web=2"]).await?;
     node.ok(&["service", "rollback", "web"]).await?;
     node.ok(&["service", "restart", "web"]).await?;
-    ensure!(runs(&node, "web").await?.len() == 4, "steps only run for new versions");
+    ensure!(runs(&node, "web").await?.len() == 5, "steps only run until they succeed");
     Ok(())
 }

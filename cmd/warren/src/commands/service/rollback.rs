@@ -15,7 +15,8 @@ use warren_wire::v1;
 /// During a rollout, this aborts it: traffic returns to the version before it first, then the new tasks stop.
 /// Otherwise, the service returns to the accepted version before the current one. If that is one of the last few
 /// (update.rollback_window), this happens immediately, without steps. A rollback works in every state, even during a
-/// freeze, and is never rolled back itself. To reverse one, name the version with --to.
+/// freeze, and is never rolled back itself. To reverse one, name the version with --to. A version that was never
+/// accepted is released like any update instead: with its steps and approvals, and only by those who may deploy.
 ///
 /// The exit code is 0 once the earlier version has all traffic. In a script, use --to: if Warren has just rolled back
 /// by itself, the service would otherwise go back one version further.
@@ -73,6 +74,7 @@ async fn start_and_follow(
     wait: &WaitArgs,
 ) -> Result {
     let name = message.service_id.clone();
+    let to_version = message.to_version;
     let response =
         client.rollouts().rollback_service(change(message)?).await.map_err(service_error)?;
     let response = response.into_inner();
@@ -85,7 +87,14 @@ async fn start_and_follow(
     }
     if wait.detach {
         let brief = rollout::brief(&rollout);
-        output::say(format_args!("{}: rolling back; {brief}", rollout.service));
+        let is_update =
+            rollout.kind() == v1::RolloutKind::Update && rollout.to_version == to_version;
+        let what = if is_update {
+            "updating, because that version was never accepted"
+        } else {
+            "rolling back"
+        };
+        output::say(format_args!("{}: {what}; {brief}", rollout.service));
     }
     rollout::follow(client, &name, &AwaitedRollout::of(&rollout), Show::Stderr, wait).await
 }

@@ -12,7 +12,7 @@ use warren_core::spec::{FileKind, FileName};
 const DASHBOARD: &str = "warren-dashboard";
 
 /// A request from a caller with this role.
-fn by<T>(role: &str, message: T) -> tonic::Request<T> {
+pub(super) fn by<T>(role: &str, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     let (name, roles) = (role.to_owned(), [role.to_owned()].into());
     request.extensions_mut().insert(Principal::Person {

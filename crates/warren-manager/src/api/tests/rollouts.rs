@@ -1,10 +1,12 @@
 //! The rollout API's responses and error messages.
 
+use super::dashboard::by;
 use super::*;
 use v1::DeploymentStrategy::{BlueGreen, Canary};
 use warren_core::objects::service::Actor;
 use warren_core::rollout::Phase;
 use warren_core::units::Weight;
+use warren_wire::v1::rollouts_server::Rollouts as _;
 use warren_wire::v1::{RolloutKind, RolloutOutcome, RolloutPhase};
 
 fn update(service: &str, image: &str) -> v1::UpdateServiceRequest {
@@ -443,5 +445,31 @@ async fn plan_previews_an_update_without_side_effects() {
     assert!(cluster.nodes.asked.lock().unwrap().is_empty(), "a plan asks no node");
     let after = cluster.raft.state().borrow().services().cloned().collect::<Vec<_>>();
     assert_eq!(before, after);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn rollback_to_a_version_that_was_never_accepted_is_an_update() {
+    let cluster = Cluster::start().await;
+    cluster.stable("web").await;
+    let freeze =
+        v1::SetFreezeRequest { frozen: true, reason: "holidays".into(), ..Default::default() };
+    cluster.rollouts().set_freeze(freeze).await.unwrap();
+    cluster.update(update("web", "web:v2")).await;
+    cluster.update(update("web", "web:v3")).await;
+
+    let to_v2 = v1::RollbackServiceRequest { to_version: 2, ..back("web") };
+    let error = refusal(cluster.api.rollback_service(by("operator", to_v2.clone())).await);
+    assert_eq!(error.code, Code::PermissionDenied, "{error}");
+    assert_eq!(cluster.rollout("web").await.to_version, 3);
+
+    let response = cluster.api.rollback_service(by("deployer", to_v2)).await.unwrap();
+    let rollout = response.into_inner().rollout.unwrap();
+    assert_eq!((rollout.kind(), rollout.to_version), (RolloutKind::Update, 2));
+    assert_eq!(rollout.phase(), RolloutPhase::Queued, "the freeze holds it");
+
+    // The way back to an accepted version stays open to operators.
+    let to_v1 = v1::RollbackServiceRequest { to_version: 1, ..back("web") };
+    cluster.api.rollback_service(by("operator", to_v1)).await.unwrap();
     cluster.stop().await;
 }
