@@ -35,6 +35,7 @@ impl State {
             )));
         }
 
+        let queued_by = service.queued.as_ref().map(|queued| queued.by.clone());
         let rollout = service.rollout.clone().filter(|rollout| !rollout.phase.is_accepted());
         if back == Back::Gradual {
             check_gradual(rollout.as_deref(), to)?;
@@ -48,7 +49,7 @@ impl State {
         };
 
         self.release_mounts(now, id, &by);
-        let queued_by = self.drop_queued(now, id, &by, "the service was rolled back");
+        self.drop_queued(now, id, &by, "the service was rolled back");
         if let Applied::Rollout { dropped, .. } = &mut applied {
             *dropped = queued_by;
         }

@@ -478,6 +478,15 @@ impl State {
             TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what: what.clone() };
         self.record_rollout(now, id, by.clone(), what);
 
+        // An update that asks for the stable version brings its own settings.
+        if trigger != Trigger::Reverted {
+            self.note_kept_settings(now, id);
+        }
+
+        // It was written on top of the version that's leaving, and would bring back all of that which it doesn't
+        // change.
+        self.drop_queued(now, id, &by, &format!("{} was rolled back", rollout.to));
+
         let ends_at_once = rollout.phase <= Phase::Preparing && self.is_stable_alone(id, from);
         if !ends_at_once {
             self.enter_phase(now, id, Phase::RollingBack);
