@@ -93,7 +93,7 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 
     let next = if let Some(next) = ceiling::retreat(rollout, facts) {
         next
-    } else if rollout.pauses.is_empty() || rollout.phase.is_accepted() {
+    } else if rollout.pauses.is_empty() {
         forward(rollout, facts)
     } else {
         wait_for_resume(rollout)

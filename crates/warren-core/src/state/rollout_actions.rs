@@ -32,6 +32,15 @@ impl State {
                     "the update is complete; to keep it whatever happens, promote it",
                 ));
             }
+            RolloutAction::Pause { .. } if rollout.phase == Phase::Finalizing => {
+                return Err(not_now(&rollout, "it is done: only old tasks are left to stop"));
+            }
+            RolloutAction::Retry { .. } if rollout.phase.is_accepted() => {
+                return Err(not_now(&rollout, "it has succeeded, so there's nothing to try again"));
+            }
+            RolloutAction::Approve { .. } if rollout.phase.is_back() => {
+                return Err(not_now(&rollout, "a rollback needs no approval"));
+            }
             RolloutAction::Pause { reason } => {
                 if rollout.phase.is_back() {
                     return Err(not_now(&rollout, "a rollback cannot be paused"));
