@@ -354,7 +354,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         | Transition::Learn(_)
         | Transition::Measure(_)
         | Transition::SmokeTested { .. }
-        | Transition::MigrationEnded
+        | Transition::Unpause { .. }
         | Transition::MountsChanged
         | Transition::SaveMounts
         | Transition::RestoreMounts

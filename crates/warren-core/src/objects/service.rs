@@ -231,7 +231,7 @@ impl Service {
         let may_replace = spec.update.on_update == OnUpdate::Replace || rollout.phase.is_accepted();
         let is_blocking =
             rollout.phase.is_back() || (!may_replace && spec.template != self.spec.template);
-        (is_blocking && !rollout.is_stuck()).then_some("its previous rollout hasn't ended")
+        (is_blocking && !rollout.yields_to_updates()).then_some("its previous rollout hasn't ended")
     }
 
     /// The first `pre_start` step of a revision that hasn't succeeded, with its index.

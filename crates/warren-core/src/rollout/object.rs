@@ -158,6 +158,8 @@ pub struct Rollout {
     pub tolerated: u32,
     /// Whether `pre_start` steps have yet to succeed. They have timeouts of their own, so there's no progress deadline.
     pub awaits_pre_start: bool,
+    /// Whether the service had any replicas at the start of the rollout.
+    pub began_with_replicas: bool,
     /// The data that its new image may convert.
     pub data: DataRisk,
     /// The approvals so far.
@@ -237,6 +239,11 @@ impl Rollout {
     /// Whether only a user can end it. An update then replaces it, whatever `on_update` says: it may be the fix.
     pub(crate) fn is_stuck(&self) -> bool {
         self.phase == Phase::RollbackStalled || self.pauses.contains_key(&Pause::ChangedData)
+    }
+
+    /// Whether a new update replaces it at once, because it won't end until somebody changes the service.
+    pub(crate) fn yields_to_updates(&self) -> bool {
+        self.is_stuck() || self.pauses.contains_key(&Pause::NoReplicas)
     }
 
     /// Whether it has failed, and waits for a user instead of rolling back.

@@ -86,6 +86,9 @@ pub enum Pause {
     /// A new task has exceeded its deadline, but may be converting data. This pause ends when the task is ready.
     #[strum(serialize = "during a possible migration")]
     Migration,
+    /// The service was scaled to 0, so the new revision can't show that it works. This pause ends with that.
+    #[strum(serialize = "while the service has no replicas")]
+    NoReplicas,
     /// The analysis was inconclusive.
     #[strum(serialize = "because the analysis was inconclusive")]
     Inconclusive,

@@ -69,7 +69,13 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
                 Err(next) => next.waking(facts.to.next),
             }
         }
-        Phase::Gating => through_gate(rollout, facts, accept(rollout, facts)),
+        Phase::Gating => match obstacle(rollout, facts) {
+            // Tasks that have done their work and exited are as good as ready ones.
+            Some(why) if facts.to.done < facts.replicas => {
+                Next::default().wait(RolloutWait::Stopped { why })
+            }
+            Some(_) | None => through_gate(rollout, facts, accept(rollout, facts)),
+        },
         Phase::Queued
         | Phase::Preparing
         | Phase::Scaling
@@ -105,7 +111,9 @@ fn update(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 }
 
 fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
+    // Even if every task may be unavailable, time without any says nothing about the new revision.
     let need = facts.replicas.saturating_sub(missing_allowed(rollout, facts.replicas));
+    let need = need.max(facts.replicas.min(1));
     let ready = facts.to.ready;
     (ready < need).then(|| format!("{ready} of {} of {} ready", counted(need, "task"), rollout.to))
 }

@@ -64,6 +64,10 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return rollback::step(rollout, facts);
     }
 
+    if let Some(transition) = await_replicas(rollout, facts) {
+        return Next::one(transition);
+    }
+
     // Failures come first, so that even a paused rollout notices them.
     let mut wake_at = None;
     let mut ignored_failure = None;
@@ -108,6 +112,20 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     next
 }
 
+/// Pauses an update while its service is scaled to 0, because every step would pass without a single task. An update
+/// that began that way goes through: it only prepares the service for later.
+fn await_replicas(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
+    let pause = Pause::NoReplicas;
+    if rollout.pauses.contains_key(&pause) {
+        let reason = "the service has replicas again".to_owned();
+        return (facts.replicas > 0).then_some(Transition::Unpause { pause, reason });
+    }
+
+    let is_undecided = rollout.kind == Kind::Update && !rollout.phase.is_accepted();
+    (facts.replicas == 0 && is_undecided && rollout.began_with_replicas)
+        .then(|| Transition::Pause { pause, reason: String::new() })
+}
+
 /// Pauses at a deadline that would otherwise interrupt a migration, and continues after it.
 fn await_migration(
     rollout: &Rollout,
@@ -116,7 +134,8 @@ fn await_migration(
 ) -> Option<Transition> {
     let is_paused = rollout.pauses.contains_key(&Pause::Migration);
     let Some(migration) = &facts.migration else {
-        return is_paused.then_some(Transition::MigrationEnded);
+        let reason = "its task is no longer starting".to_owned();
+        return is_paused.then_some(Transition::Unpause { pause: Pause::Migration, reason });
     };
 
     let is_late = migration.is_overdue || matches!(found, Some((Trigger::Deadline, _)));

@@ -58,8 +58,13 @@ pub enum Transition {
         /// The reason, as text.
         reason: String,
     },
-    /// End [`Pause::Migration`], because its task has become ready or has failed.
-    MigrationEnded,
+    /// End a pause whose cause is gone.
+    Unpause {
+        /// The kind of pause.
+        pause: Pause,
+        /// The reason, as text.
+        reason: String,
+    },
     /// Record that the new image has changed its mounts.
     MountsChanged,
     /// Start the snapshot between the old task and the new one.

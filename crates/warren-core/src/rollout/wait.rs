@@ -267,6 +267,7 @@ impl RolloutWait {
         match self {
             Self::Approval { .. } => Some(ActionNeeded::Approve),
             Self::Declared(_) => Some(ActionNeeded::Advance),
+            Self::Paused { pause: Pause::NoReplicas, .. } => None,
             Self::Paused { .. } => Some(ActionNeeded::Resume),
             Self::Failed { .. } => Some(ActionNeeded::Rollback),
             Self::Stalled { .. } => Some(ActionNeeded::Repair),
@@ -335,6 +336,7 @@ pub fn paused(pause: Pause, by: &Actor, reason: &str) -> String {
         | Pause::Inconclusive
         | Pause::Provider
         | Pause::ChangedData
+        | Pause::NoReplicas
         | Pause::Migration => format!("paused {pause}"),
     };
     if reason.is_empty() { who } else { format!("{who}: {reason}") }
@@ -361,6 +363,9 @@ fn verdict(revision: RevisionNumber, why: &Pending) -> String {
 const fn remedy(pause: Pause) -> &'static str {
     match pause {
         Pause::User => "continue with `warren rollout resume`",
+        Pause::NoReplicas => {
+            "it continues once the service is scaled up or, if it's global, has a node"
+        }
         Pause::ChangedData => {
             "the new image may have converted the data, so Warren didn't start the old one on it. Deploy a fix, or keep \
              this version with `warren rollout resume`. If the old image can use the data, run `warren service rollback`"

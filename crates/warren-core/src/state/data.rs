@@ -6,7 +6,7 @@ use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::app::{Progress, Release, Step};
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::Task;
-use crate::rollout::{DataRisk, Kind, Mounts, Pause, Phase, RolloutEvent, Undo};
+use crate::rollout::{DataRisk, Kind, Mounts, Phase, Undo};
 use crate::spec::{AppName, Mode, OnChangedData, ServiceSpec, Template};
 
 /// Words in the names of environment variables that suggest a database, which may be outside the cluster.
@@ -136,15 +136,6 @@ impl State {
             .filter(|release| release.restores.is_none() || release.lacks_restored_data());
         let step = release.and_then(|release| release.step(&service.spec.name));
         step.is_some_and(|(_, step)| step.is_stranded())
-    }
-
-    pub(super) fn end_migration(&mut self, now: Now, id: ServiceId) {
-        self.edit_rollout(id, |rollout| {
-            rollout.pauses.remove(&Pause::Migration);
-            rollout.progress_at = now.at;
-        });
-        let reason = "its task is no longer starting".to_owned();
-        self.record_rollout(now, id, Actor::warren(), RolloutEvent::Resumed { reason });
     }
 
     /// Lets a rollback start the old image on whatever the mounts contain, if a person has asked for it.

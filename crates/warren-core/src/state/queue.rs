@@ -32,7 +32,7 @@ impl State {
         if reverts {
             return self.revert(now, id, rollout, update);
         }
-        if rollout.is_stuck() {
+        if rollout.yields_to_updates() {
             return self.roll_out(now, id, update, None);
         }
 

@@ -142,6 +142,11 @@ impl State {
             return Err(not_now(rollout, why));
         }
 
+        if rollout.pauses.keys().all(|pause| *pause == Pause::NoReplicas) {
+            let why = "it continues by itself once the service has replicas again";
+            return Err(not_now(rollout, why));
+        }
+
         self.edit_rollout(id, |rollout| {
             // Resuming overrules the failure, and tolerates the slots that have failed so far.
             if rollout.is_paused_by_failure() {
@@ -158,7 +163,7 @@ impl State {
                 rollout.skip = Skip::Step;
             }
 
-            rollout.pauses.clear();
+            rollout.pauses.retain(|pause, _| *pause == Pause::NoReplicas);
             rollout.progress_at = now.at;
         });
 

@@ -47,6 +47,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         failed_slots: BTreeMap::new(),
         tolerated: 0,
         awaits_pre_start: false,
+        began_with_replicas: false,
         data: DataRisk::default(),
         approvals: Vec::new(),
         called: None,

@@ -14,6 +14,7 @@ use crate::rollout::{
     ROLLOUTS_KEPT, Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation,
     steps_of, trial_steps,
 };
+use crate::scheduler::wanted_tasks;
 use crate::spec::{HookPoint, RestartCondition, Strategy};
 use crate::units::Weight;
 use std::collections::BTreeSet;
@@ -37,6 +38,8 @@ impl State {
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
         let is_settled = self.wants_only_stable(id);
         let timings = self.timings();
+        let began_with_replicas =
+            self.service(id).is_some_and(|service| wanted_tasks(self, &service.spec) > 0);
         // Don't compare after a stop either: that would start the old version again.
         let skips_comparison = is_fix || self.is_resuming(id);
         self.expand_templates(&mut begin.settings);
@@ -68,6 +71,7 @@ impl State {
             steps,
             phase,
             awaits_pre_start,
+            began_with_replicas,
             data,
             ..new_rollout(rollout_id, service, begin, now)
         };
@@ -222,7 +226,7 @@ impl State {
                 self.record_rollout(now, id, by, RolloutEvent::SlotFailed { slot, why });
             }
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
-            Transition::MigrationEnded => self.end_migration(now, id),
+            Transition::Unpause { pause, reason } => self.unpause(now, id, pause, reason),
             Transition::MountsChanged => self.note_changed_mounts(id),
             Transition::SaveMounts => self.save_mounts(now, id, rollout)?,
             Transition::RestoreMounts => self.restore_mounts(now, id, rollout),
@@ -394,6 +398,14 @@ impl State {
             rollout.pauses.insert(why, paused);
         });
         self.record_rollout(now, id, by, RolloutEvent::Paused { pause: why, reason });
+    }
+
+    fn unpause(&mut self, now: Now, id: ServiceId, pause: Pause, reason: String) {
+        self.edit_rollout(id, |rollout| {
+            rollout.pauses.remove(&pause);
+            rollout.progress_at = now.at;
+        });
+        self.record_rollout(now, id, Actor::warren(), RolloutEvent::Resumed { reason });
     }
 
     fn call_hooks(&mut self, now: Now, id: ServiceId, rollout: &Rollout, on: HookPoint) {

@@ -184,7 +184,7 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::Abort { .. }
         | Transition::Hasten { .. }
         | Transition::SmokeTested { .. }
-        | Transition::MigrationEnded
+        | Transition::Unpause { .. }
         | Transition::MountsChanged
         | Transition::SaveMounts
         | Transition::RestoreMounts
