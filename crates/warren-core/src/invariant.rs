@@ -41,6 +41,9 @@ fn check_services(state: &State) -> Result<(), Violation> {
         ensure(current.is_some(), "the current revision is kept", service.id)?;
         let same = current.is_some_and(|revision| revision.template == service.spec.template);
         ensure(same, "the intent's template is the current revision's", service.id)?;
+        let is_placed =
+            current.is_some_and(|revision| revision.placement == service.spec.placement);
+        ensure(is_placed, "the intent's placement is the current revision's", service.id)?;
         let stable = service.stable.is_none_or(|number| service.revisions.contains_key(&number));
         ensure(stable, "the stable revision is kept", service.id)?;
 

@@ -357,7 +357,10 @@ fn success_message(end: &v1::Rollout, final_version: u32) -> String {
     let acceptance = explain::acceptance(end);
     let kept = kept_tasks_note(end, final_version);
     let probation = explain::probation(end.probation.iter());
-    format!("{name}: v{final_version} ({image}) is live after {after}{acceptance}{kept}{probation}")
+    let settings = kept_settings_note(end);
+    format!(
+        "{name}: v{final_version} ({image}) is live after {after}{acceptance}{kept}{settings}{probation}"
+    )
 }
 
 /// The error for any other outcome. `final_version` is 0 if that outcome doesn't determine the service's version.
@@ -393,7 +396,14 @@ fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
             hint += &format!("; {advice}");
         }
     }
-    Error::new(exit, format!("{name}: {what}{reason}{kept}")).hint(hint)
+    let settings = kept_settings_note(end);
+    Error::new(exit, format!("{name}: {what}{reason}{kept}{settings}")).hint(hint)
+}
+
+/// Mentions the changes of the update that its rollback has left in effect.
+fn kept_settings_note(end: &v1::Rollout) -> String {
+    let event = end.timeline.iter().rev().find(|moment| moment.action == "settings-kept");
+    event.map(|moment| format!("; {}", moment.text)).unwrap_or_default()
 }
 
 /// Mentions the tasks that still run without traffic, if the command does not wait for their end.

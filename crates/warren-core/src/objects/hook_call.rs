@@ -68,6 +68,7 @@ impl RolloutEvent {
             Self::HookFailed { .. } => "hook-failed",
             Self::Accepted => "accepted",
             Self::Aborted { .. } => "aborted",
+            Self::SettingsKept { .. } => "settings-kept",
             Self::Retried { .. } => "retried",
             Self::Analysed { .. } => "analysed",
             Self::Alerted { .. } => "alert",

@@ -11,7 +11,9 @@ use crate::objects::scaling::Scaling;
 use crate::objects::task::Task;
 use crate::rollout::{Back, Kind, Phase, ResolvedImage, Rollout};
 use crate::smoke::Report;
-use crate::spec::{Analysis, AppName, Autoscale, Mode, OnUpdate, RunSpec, ServiceSpec, Template};
+use crate::spec::{
+    Analysis, AppName, Autoscale, Mode, OnUpdate, Placement, RunSpec, ServiceSpec, Template,
+};
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Weight;
 use serde::{Deserialize, Serialize};
@@ -29,6 +31,10 @@ pub struct Revision {
     pub number: RevisionNumber,
     /// What its tasks run.
     pub template: Template,
+    /// Where its tasks run. An update only sets this for its new revision, so a rollback restores it. A change without
+    /// a rollout applies to all revisions.
+    #[serde(default, skip_serializing_if = "Placement::is_unrestricted")]
+    pub placement: Placement,
     /// When it was created.
     pub created: ClusterTime,
     /// The same time on the leader's wall clock, for display.

@@ -316,7 +316,7 @@ pub(super) fn group<'s>(state: &State, service: &'s Service, revision: &'s Revis
         service: service.id,
         revision: revision.number,
         template: &revision.template,
-        placement: &service.spec.placement,
+        placement: &revision.placement,
         image: ImageFit::of_service(state, service, &revision.template),
         near: BTreeSet::new(),
     }

@@ -53,7 +53,7 @@ pub use object::{
     Abort, Approval, Called, End, HOOK_RESPONSES_KEPT, Paused, REASON_BYTES_MAX, ROLLOUTS_KEPT,
     ResolvedImage, Rollout, Skip,
 };
-pub use phase::{Back, Kind, Outcome, Pause, Phase, Trigger};
+pub use phase::{Back, Kind, Outcome, Pause, Phase, Setting, Trigger};
 pub use preview::{Planned, Preview, preview};
 pub use probation::{PROBATION_CUT_SHORT, Standing};
 pub use step::steps_of;

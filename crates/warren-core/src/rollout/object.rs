@@ -1,7 +1,7 @@
 //! The replicated record of a rollout.
 
 use super::{
-    Back, DataRisk, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, TIMELINE_KEPT,
+    Back, DataRisk, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, Setting, TIMELINE_KEPT,
     TimelineEntry, Trigger,
 };
 use crate::analysis::checks::Tallies;
@@ -123,6 +123,8 @@ pub struct Rollout {
     pub to: RevisionNumber,
     /// The update settings at the start of the rollout.
     pub settings: UpdateSettings,
+    /// The settings that its update has changed along with the template.
+    pub changed_settings: BTreeSet<Setting>,
     /// The strategy of the rollout. It is `settings.strategy`, except for a rollback without steps.
     pub strategy: Strategy,
     /// The steps of the rollout, with ramps expanded. Empty for recreate. A rolling update has steps only if requests

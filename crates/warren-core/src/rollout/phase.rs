@@ -148,3 +148,26 @@ pub enum Kind {
     /// The return to an earlier revision, after the rollout of its successor was accepted.
     Rollback,
 }
+
+/// A setting of a service that doesn't belong to a version, so that a rollback keeps it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Display, EnumIter)]
+#[strum(serialize_all = "lowercase")]
+pub enum Setting {
+    /// The number of tasks, or the autoscaling.
+    Replicas,
+    /// The published ports.
+    Ports,
+    /// The routes.
+    Routes,
+    /// The networks and aliases.
+    Networks,
+    /// The restart policy.
+    #[strum(serialize = "restart policy")]
+    RestartPolicy,
+    /// The steps, approvals, hooks and metrics of rollouts.
+    #[strum(serialize = "steps and gates")]
+    Gates,
+    /// The strategy of rollouts.
+    Strategy,
+}

@@ -1,12 +1,13 @@
 //! The timeline of a rollout, for users and for webhooks.
 
-use super::{Back, Outcome, Pause, Phase, Trigger};
+use super::{Back, Outcome, Pause, Phase, Setting, Trigger};
 use crate::id::{RevisionNumber, RolloutId, Slot};
 use crate::objects::service::Actor;
 use crate::spec::{HookPoint, RoleName};
 use crate::time::{ClusterTime, WallTime};
 use crate::units::{Weight, counted};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
 /// The number of events that a rollout keeps in its timeline. If there are more, the middle ones are dropped.
@@ -118,6 +119,11 @@ pub enum RolloutEvent {
         /// How traffic returns to the old revision.
         back: Back,
     },
+    /// A rollback leaves these settings as the update has changed them.
+    SettingsKept {
+        /// The settings.
+        settings: BTreeSet<Setting>,
+    },
     /// Another attempt with the same revision started.
     Retried {
         /// The number of the attempt, from 1.
@@ -201,6 +207,10 @@ impl RolloutEvent {
             Self::Aborted { reason, back, .. } => write!(f, "rolls back {back}: {reason}"),
             Self::Retried { attempt, reason } => write!(f, "attempt {attempt}{}", suffix(reason)),
             Self::Ended { outcome, reason } => write!(f, "{outcome}{}", suffix(reason)),
+            Self::SettingsKept { settings } => {
+                let names: Vec<_> = settings.iter().map(ToString::to_string).collect();
+                write!(f, "the rollback doesn't undo the changes to: {}", names.join(", "))
+            }
             Self::Analysed { text } => f.write_str(text),
             Self::Alerted { text } => write!(f, "alert: {text}"),
         }

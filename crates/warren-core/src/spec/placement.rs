@@ -202,3 +202,9 @@ pub struct Placement {
     #[serde(skip_serializing_if = "is_unset")]
     pub max_per_node: Option<u32>,
 }
+
+impl Placement {
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        *self == Self::default()
+    }
+}

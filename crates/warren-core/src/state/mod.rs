@@ -38,6 +38,7 @@ mod request_results;
 mod requests;
 mod restricted;
 mod rollback;
+mod rollback_settings;
 mod rollout_actions;
 mod rollout_start;
 mod rollouts;

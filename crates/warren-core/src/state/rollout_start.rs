@@ -7,7 +7,7 @@ use crate::rollout::{DataRisk, Kind, Phase, Rollout, Skip, monitor_period};
 use crate::spec::{Analysis, HookPoint, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
 use crate::units::Weight;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A rollout to start.
 pub(super) struct Begin {
@@ -33,6 +33,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         strategy: begin.settings.strategy,
         steps: Vec::new(),
         settings: begin.settings,
+        changed_settings: BTreeSet::new(),
         phase: Phase::Queued,
         since: now.at,
         step: 0,

@@ -75,14 +75,18 @@ impl State {
             data,
             ..new_rollout(rollout_id, service, begin, now)
         };
-        service.set_current(rollout.to);
+        let Rollout { kind, to, .. } = rollout;
         service.rollout = Some(Arc::new(rollout));
+        self.set_current(id, to);
         self.begin_update_baselines(now, id);
         self.stored.traffic_epoch += 1;
 
         self.record_rollout(now, id, by.clone(), RolloutEvent::Started);
         if let Some(reason) = override_reason {
             self.record_rollout(now, id, by, RolloutEvent::FreezeOverridden { reason });
+        }
+        if kind == Kind::Rollback {
+            self.note_kept_settings(now, id);
         }
         rollout_id
     }
@@ -469,8 +473,8 @@ impl State {
             self.end_rollout(now, id, Outcome::Failed, reason, &by);
             return Ok(());
         };
-        service.set_current(from);
         touch(service, now, &by);
+        self.set_current(id, from);
 
         let abort = Abort { trigger, reason: reason.clone(), back, by: by.clone(), at: now.at };
         self.edit_rollout(id, |rollout| {

@@ -1,5 +1,5 @@
 //! Helpers for all changes to a service: the compare-and-set check on its generation, incrementing it, the event and
-//! the result. Also sets which revision its tasks should run, and which one is stable.
+//! the result. Also sets which revision is stable.
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
@@ -67,6 +67,7 @@ impl State {
         }
 
         self.keep_interim_secrets(id, &spec);
+        self.service_mut(id)?.share_placement(&spec.placement);
         self.service_mut(id)?.replace_spec(spec, now.wall);
         self.assign_virtual_address(id);
         self.service_mut(id)
@@ -206,14 +207,6 @@ impl Service {
             self.runs.scheduled = now;
         }
         self.spec = spec;
-    }
-
-    /// Makes `revision` the one that tasks should run, and updates the spec to match.
-    pub(super) fn set_current(&mut self, revision: RevisionNumber) {
-        if let Some(found) = self.revisions.get(&revision) {
-            self.spec.template = found.template.clone();
-        }
-        self.current = revision;
     }
 
     /// Makes `revision` the stable one. A rollback removes the revisions that it skips.

@@ -185,6 +185,7 @@ impl State {
         let permanent_checks = spec.update.safety();
         spec.update = spec.update.for_rollout();
 
+        let changed_settings = service.settings_changed_by(&spec);
         let number = find_or_add_revision(service, &spec, now, &by, &cause);
         service.failures.clear();
         service.replace_spec(spec, now.wall);
@@ -207,6 +208,7 @@ impl State {
         self.record_service(now, id, by, ServiceChange::Updated(number));
         self.assign_virtual_address(id);
         self.begin_rollout(now, id, begin);
+        self.edit_rollout(id, |rollout| rollout.changed_settings = changed_settings);
 
         let service = self.service_mut(id)?;
         service.spec.update.set_safety(permanent_checks);
@@ -390,7 +392,8 @@ fn find_or_add_revision(
     by: &Actor,
     cause: &str,
 ) -> RevisionNumber {
-    if let Some(kept) = service.revisions.values().find(|kept| kept.template == spec.template) {
+    if let Some(kept) = service.revisions.values_mut().find(|kept| kept.template == spec.template) {
+        Arc::make_mut(kept).placement = spec.placement.clone();
         return kept.number;
     }
 
@@ -410,6 +413,7 @@ fn new_revision(
     Arc::new(Revision {
         number,
         template: spec.template.clone(),
+        placement: spec.placement.clone(),
         created: now.at,
         created_wall: now.wall,
         by,

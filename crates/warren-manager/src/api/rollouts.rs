@@ -271,7 +271,11 @@ impl Api {
             return Err(ApiError::new(Code::PermissionDenied, why).hint(hint));
         }
 
-        let spec = ServiceSpec { template: revision.template.clone(), ..service.spec.clone() };
+        let spec = ServiceSpec {
+            template: revision.template.clone(),
+            placement: revision.placement.clone(),
+            ..service.spec.clone()
+        };
         let spec = spec.checked()?;
         self.check_new_spec(&author.principal, state, service, &spec)?;
         self.check_policy(Some(service), &spec.template).await?;

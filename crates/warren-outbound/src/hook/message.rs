@@ -170,6 +170,7 @@ fn trigger_and_reason(what: &RolloutEvent) -> (Option<String>, Option<&str>) {
         | RolloutEvent::Shifted { .. }
         | RolloutEvent::Approved { .. }
         | RolloutEvent::HooksCalled { .. }
+        | RolloutEvent::SettingsKept { .. }
         | RolloutEvent::Accepted => (None, None),
     }
 }

@@ -198,8 +198,13 @@ fn unfinished_step<'a>(release: &'a Release, service: &ServiceName) -> Option<&'
 /// The spec of a service, without the rollout that's in progress.
 fn stable_spec(service: &Service) -> ServiceSpec {
     let stable = service.stable.and_then(|stable| service.revisions.get(&stable));
-    let template = stable.map_or(&service.spec.template, |stable| &stable.template).clone();
-    ServiceSpec { template, ..service.spec.clone() }
+    let mut spec = service.spec.clone();
+    if let Some(stable) = stable {
+        spec.template = stable.template.clone();
+        spec.placement.constraints.clone_from(&stable.placement.constraints);
+        spec.placement.spread.clone_from(&stable.placement.spread);
+    }
+    spec
 }
 
 /// Sorts members topologically, and otherwise by name.
