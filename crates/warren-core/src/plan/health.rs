@@ -42,8 +42,22 @@ pub(super) fn health(
     // Ignore flapping if old tasks flap too, because the cause is then probably a dependency.
     let old_tasks_flap = tasks.iter().any(|task| task.revision != rollout.to && lapses(task) > 0);
 
+    // A rollback to tasks that were kept running does without one that's sick, so that's no failure of it.
+    let mut unready = tasks
+        .iter()
+        .filter(|task| task.revision == rollout.to && task.is_wanted() && !task.is_ready());
+    let spared = match (unready.next(), unready.next()) {
+        (Some(task), None) if rollout.kind == Kind::Rollback && task.created < rollout.started => {
+            Some(task.id)
+        }
+        _ => None,
+    };
+    let is_judged = |task: &&TaskView<'_>| {
+        task.revision == rollout.to && !has_run(task) && Some(task.id) != spared
+    };
+
     let mut health = Health::default();
-    for task in tasks.iter().filter(|task| task.revision == rollout.to && !has_run(task)) {
+    for task in tasks.iter().filter(is_judged) {
         let deadline = match task_health(planner, rollout, task) {
             TaskHealth::Failed(why) => {
                 health.failing.push((task.slot, why));

@@ -20,8 +20,24 @@ impl<'a> SlotPlanner<'_, 'a> {
             let (Some(new), Some(old)) = (filled.new, filled.old) else { continue };
             if self.is_available(&new) {
                 self.drain_task(&old, self.why_replaced(&old));
+            } else if self.goes_back_without(&new) {
+                self.spare += 1;
+                self.drain_task(&old, self.why_replaced(&old));
             }
         }
+    }
+
+    /// Whether `task` is the only one of the stable revision that's missing from a rollback, and is sick. The failed
+    /// revision would otherwise keep serving in its slot.
+    fn goes_back_without(&self, task: &TaskView<'_>) -> bool {
+        let Some(rollout) = &self.service.rollout else { return false };
+        if !rollout.phase.is_back() || !task.is_sick(rollout.started) {
+            return false;
+        }
+
+        let new = self.slots.iter().filter_map(|slot| slot.new);
+        let serving_count = new.filter(|other| other.is_serving()).count();
+        serving_count > 0 && serving_count + 1 >= self.slots.len()
     }
 
     /// Begins the next replacements: starts their new tasks or drains their old ones, whichever comes first.

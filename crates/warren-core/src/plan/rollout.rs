@@ -155,6 +155,9 @@ impl<'a> RolloutPlanner<'_, 'a> {
         match goal {
             TaskGoal::Nothing => report,
             TaskGoal::Only { revision, fast } => {
+                if self.drain_idle(&[revision]) {
+                    return report;
+                }
                 let goal = Goal { fast, ..self.goal(revision, u32::MAX) };
                 let tasks = self.tasks.to_vec();
                 self.reconcile_slots(goal, &tasks, None, report)
@@ -170,14 +173,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 self.reconcile_slots(goal, &tasks, None, report)
             }
             TaskGoal::Settle { from, to } => {
-                // Tasks without a traffic weight needn't wait for a replacement, which may never become ready.
-                let split = &self.service.split;
-                let is_idle = |task: &TaskView<'_>| {
-                    ![from, to].contains(&task.revision)
-                        && split.weight_of(task.revision) == Some(Weight::ZERO)
-                };
-                if self.tasks.iter().any(|task| task.is_wanted() && is_idle(task)) {
-                    self.drain(self.tasks.iter().filter(|task| is_idle(task)));
+                if self.drain_idle(&[from, to]) {
                     return report;
                 }
 
@@ -188,6 +184,21 @@ impl<'a> RolloutPlanner<'_, 'a> {
             }
             TaskGoal::Beside { from, to, count } => self.beside(from, to, count, report),
         }
+    }
+
+    /// Drains the tasks of other revisions than `kept` that have no traffic weight, and returns whether there were any.
+    /// They needn't wait for a replacement, which may never become ready.
+    fn drain_idle(&mut self, kept: &[RevisionNumber]) -> bool {
+        let split = &self.service.split;
+        let is_idle = |task: &&TaskView<'_>| {
+            task.is_wanted()
+                && !kept.contains(&task.revision)
+                && split.weight_of(task.revision) == Some(Weight::ZERO)
+        };
+
+        let idle: Vec<_> = self.tasks.iter().filter(is_idle).collect();
+        self.drain(idle.iter().copied());
+        !idle.is_empty()
     }
 
     /// Keeps `from` at its full size, with `count` tasks of `to` beside it. Without a count, the existing ones stay.
@@ -438,8 +449,16 @@ impl Counter<'_, '_> {
     ) -> RevisionTasks {
         let mut counts = RevisionTasks::default();
         let mut done_slots = BTreeSet::new();
+        let mut serving_slots = BTreeSet::new();
+        let mut sick_slots = BTreeSet::new();
         for task in tasks {
             let slot = self.wanted.index(task.slot);
+            if task.is_sick(self.rollout.started)
+                || self.service.failures.contains_key(&(task.revision, task.slot))
+            {
+                sick_slots.extend(slot);
+            }
+
             if !task.is_live() {
                 // A task that has failed for good doesn't complete its slot after an overrule: that only accepts a
                 // version that runs.
@@ -459,6 +478,7 @@ impl Counter<'_, '_> {
             }
 
             counts.ready += 1;
+            serving_slots.extend(slot);
             let available_at =
                 task.proven_since().map(|since| since.after(self.rollout.min_ready()));
             if available_at.is_some_and(|available_at| available_at <= self.now) {
@@ -470,6 +490,8 @@ impl Counter<'_, '_> {
         }
 
         counts.done = to_u32(done_slots.len());
+        sick_slots.retain(|slot| !serving_slots.contains(slot) && !done_slots.contains(slot));
+        counts.sick = to_u32(sick_slots.len());
         counts
     }
 }

@@ -65,7 +65,7 @@ pub(super) struct SlotPlanner<'p, 'a> {
     pub(super) counts: ReplacementCounts,
     /// How many serving tasks may still be drained in this round. At least the wanted number minus `max_unavailable`
     /// must remain.
-    spare: u32,
+    pub(super) spare: u32,
     /// The slots that need a new task.
     pub(super) place: Vec<Slot>,
     /// The tasks to drain.

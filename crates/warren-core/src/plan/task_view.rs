@@ -43,6 +43,15 @@ impl TaskView<'_> {
         self.is_routable() && self.is_ready()
     }
 
+    /// Whether the task is unready although it's past its start: it has been ready before, has exited before, or was
+    /// already there when a rollout `started`.
+    pub(super) fn is_sick(&self, started: ClusterTime) -> bool {
+        let is_past_start = |status: &TaskObserved| {
+            status.lapses > 0 || status.restarts > 0 || self.created < started
+        };
+        self.is_routable() && !self.is_ready() && self.status.is_some_and(is_past_start)
+    }
+
     /// The node's description of the task.
     pub(super) fn detail(&self) -> String {
         self.status.map(|status| status.detail.clone()).unwrap_or_default()

@@ -1,6 +1,6 @@
 //! Keeps a rollout at or below its declared position, [`Advance`].
 
-use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Transition};
+use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Transition, rollback};
 use crate::spec::{Advance, Strategy};
 use crate::units::Weight;
 
@@ -46,13 +46,19 @@ pub(super) fn retreat(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
         (0..=rollout.step).zip(rollout.weights()).filter(|(_, weight)| *weight <= ceiling);
     let (step, weight) = allowed.last().unwrap_or_default();
 
-    let have = facts.from.ready;
-    let need = weight.rest().ceil_of(facts.replicas);
-    if have < need && facts.share.is_some_and(|share| share > weight) {
-        let revision = rollout.from.unwrap_or(rollout.to);
-        return Some(Next::default().wait(RolloutWait::StableTasks { revision, have, need }));
+    // Traffic returns as in a rollback: as far as the old revision can carry it, and the rest when it can.
+    let share = facts.share.unwrap_or_default();
+    let weight_min = rollback::weight_min(facts);
+    if share <= weight || weight_min <= weight {
+        return Some(Next::one(Transition::Retreat { step, weight }));
     }
-    Some(Next::one(Transition::Retreat { step, weight }))
+    if weight_min < share {
+        return Some(Next::one(Transition::Shift { weight: weight_min, next: Phase::Scaling }));
+    }
+
+    let revision = rollout.from.unwrap_or(rollout.to);
+    let need = weight.rest().ceil_of(facts.replicas);
+    Some(Next::default().wait(RolloutWait::StableTasks { revision, have: facts.from.ready, need }))
 }
 
 /// Waits at the end of a step if the ceiling is there. The gate's hooks and approvals only follow once it's raised.

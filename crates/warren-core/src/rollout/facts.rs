@@ -20,6 +20,9 @@ pub struct RevisionTasks {
     pub available: u32,
     /// Wanted slots with an available task, or with a task that exited and must not be restarted.
     pub done: u32,
+    /// Wanted slots that have no ready task, and aren't just waiting for one to start. Waiting for them may take
+    /// forever.
+    pub sick: u32,
     /// When the next task will have been ready for `min_ready`.
     pub next: Option<ClusterTime>,
 }

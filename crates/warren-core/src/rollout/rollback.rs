@@ -15,6 +15,10 @@ const CUT: u16 = 200;
 /// The time between two cuts of a gradual rollback.
 const CUT_EVERY: Duration = Duration::from_secs(60);
 
+/// How long a rollback waits for the old revision to recover if all of its slots are sick. This is about the time that a
+/// node needs to restart a task whose health check fails.
+const RECOVERY: Duration = Duration::from_secs(30);
+
 pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     let Some(from) = rollout.from else {
         return TaskGoal::Only { revision: rollout.to, fast: true };
@@ -76,7 +80,7 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 
     let next =
         if rollout.is_beside() { traffic_split(rollout, facts) } else { replace(rollout, facts) };
-    let stall_at = (rollout.phase == Phase::RollingBack).then(|| stall_at(rollout));
+    let stall_at = (rollout.phase == Phase::RollingBack).then(|| stall_at(rollout, facts));
     next.waking(stall_at)
 }
 
@@ -105,7 +109,12 @@ fn stall_for_data(rollout: &Rollout) -> Next {
 }
 
 /// When the rollback counts as stalled, because it takes longer than a task may take to become ready.
-fn stall_at(rollout: &Rollout) -> ClusterTime {
+fn stall_at(rollout: &Rollout, facts: &Facts<'_>) -> ClusterTime {
+    // Nothing is starting that would be worth the wait, and an update, which may be the fix, queues until the stall.
+    if facts.from.sick >= facts.replicas.max(1) {
+        return rollout.since.after(RECOVERY);
+    }
+
     let settings = &rollout.settings;
     rollout
         .progress_at
@@ -113,7 +122,7 @@ fn stall_at(rollout: &Rollout) -> ClusterTime {
 }
 
 fn stalled(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
-    let late = rollout.phase == Phase::RollingBack && stall_at(rollout) <= facts.now;
+    let late = rollout.phase == Phase::RollingBack && stall_at(rollout, facts) <= facts.now;
     late.then(|| Next::one(Transition::Enter(Phase::RollbackStalled)))
 }
 
@@ -145,24 +154,27 @@ fn retire_others(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 
 /// Whether the ready tasks of the stable revision can carry all traffic, or no other revision has a ready task.
 pub(super) fn stable_carries_all(rollout: &Rollout, facts: &Facts<'_>) -> bool {
-    let missing = missing_allowed(rollout, facts.replicas);
+    let missing = missing_allowed(rollout, facts.replicas).max(1);
     let need = facts.replicas.saturating_sub(missing).max(1);
     facts.from.ready >= need || (facts.to.ready == 0 && facts.others.ready == 0)
 }
 
-/// Moves traffic from the failed revision to the stable one. The stable revision gets what its ready tasks can carry,
-/// plus one task's share.
-fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
+/// The weight that the new revision has to keep on any way back. The old one gets what its ready tasks can carry, plus
+/// one task's share, so that one sick task never holds up the return.
+pub(super) fn weight_min(facts: &Facts<'_>) -> Weight {
     let stable_capacity = match facts.from.ready {
         // A service without tasks cannot lose traffic.
         _ if facts.replicas == 0 => Weight::FULL,
         0 => Weight::ZERO,
-        ready if facts.to.ready == 0 => {
-            Weight::carried_by(ready.max(facts.replicas), facts.replicas)
-        }
+        _ if facts.to.ready == 0 => Weight::FULL,
         ready => Weight::carried_by(ready + 1, facts.replicas),
     };
-    let share_min = stable_capacity.rest();
+    stable_capacity.rest()
+}
+
+/// Moves traffic from the failed revision to the stable one.
+fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
+    let share_min = weight_min(facts);
 
     // A rollback only stays gradual while the failed revision has enough ready tasks for its weight.
     let back = rollout.abort.as_ref().map(|abort| abort.back).unwrap_or_default();
@@ -202,9 +214,12 @@ fn waits_for_stable(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     Next::default().wait(wait)
 }
 
-/// Waits until the stable revision fills every slot and all other tasks have exited.
+/// Waits until the stable revision fills every slot and all other tasks have exited. While it serves, its sick tasks
+/// are the service's problem rather than the rollback's.
 fn replace(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    if facts.from.done < facts.replicas {
+    let serves_alone = facts.from.ready > 0 && facts.to.wanted + facts.others.wanted == 0;
+    let excused = if serves_alone { facts.from.sick } else { 0 };
+    if facts.from.done + excused < facts.replicas {
         if facts.from.available > rollout.available && rollout.phase == Phase::RollingBack {
             return Next::one(Transition::Available(facts.from.available));
         }

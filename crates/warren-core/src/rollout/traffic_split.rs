@@ -5,7 +5,7 @@
 use super::analysis::comparison_follows;
 use super::ceiling;
 use super::gate::{self, accept, hold, through_gate};
-use super::{Facts, Next, Phase, Rollout, RolloutWait, Skip, TaskGoal, Transition};
+use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Skip, TaskGoal, Transition};
 use crate::spec::{Quantity, Step, Strategy};
 use crate::time::ClusterTime;
 use crate::units::{Weight, counted};
@@ -21,6 +21,13 @@ pub(super) fn needed(rollout: &Rollout, replicas: u32) -> u32 {
 pub(super) fn needed_for(weight: Weight, scale: Option<Quantity>, replicas: u32) -> u32 {
     let scale = scale.map_or(0, |scale| scale.ceil_of(replicas));
     weight.ceil_of(replicas).max(1).max(scale).min(replicas)
+}
+
+/// How many of the [`needed`] tasks the step waits for. A rollback does without one that's sick.
+fn required(rollout: &Rollout, facts: &Facts<'_>) -> u32 {
+    let need = needed(rollout, facts.replicas);
+    let can_spare_one = rollout.kind == Kind::Rollback && facts.to.sick > 0 && need > 1;
+    if can_spare_one { need - 1 } else { need }
 }
 
 pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
@@ -58,7 +65,7 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
 pub(super) fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
     let waited = match rollout.strategy {
         // The standby phase has already kept them.
-        Strategy::BlueGreen if rollout.kind != super::Kind::Rollback => return None,
+        Strategy::BlueGreen if rollout.kind != Kind::Rollback => return None,
         Strategy::Canary | Strategy::BlueGreen => rollout.settings.scale_down_delay,
         Strategy::Rolling | Strategy::Recreate => return None,
     };
@@ -122,8 +129,8 @@ fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     through_gate(rollout, facts, after_gate(rollout, facts))
 }
 
-/// Starts the tasks that the step needs, then changes the traffic split. Each revision gets only as much traffic as its
-/// ready tasks can carry.
+/// Starts the tasks that the step needs, then changes the traffic split. It doesn't wait for old tasks: they only
+/// lose traffic, and the update may be the fix for those that are sick.
 fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if rollout.skip == Skip::Full
         && gate::frozen(rollout, facts).is_none()
@@ -132,29 +139,16 @@ fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return Next::one(Transition::Step(step));
     }
 
-    let need = needed(rollout, facts.replicas);
-    let mut next = Next::default().waking(facts.to.next);
-    if facts.to.available < need {
-        if facts.to.available > rollout.available {
-            return Next::one(Transition::Available(facts.to.available));
+    let need = required(rollout, facts);
+    let have = facts.to.available;
+    if have < need {
+        if have > rollout.available {
+            return Next::one(Transition::Available(have));
         }
-        let have = facts.to.available;
-        next = next.wait(RolloutWait::NewTasks { revision: rollout.to, have, need });
+        let wait = RolloutWait::NewTasks { revision: rollout.to, have, need };
+        return Next::default().wait(wait).waking(facts.to.next);
     }
 
-    // Wait for enough stable tasks too. Not if none is ready, because they then serve no traffic that could be lost.
-    // Nor in a rolling update, which may replace broken tasks, and leaves the others nearly all of the traffic.
-    let stable_need = rollout.weight.rest().ceil_of(facts.replicas);
-    let is_rolling = rollout.strategy == Strategy::Rolling;
-    if facts.from.ready < stable_need && facts.from.ready > 0 && !is_rolling {
-        let revision = rollout.from.unwrap_or(rollout.to);
-        let have = facts.from.ready;
-        next = next.wait(RolloutWait::StableTasks { revision, have, need: stable_need });
-    }
-
-    if !next.waits.is_empty() {
-        return next;
-    }
     if facts.share == Some(rollout.weight) {
         return Next::one(Transition::Enter(hold_phase(rollout)));
     }
@@ -167,7 +161,7 @@ fn hold_phase(rollout: &Rollout) -> Phase {
 
 /// Why the hold's clock is stopped.
 fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
-    let need = needed(rollout, facts.replicas);
+    let need = required(rollout, facts);
     if !facts.is_settled() {
         return Some("not every DNS server has applied the new traffic weights".to_owned());
     }

@@ -30,7 +30,12 @@ impl World {
         if let Some(rollout) = &now.rollout
             && let Some(ceiling) = rollout.ceiling(now.spec.advance)
         {
-            let fits = now.split.weight_of(rollout.to).is_none_or(|weight| weight <= ceiling);
+            // A retreat may take several entries.
+            let before = was.split.weight_of(rollout.to).unwrap_or_default();
+            let fits = now
+                .split
+                .weight_of(rollout.to)
+                .is_none_or(|weight| weight <= ceiling || weight < before);
             ensure(fits, "I21: no split exceeds `advance`", || rollout.id.to_string())?;
         }
 
