@@ -327,6 +327,12 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         Transition::Retreat { weight, .. } => {
             format!("retreat version={version} weight={}", percent(*weight))
         }
+        Transition::StandIn => {
+            format!("stand-in version={version} weight={}", percent(Weight::ZERO))
+        }
+        Transition::EndStandIn => {
+            format!("shift version={version} weight={}", percent(Weight::FULL))
+        }
         Transition::Unsplit { .. } => "unsplit".to_owned(),
         Transition::FailSlot { slot, why: reason } => format!("fail slot={slot}{}", why(reason)),
         Transition::Pause { reason, .. } => format!("pause{}", why(reason)),

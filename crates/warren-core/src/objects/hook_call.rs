@@ -59,6 +59,7 @@ impl RolloutEvent {
             Self::FreezeOverridden { .. } => "freeze-overridden",
             Self::Unqueued { .. } => "unqueued",
             Self::Shifted { .. } => "shifted",
+            Self::StoodIn => "stood-in",
             Self::SlotFailed { .. } => "slot-failed",
             Self::Paused { .. } => "paused",
             Self::Resumed { .. } => "resumed",

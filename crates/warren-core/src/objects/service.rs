@@ -338,6 +338,18 @@ impl Service {
             .filter(|rollout| rollout.phase.is_accepted() && rollout.has_probation())
     }
 
+    /// The current rollout during a blue-green standby, unless a user has told Warren not to judge it.
+    pub(crate) fn on_standby(&self) -> Option<&Arc<Rollout>> {
+        self.rollout
+            .as_ref()
+            .filter(|rollout| rollout.phase == Phase::Standby && rollout.is_revocable())
+    }
+
+    /// The current rollout, while the judges of the probation watch it: in a probation, and during a standby.
+    pub(crate) fn judged_after_acceptance(&self) -> Option<&Arc<Rollout>> {
+        self.on_probation().or_else(|| self.on_standby())
+    }
+
     /// The current rollout, or else the last one.
     #[must_use]
     pub fn latest_rollout(&self) -> Option<&Arc<Rollout>> {
@@ -364,7 +376,7 @@ impl Service {
     pub fn watched_rollout(&self, now: ClusterTime) -> Option<&Arc<Rollout>> {
         const WATCHED: Duration = Duration::from_secs(15 * 60);
         let latest = self.latest_rollout()?;
-        let is_recent = self.on_probation().is_none()
+        let is_recent = self.judged_after_acceptance().is_none()
             && latest.accepted.is_some_and(|at| now < at.after(WATCHED));
         let is_judged =
             latest.kind == Kind::Update && latest.settings.analysis.mode != Analysis::Off;

@@ -5,7 +5,7 @@ use super::task_view::TaskView;
 use crate::id::Slot;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
-use crate::rollout::{Kind, Migration, Rollout};
+use crate::rollout::{Kind, Migration, Phase, Rollout};
 use crate::smoke::Verdict;
 use crate::time::ClusterTime;
 
@@ -56,6 +56,7 @@ pub(super) fn health(
         task.revision == rollout.to && !has_run(task) && Some(task.id) != spared
     };
 
+    let old_tasks = OldTasks::of(rollout, tasks);
     let mut health = Health::default();
     for task in tasks.iter().filter(is_judged) {
         let deadline = match task_health(planner, rollout, task) {
@@ -69,7 +70,13 @@ pub(super) fn health(
                 continue;
             }
             TaskHealth::Healthy => continue,
-            TaskHealth::Until(deadline) => deadline,
+            TaskHealth::Until(deadline) => match old_tasks {
+                OldTasks::Irrelevant => deadline,
+                OldTasks::Unready => continue,
+                OldTasks::ReadySince(since) => {
+                    deadline.max(since.after(rollout.settings.healthy_deadline))
+                }
+            },
         };
 
         let is_overdue = deadline <= planner.now;
@@ -90,6 +97,29 @@ pub(super) fn health(
         }
     }
     health
+}
+
+/// What the old tasks say about new ones that have lost their readiness beside them. While both are unready, the cause
+/// is probably a dependency, so that time doesn't count towards the healthy deadline. The progress deadline still runs.
+#[derive(Clone, Copy)]
+enum OldTasks {
+    /// There are none, or the new tasks have yet to start.
+    Irrelevant,
+    Unready,
+    ReadySince(ClusterTime),
+}
+
+impl OldTasks {
+    fn of(rollout: &Rollout, tasks: &[TaskView<'_>]) -> Self {
+        let old = || {
+            tasks.iter().filter(|task| Some(task.revision) == rollout.from && task.is_routable())
+        };
+        let have_started = rollout.is_beside() && rollout.phase >= Phase::Shifting;
+        if !have_started || old().next().is_none() {
+            return Self::Irrelevant;
+        }
+        old().filter_map(TaskView::ready_since).min().map_or(Self::Unready, Self::ReadySince)
+    }
 }
 
 /// How a task of the new revision is doing.

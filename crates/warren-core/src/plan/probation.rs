@@ -8,6 +8,7 @@ use crate::recheck::Recheck;
 use crate::report::{ServiceReport, Wait, WaitReason};
 use crate::rollout::probation::{self, ProbationFacts};
 use crate::rollout::{Next, Rollout, Transition};
+use crate::spec::Strategy;
 
 /// How many crashes in a row show that the old revision has a problem of its own.
 const OLD_CRASHES_MIN: u32 = 2;
@@ -74,6 +75,6 @@ pub(super) fn sees_old_crashes(rollout: &Rollout, tasks: &[TaskView<'_>]) -> boo
     };
     !rollout.old_tasks_crash
         && !rollout.phase.is_back()
-        && rollout.has_probation()
+        && (rollout.has_probation() || rollout.strategy == Strategy::BlueGreen)
         && old.any(crashes)
 }

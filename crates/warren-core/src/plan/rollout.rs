@@ -22,6 +22,7 @@ use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
 use crate::time::ClusterTime;
 use crate::traffic;
 use crate::units::Weight;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// Plans a service with a rollout in progress.
@@ -32,7 +33,16 @@ pub(super) fn plan<'a>(
     tasks: &[TaskView<'a>],
 ) -> ServiceReport {
     let wanted = planner.wanted(service);
-    let facts = facts(planner, service, rollout, tasks, &wanted);
+    let mut facts = facts(planner, service, rollout, tasks, &wanted);
+
+    // While only the predecessor serves, the rollout goes on as if its tasks weren't there, and so leaves them running.
+    let all_tasks = tasks;
+    let mut tasks = Cow::Borrowed(tasks);
+    if let Some(predecessor) = serving_predecessor(service, rollout, &tasks, &facts) {
+        tasks.to_mut().retain(|task| task.revision != predecessor);
+        facts = self::facts(planner, service, rollout, &tasks, &wanted);
+    }
+    let tasks = &*tasks;
 
     let mut next = if data::sees_change(planner.state, service, rollout, tasks) {
         // Record changed mounts before handling any failure, because they rule out an automatic rollback.
@@ -78,8 +88,25 @@ pub(super) fn plan<'a>(
     } else {
         propose(planner, service, rollout, next.transitions);
     }
-    planner.stop_drained(tasks, &mut report);
+    planner.stop_drained(all_tasks, &mut report);
     report
+}
+
+/// The revision of an earlier rollout, if it serves because the stable one is down and the new one has no traffic yet.
+fn serving_predecessor(
+    service: &Service,
+    rollout: &Rollout,
+    tasks: &[TaskView<'_>],
+    facts: &Facts<'_>,
+) -> Option<RevisionNumber> {
+    let predecessor = rollout.predecessor?;
+    let has_weight = service.split.weight_of(predecessor)? > Weight::ZERO;
+
+    // Stable tasks that are only starting are worth the wait, which the predecessor's own weight covers.
+    let is_stable_down = facts.from.ready == 0 && (facts.from.sick > 0 || !has_weight);
+    let new_serves = facts.to.ready > 0 && facts.share > Some(Weight::ZERO);
+    let serves = tasks.iter().any(|task| task.revision == predecessor && task.is_serving());
+    (serves && is_stable_down && !new_serves && facts.replicas > 0).then_some(predecessor)
 }
 
 /// Stores what is known about the new revision, so that a new leader continues from there.
@@ -352,8 +379,9 @@ pub(super) fn facts<'a>(
     };
     let is_from = |revision| rollout.from == Some(revision) && revision != rollout.to;
     let is_advancing = !rollout.phase.is_accepted() && !rollout.phase.is_back();
+    let is_judged = is_advancing || rollout.stand_in_since.is_some();
     let health =
-        if is_advancing { health(planner, service, rollout, tasks) } else { Health::default() };
+        if is_judged { health(planner, service, rollout, tasks) } else { Health::default() };
 
     let split = &service.split;
     let settled_at = planner.settled_at(split.epoch, split.since);
@@ -403,6 +431,7 @@ pub(super) fn facts<'a>(
         pending: analysed.and(evidence).and_then(|evidence| evidence.pending.clone()),
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding,
+        standing: service.on_standby().and_then(|rollout| observed.standings.get(&rollout.id)),
         metrics,
         is_quiet: is_quiet
             && service.spec.update.monitor.is_none()

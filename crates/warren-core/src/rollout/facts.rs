@@ -1,6 +1,6 @@
 //! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers, and freezes.
 
-use super::{MetricFacts, Migration, Pending, Trigger};
+use super::{MetricFacts, Migration, Pending, Standing, Trigger};
 use crate::id::Slot;
 use crate::objects::service::Freeze;
 use crate::spec::Advance;
@@ -76,6 +76,8 @@ pub struct Facts<'a> {
     pub is_analysed: bool,
     /// The finding against the new revision, if any. Also absent without requests.
     pub finding: Option<(Trigger, String)>,
+    /// How the new revision is doing since its acceptance, while the old one is on standby.
+    pub standing: Option<&'a Standing>,
     /// The amount of evidence from these requests so far.
     pub evidence: f64,
     /// Why it's too early to accept the new revision.

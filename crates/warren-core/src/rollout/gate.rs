@@ -184,4 +184,23 @@ impl Rollout {
         approval(self, step, rule)?;
         rule.map(|rule| (step, rule))
     }
+
+    /// The first step that must be approved before the new revision gets `weight`, and its weight until then.
+    pub(crate) fn missing_approval(&self, weight: Weight) -> Option<(u32, Weight)> {
+        if let Some((step, _)) = self.approval_wanted() {
+            return Some((step, self.weight));
+        }
+
+        let mut cap = self.weight;
+        for (step, number) in self.steps.iter().zip(1..).skip(self.step as usize + 1) {
+            cap = step.weight.unwrap_or(cap).max(cap);
+            if cap >= weight {
+                return None;
+            }
+            if step.approve.is_some() {
+                return Some((number, cap));
+            }
+        }
+        None
+    }
 }

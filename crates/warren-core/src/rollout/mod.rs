@@ -13,7 +13,7 @@
 //!
 //! If proxies count the requests to a service, `analysis` lets a new revision show its faults before it gets all of
 //! them. `metrics` compares the metrics of a new revision with the thresholds that users set. `probation` can take an
-//! acceptance back.
+//! acceptance back. `stand_in` lets one revision serve while the other can't.
 
 mod analysis;
 mod blue_green;
@@ -33,6 +33,7 @@ mod preview;
 pub(crate) mod probation;
 mod rollback;
 pub(crate) mod rolling;
+mod stand_in;
 mod step;
 mod task_goal;
 mod timeline;

@@ -121,6 +121,9 @@ pub struct Rollout {
     pub from: Option<RevisionNumber>,
     /// The new revision.
     pub to: RevisionNumber,
+    /// The revision of an earlier, unfinished rollout that still had traffic when this one began. It keeps serving for
+    /// as long as neither `from` nor `to` can.
+    pub predecessor: Option<RevisionNumber>,
     /// The update settings at the start of the rollout.
     pub settings: UpdateSettings,
     /// The settings that its update has changed along with the template.
@@ -141,6 +144,8 @@ pub struct Rollout {
     pub weight: Weight,
     /// The highest weight that it has left for a lower declared position, or zero.
     pub retreated_from: Weight,
+    /// Since when the old revision has had the new one's traffic, because that had no ready task.
+    pub stand_in_since: Option<ClusterTime>,
     /// Changes with each transition and each action of a user, so that a stale plan is refused. See
     /// [`Guard`](crate::command::Guard).
     pub seq: u64,
@@ -313,6 +318,14 @@ impl Rollout {
             Strategy::Recreate => false,
         };
         has_shares && self.from.is_some()
+    }
+
+    /// The traffic split in which the new revision has `weight`, and the old one the rest.
+    pub(crate) fn split_at(&self, weight: Weight) -> Vec<(RevisionNumber, Weight)> {
+        match self.from {
+            Some(from) if from != self.to => vec![(from, weight.rest()), (self.to, weight)],
+            Some(_) | None => vec![(self.to, Weight::FULL)],
+        }
     }
 
     /// Ends the first step of a rolling update, if it has one. From now on, every task gets an equal share.

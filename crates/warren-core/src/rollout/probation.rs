@@ -81,11 +81,16 @@ impl Rollout {
             self.timeline.iter().any(|entry| matches!(entry.what, RolloutEvent::Promoted { .. }))
         };
         self.settings.probation.is_some_and(|length| !length.is_zero())
-            && self.kind == Kind::Update
+            && self.is_revocable()
+            && !is_promoted()
+    }
+
+    /// Whether a finding after the acceptance may take that back.
+    pub(crate) fn is_revocable(&self) -> bool {
+        self.kind == Kind::Update
             && self.from != Some(self.to)
             && self.heeds_smoke_test()
             && self.heeds_analysis()
-            && !is_promoted()
     }
 
     /// Whether Warren will no longer return to the old revision on its own.

@@ -4,7 +4,7 @@ use super::analysis::await_old_requests;
 use super::gate::{self, Gate};
 use super::{
     Back, Facts, Kind, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal, Transition,
-    Trigger, blue_green, canary, ceiling, failure, rollback, rolling, traffic_split,
+    Trigger, blue_green, canary, ceiling, failure, rollback, rolling, stand_in, traffic_split,
 };
 use crate::id::RevisionNumber;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
@@ -71,7 +71,13 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     // Failures come first, so that even a paused rollout notices them.
     let mut wake_at = None;
     let mut ignored_failure = None;
-    if !rollout.phase.is_accepted() && rollout.phase != Phase::Queued {
+    if rollout.phase.is_accepted() {
+        if let Some(transition) = stand_in::revoke(rollout, facts) {
+            return Next::one(transition);
+        }
+        let deadline = stand_in::deadline(rollout).filter(|deadline| *deadline > facts.now);
+        wake_at = deadline.or(facts.unready_until);
+    } else if rollout.phase != Phase::Queued {
         let slot_failures = failure::new_failures(rollout, facts);
         if !slot_failures.is_empty() {
             return Next { transitions: slot_failures, ..Next::default() };
@@ -96,6 +102,8 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     }
 
     let next = if let Some(next) = ceiling::retreat(rollout, facts) {
+        next
+    } else if let Some(next) = stand_in::step(rollout, facts) {
         next
     } else if rollout.pauses.is_empty() {
         forward(rollout, facts)

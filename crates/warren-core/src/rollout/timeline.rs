@@ -61,6 +61,8 @@ pub enum RolloutEvent {
         /// The traffic epoch of the new split.
         epoch: u64,
     },
+    /// The old revision got all traffic, because the new one had no ready task.
+    StoodIn,
     /// A slot of the new revision failed.
     SlotFailed {
         /// The slot.
@@ -181,6 +183,9 @@ impl RolloutEvent {
             }
             Self::Shifted { weight: Weight::FULL, .. } => write!(f, "all traffic to {to}"),
             Self::Shifted { weight, .. } => write!(f, "{weight} of the traffic to {to}"),
+            Self::StoodIn => {
+                write!(f, "{to} has no ready task, so {} serves in its place", from.unwrap_or(to))
+            }
             Self::SlotFailed { slot, why } => write!(f, "slot {slot} failed: {why}"),
             Self::Paused { pause, reason } => {
                 // The actor is not printed here, because every entry has it.

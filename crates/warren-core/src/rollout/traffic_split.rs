@@ -37,6 +37,7 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     let both_at_full_size = TaskGoal::Beside { from, to, count: Some(facts.replicas) };
     match rollout.phase {
         Phase::Standby => both_at_full_size,
+        Phase::Finalizing if rollout.stand_in_since.is_some() => both_at_full_size,
         Phase::Finalizing if kept_until(rollout, facts).is_some() => both_at_full_size,
         Phase::Finalizing | Phase::Probation => TaskGoal::Only { revision: to, fast: true },
         Phase::Queued
@@ -96,10 +97,7 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
             None => end_step(rollout, facts),
             Some(why) => Next::default().wait(RolloutWait::Stopped { why }),
         },
-        Phase::Standby => match hold(rollout, facts, rollout.settings.standby, None) {
-            Ok(()) => Next::one(Transition::Enter(Phase::Finalizing)),
-            Err(next) => next,
-        },
+        Phase::Standby => stand_by(rollout, facts),
         Phase::Queued
         | Phase::Preparing
         | Phase::Updating
@@ -107,6 +105,16 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         | Phase::Probation
         | Phase::RollingBack
         | Phase::RollbackStalled => Next::default(),
+    }
+}
+
+/// Keeps the old revision ready for a rollback. Time in which the new one is down doesn't count.
+fn stand_by(rollout: &Rollout, facts: &Facts<'_>) -> Next {
+    let is_down = facts.to.ready == 0 && facts.replicas > 0;
+    let obstacle = is_down.then(|| format!("{} has no ready task", rollout.to));
+    match hold(rollout, facts, rollout.settings.standby, obstacle) {
+        Ok(()) => Next::one(Transition::Enter(Phase::Finalizing)),
+        Err(next) => next,
     }
 }
 

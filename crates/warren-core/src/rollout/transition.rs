@@ -37,6 +37,10 @@ pub enum Transition {
         /// The phase that follows.
         next: Phase,
     },
+    /// Send all traffic to the old revision, because the new one has no ready task. The phase stays.
+    StandIn,
+    /// Give the new revision its traffic back.
+    EndStandIn,
     /// Start or stop the hold's clock.
     Clock {
         /// Whether the clock runs from now on.
@@ -79,7 +83,7 @@ pub enum Transition {
     CallHooks(HookPoint),
     /// Make the new revision the stable one.
     Accept,
-    /// Take the acceptance back, because the new revision has failed its probation.
+    /// Take the acceptance back, because the new revision has failed its probation, or beside the old one on standby.
     Revoke {
         /// The kind of failure.
         trigger: Trigger,

@@ -71,6 +71,13 @@ pub enum RolloutWait {
         /// The required number.
         need: u32,
     },
+    /// The new revision must recover, and the old one has its traffic until then.
+    StandIn {
+        /// The old revision.
+        old: RevisionNumber,
+        /// The new revision.
+        new: RevisionNumber,
+    },
     /// Tasks of an earlier rollout must exit.
     Leftovers {
         /// The number of these tasks.
@@ -200,6 +207,9 @@ impl fmt::Display for RolloutWait {
             Self::StableTasks { revision, have, need } => {
                 write!(f, "{have} of {} of {revision} {} ready", counted(*need, "task"), is(*need))
             }
+            Self::StandIn { old, new } => {
+                write!(f, "{old} serves in place of {new}, until that has been ready long enough")
+            }
             Self::Leftovers { left } => {
                 let tasks = counted(*left, "task");
                 write!(f, "{tasks} of an earlier rollout {} still running", is(*left))
@@ -210,12 +220,8 @@ impl fmt::Display for RolloutWait {
             Self::Baseline { revision, .. } => {
                 write!(f, "the smoke test of {revision}, for comparison")
             }
-            Self::Acks { nodes, .. } if nodes.is_empty() => {
-                f.write_str("DNS servers haven't applied the new traffic weights yet")
-            }
             Self::Acks { nodes, .. } => {
-                let nodes = nodes.join(", ");
-                write!(f, "the DNS servers of {nodes} haven't applied the new traffic weights yet")
+                write!(f, "{} haven't applied the new traffic weights yet", dns_servers(nodes))
             }
             Self::Hold { phase, left } => {
                 write!(f, "{phase} for another {}s", left.as_millis().div_ceil(1000))
@@ -276,6 +282,7 @@ impl RolloutWait {
             | Self::PreStart { .. }
             | Self::NewTasks { .. }
             | Self::StableTasks { .. }
+            | Self::StandIn { .. }
             | Self::Leftovers { .. }
             | Self::Measured { .. }
             | Self::Baseline { .. }
@@ -314,6 +321,7 @@ impl RolloutWait {
             | Self::PreStart { .. }
             | Self::NewTasks { .. }
             | Self::StableTasks { .. }
+            | Self::StandIn { .. }
             | Self::Leftovers { .. }
             | Self::Hold { .. }
             | Self::Stopped { .. }
@@ -340,6 +348,14 @@ pub fn paused(pause: Pause, by: &Actor, reason: &str) -> String {
         | Pause::Migration => format!("paused {pause}"),
     };
     if reason.is_empty() { who } else { format!("{who}: {reason}") }
+}
+
+fn dns_servers(nodes: &[String]) -> String {
+    if nodes.is_empty() {
+        "DNS servers".to_owned()
+    } else {
+        format!("the DNS servers of {}", nodes.join(", "))
+    }
 }
 
 fn verdict(revision: RevisionNumber, why: &Pending) -> String {

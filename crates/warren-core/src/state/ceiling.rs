@@ -50,6 +50,7 @@ impl State {
             rollout.retreated_from = rollout.retreated_from.max(rollout.weight);
             rollout.step = step;
             rollout.weight = weight;
+            rollout.stand_in_since = None;
             rollout.tallies = None;
             // It has passed this step before.
             rollout.skip = Skip::Step;

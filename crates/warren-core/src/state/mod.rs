@@ -48,6 +48,7 @@ mod secret;
 mod service_edit;
 mod services;
 mod sources;
+mod stand_in;
 mod stored;
 mod stranded;
 mod tasks;

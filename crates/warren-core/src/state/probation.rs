@@ -51,7 +51,8 @@ impl State {
         reason: &str,
     ) -> Result<(), Rejection> {
         let rollout = self.revoke_acceptance(now, id)?;
-        let reason = format!("on probation, {reason}");
+        let when = if rollout.has_probation() { "on probation" } else { "after its acceptance" };
+        let reason = format!("{when}, {reason}");
         if !self.reopen_release(id, &rollout) {
             self.hold_service(id, &reason);
         }
@@ -83,15 +84,16 @@ impl State {
                 .any(|sibling| sibling.latest_rollout().is_some_and(has_changed))
     }
 
-    /// Makes the old revision of a rollout on probation the stable one again. Returns the rollout as it is then.
+    /// Makes the old revision of an accepted rollout the stable one again. Returns the rollout as it is then.
     pub(super) fn revoke_acceptance(
         &mut self,
         now: Now,
         id: ServiceId,
     ) -> Result<Arc<Rollout>, Rejection> {
-        let stale = || Rejection::Stale(format!("{id} isn't on probation"));
+        let stale = || Rejection::Stale(format!("the acceptance of {id} is final"));
         let service = self.service_mut(id)?;
-        let rollout = service.on_probation().cloned().ok_or_else(stale)?;
+        let rollout = service.judged_after_acceptance().or_else(|| service.accepted_but_down());
+        let rollout = rollout.cloned().ok_or_else(stale)?;
 
         service.stable = rollout.from;
         service.accepted.pop();

@@ -35,6 +35,15 @@ impl State {
             )));
         }
 
+        let old_revision = service.accepted_but_down().and_then(|rollout| rollout.from);
+        if old_revision.is_some()
+            && back == Back::Immediate
+            && to.is_none_or(|to| Some(to) == old_revision)
+        {
+            self.revoke_if_stood_in(now, id);
+        }
+
+        let service = self.service_mut(id)?;
         let queued_by = service.queued.as_ref().map(|queued| queued.by.clone());
         let rollout = service.rollout.clone().filter(|rollout| !rollout.phase.is_accepted());
         if back == Back::Gradual {

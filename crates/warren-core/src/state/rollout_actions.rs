@@ -246,7 +246,7 @@ impl State {
             return Err(not_now(rollout, &why));
         }
 
-        if let Some((step, cap)) = missing_approval(rollout, weight) {
+        if let Some((step, cap)) = rollout.missing_approval(weight) {
             let why = format!(
                 "step {step} must be approved before the new version gets more than {cap}: `warren rollout approve`"
             );
@@ -343,6 +343,12 @@ impl State {
 }
 
 fn check_promotable(rollout: &Rollout) -> Result<(), Rejection> {
+    if rollout.stand_in_since.is_some() {
+        let why = "the old version is serving in place of the new one: wait until that has recovered, release a fix, or \
+                   roll back with `warren service rollback`";
+        return Err(not_now(rollout, why));
+    }
+
     match rollout.phase {
         Phase::Queued | Phase::Preparing => Err(not_now(
             rollout,
@@ -365,25 +371,6 @@ fn check_promotable(rollout: &Rollout) -> Result<(), Rejection> {
         | Phase::Standby
         | Phase::Probation => Ok(()),
     }
-}
-
-/// The first step that must be approved before the new revision gets `weight`, and its weight until then.
-fn missing_approval(rollout: &Rollout, weight: Weight) -> Option<(u32, Weight)> {
-    if let Some((step, _)) = rollout.approval_wanted() {
-        return Some((step, rollout.weight));
-    }
-
-    let mut cap = rollout.weight;
-    for (step, number) in rollout.steps.iter().zip(1..).skip(rollout.step as usize + 1) {
-        cap = step.weight.unwrap_or(cap).max(cap);
-        if cap >= weight {
-            return None;
-        }
-        if step.approve.is_some() {
-            return Some((number, cap));
-        }
-    }
-    None
 }
 
 /// Refuses the approval of a step other than the waiting one. If no step is waiting, the approval itself is refused

@@ -25,6 +25,9 @@ impl State {
     pub(super) fn begin_rollout(&mut self, now: Now, id: ServiceId, mut begin: Begin) -> RolloutId {
         let rollout_id = begin.reserved.unwrap_or_else(|| RolloutId(self.next_id()));
 
+        self.revoke_if_stood_in(now, id);
+        let predecessor = self.predecessor(id, begin.to);
+
         let data = self.data_risk(id, begin.kind, begin.to).unwrap_or_default();
         // Don't split traffic or compare once the data has changed, because the old revision can't run on it.
         let is_fix = data.mounts == Mounts::Changed;
@@ -68,6 +71,7 @@ impl State {
             if begin.kind == Kind::Rollback { None } else { begin.freeze_override.clone() };
         let by = begin.by.clone();
         let rollout = Rollout {
+            predecessor,
             steps,
             phase,
             awaits_pre_start,
@@ -206,6 +210,8 @@ impl State {
             Transition::Step(step) => self.begin_step(now, id, rollout, step)?,
             Transition::Shift { weight, next } => self.shift(now, id, rollout, weight, next)?,
             Transition::Retreat { step, weight } => self.retreat(now, id, rollout, step, weight)?,
+            Transition::StandIn => self.stand_in(now, id, rollout)?,
+            Transition::EndStandIn => self.end_stand_in(now, id, rollout)?,
             Transition::Unsplit { next } => {
                 self.set_split(now, id, Vec::new())?;
                 self.edit_rollout(id, Rollout::end_trial);
@@ -365,11 +371,7 @@ impl State {
             ));
         }
 
-        let weights = match rollout.from {
-            Some(from) if from != rollout.to => vec![(from, weight.rest()), (rollout.to, weight)],
-            Some(_) | None => vec![(rollout.to, Weight::FULL)],
-        };
-        let epoch = self.set_split(now, id, weights)?;
+        let epoch = self.set_split(now, id, rollout.split_at(weight))?;
 
         // Leave the initial split out of the timeline: the old revision already has all traffic.
         let is_visible =
@@ -480,6 +482,7 @@ impl State {
         self.edit_rollout(id, |rollout| {
             rollout.abort = Some(abort);
             rollout.pauses.clear();
+            rollout.stand_in_since = None;
             rollout.available = 0;
             rollout.skip = Skip::None;
 

@@ -103,8 +103,14 @@ impl State {
             return self.update_settings(now, id, update);
         }
 
+        let old_revision = service.accepted_but_down().and_then(|rollout| rollout.from);
+        let old_revision = old_revision.and_then(|number| service.revisions.get(&number));
+        if old_revision.is_some_and(|old| old.template == update.spec.template) {
+            self.revoke_if_stood_in(now, id);
+        }
+
         // Only a rollout that is still replacing an earlier revision can be in the way.
-        if let Some(rollout) = service.rollout.clone()
+        if let Some(rollout) = self.service_mut(id)?.rollout.clone()
             && rollout.from.is_some()
             && !rollout.phase.is_accepted()
         {

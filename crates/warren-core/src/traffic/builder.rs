@@ -57,7 +57,6 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
             has_leaving_task |= task.is_live() && !task.is_wanted();
         }
     }
-    keep_last_resort(&service.split.weights, observed, &mut endpoints);
 
     let active_rollout = service.active_rollout();
     // A first deployment replaces nothing, so it has no incoming revision.
@@ -70,9 +69,10 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
     let named_ports = service.spec.template.ports.iter().filter(|port| port.name.is_some());
     let pool = state.cluster().map(|cluster| cluster.pool);
 
-    ServiceTraffic {
+    let mut traffic = ServiceTraffic {
         split_epoch: service.split.epoch,
         weights: service.split.weights.clone(),
+        stand_ins: service.stand_ins(),
         stable: service.stable,
         incoming,
         outgoing: active_rollout.and_then(|rollout| outgoing(rollout, &endpoints)),
@@ -89,7 +89,9 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         app: service.app.clone(),
         scope: Scope::of(state, service),
         endpoints,
-    }
+    };
+    keep_last_resort(&mut traffic, observed);
+    traffic
 }
 
 /// The rules of the current rollout. They apply as long as it moves towards the new revision, so a rollback moves

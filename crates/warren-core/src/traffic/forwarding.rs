@@ -1,6 +1,7 @@
 //! Chooses the tasks that the kernel forwards a virtual address to (ADR-027).
 
-use super::traffic_view::{Endpoint, ServiceTraffic};
+use super::traffic_view::{Endpoint, ServiceTraffic, has_weight};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 /// Scales a revision's weight (at most 1,000) so that it can be divided among its tasks without a noticeable remainder.
@@ -27,8 +28,15 @@ pub fn forwarded(
     endpoints: &[&Endpoint],
     is_ready: impl Fn(&Endpoint) -> bool,
 ) -> Vec<Forwarded> {
+    let ready: BTreeSet<_> = endpoints
+        .iter()
+        .filter(|endpoint| is_ready(endpoint))
+        .map(|endpoint| endpoint.revision)
+        .collect();
+    let weights = service.usable_weights(|endpoint| ready.contains(&endpoint.revision));
+
     let candidates =
-        || endpoints.iter().copied().filter(|endpoint| service.has_weight(endpoint.revision));
+        || endpoints.iter().copied().filter(|endpoint| has_weight(&weights, endpoint.revision));
     let mut targets: Vec<_> = candidates().filter(|endpoint| is_ready(endpoint)).collect();
     if targets.is_empty() {
         targets =
@@ -40,7 +48,7 @@ pub fn forwarded(
 
     // Each revision's weight is divided evenly among its tasks.
     let mut task_weights = Vec::new();
-    for (revision, weight) in &service.weights {
+    for (revision, weight) in weights.iter() {
         let task_count = targets.iter().filter(|endpoint| endpoint.revision == *revision).count();
         let task_count = u32::try_from(task_count).unwrap_or(SCALE).max(1);
         task_weights.push((*revision, u32::from(weight.per_mille()) * SCALE / task_count));

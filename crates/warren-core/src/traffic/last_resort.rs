@@ -3,25 +3,22 @@
 //! A task normally loses its traffic at the first failed health probe, which is cheap while others can take over. If
 //! none can, one slow `pg_isready` would be an outage, so the task keeps its traffic until its check has really failed.
 
-use super::traffic_view::{Endpoint, TrafficView, has_weight};
+use super::traffic_view::{Endpoint, ServiceTraffic, TrafficView};
 use crate::assignment::Assignments;
 use crate::converge::TaskStatus;
-use crate::id::{RevisionNumber, TaskId};
+use crate::id::TaskId;
 use crate::observed::Observed;
-use crate::units::Weight;
 use std::collections::BTreeMap;
 
 /// Marks the suspected endpoints as ready if no other would get the traffic.
-pub(super) fn keep_last_resort(
-    weights: &[(RevisionNumber, Weight)],
-    observed: &Observed,
-    endpoints: &mut [Endpoint],
-) {
-    if !endpoints.iter().any(|endpoint| endpoint.ready && has_weight(weights, endpoint.revision)) {
-        for endpoint in endpoints {
-            endpoint.ready |=
-                observed.tasks.get(&endpoint.task).is_some_and(|task| task.is_suspect);
-        }
+pub(super) fn keep_last_resort(service: &mut ServiceTraffic, observed: &Observed) {
+    let mut ready = service.endpoints.iter().filter(|endpoint| endpoint.ready);
+    if ready.any(|endpoint| service.relieves_suspects(endpoint.revision)) {
+        return;
+    }
+
+    for endpoint in &mut service.endpoints {
+        endpoint.ready |= observed.tasks.get(&endpoint.task).is_some_and(|task| task.is_suspect);
     }
 }
 
@@ -42,7 +39,7 @@ pub fn local_readiness(
                 .endpoints
                 .iter()
                 .filter(is_ready)
-                .any(|endpoint| service.has_weight(endpoint.revision))
+                .any(|endpoint| service.relieves_suspects(endpoint.revision))
         })
     };
 
@@ -54,8 +51,9 @@ pub fn local_readiness(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::NodeId;
+    use crate::id::{NodeId, RevisionNumber};
     use crate::observed::TaskObserved;
+    use crate::units::Weight;
 
     #[test]
     fn a_suspected_task_only_keeps_traffic_that_no_other_can_take() {
@@ -70,17 +68,21 @@ mod tests {
             address: number.into(),
             ready,
         };
-        let kept = |weights: &[_], other_is_ready| {
-            let mut endpoints = [endpoint(1, false), endpoint(2, other_is_ready)];
-            keep_last_resort(weights, &observed, &mut endpoints);
-            endpoints.map(|one| one.ready)
+        let kept = |service: &ServiceTraffic, other_is_ready| {
+            let endpoints = vec![endpoint(1, false), endpoint(2, other_is_ready)];
+            let mut service = ServiceTraffic { endpoints, ..service.clone() };
+            keep_last_resort(&mut service, &observed);
+            service.endpoints[0].ready
         };
-        assert_eq!(kept(&[], false), [true, false]);
-        assert_eq!(kept(&[], true), [false, true]);
-        assert_eq!(
-            kept(&[(RevisionNumber(1), Weight::FULL)], true),
-            [true, true],
-            "v2 is on standby"
-        );
+        let mut service = ServiceTraffic::default();
+        assert!(kept(&service, false));
+        assert!(!kept(&service, true));
+
+        service.weights = vec![(RevisionNumber(1), Weight::FULL)];
+        assert!(kept(&service, true), "v2 may not serve");
+        service.stand_ins = vec![RevisionNumber(2)];
+        assert!(kept(&service, true), "v2 has never had visitors");
+        service.outgoing = Some(RevisionNumber(2));
+        assert!(!kept(&service, true), "v2 is on standby");
     }
 }

@@ -12,6 +12,7 @@ use crate::units::Weight;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -53,6 +54,7 @@ impl TrafficView {
             let ServiceTraffic {
                 split_epoch,
                 weights,
+                stand_ins,
                 stable,
                 incoming,
                 outgoing,
@@ -73,7 +75,7 @@ impl TrafficView {
             let of_service = (split_epoch, weights, stable, incoming, outgoing, ttl, ports);
             let of_service = (of_service, published, drain, routes, virtual_address, split);
             let of_service = (of_service, incoming_was_public, address_mode, is_set_here, scope);
-            hash_json(&mut hash, &(name, app, of_service, endpoints.len()));
+            hash_json(&mut hash, &(name, app, stand_ins, of_service, endpoints.len()));
 
             // There are many endpoints, so they're hashed as raw numbers rather than as JSON.
             for Endpoint { task, revision, node, address, ready } in endpoints {
@@ -124,6 +126,8 @@ pub struct ServiceTraffic {
     pub split_epoch: u64,
     /// The weight of each revision, adding up to 1000. Empty if every ready endpoint has an equal share.
     pub weights: Vec<(RevisionNumber, Weight)>,
+    /// The revisions that may serve while none with a weight has a ready task, best first.
+    pub stand_ins: Vec<RevisionNumber>,
     /// The revision that `stable.NAME` resolves to.
     pub stable: Option<RevisionNumber>,
     /// The new revision during a rollout, for `canary.NAME` and `preview.NAME`. Absent otherwise.
@@ -221,6 +225,34 @@ impl ServiceTraffic {
     #[must_use]
     pub fn has_weight(&self, revision: RevisionNumber) -> bool {
         has_weight(&self.weights, revision)
+    }
+
+    /// The weights that apply on a node that can only use the tasks for which `is_usable` is true. They're those of the
+    /// split, unless that would leave visitors without a task although a stand-in has one.
+    #[must_use]
+    pub fn usable_weights(
+        &self,
+        is_usable: impl Fn(&Endpoint) -> bool,
+    ) -> Cow<'_, [(RevisionNumber, Weight)]> {
+        let usable = || self.endpoints.iter().filter(|endpoint| is_usable(endpoint));
+        if self.stand_ins.is_empty() || usable().any(|endpoint| self.has_weight(endpoint.revision))
+        {
+            return Cow::Borrowed(&self.weights);
+        }
+
+        let has_task =
+            |revision: &&RevisionNumber| usable().any(|endpoint| endpoint.revision == **revision);
+        match self.stand_ins.iter().find(has_task) {
+            Some(stand_in) => Cow::Owned(vec![(*stand_in, Weight::FULL)]),
+            None => Cow::Borrowed(&self.weights),
+        }
+    }
+
+    /// Whether ready tasks of `revision` should get the traffic of a task that's only suspected. A stand-in that has
+    /// never had visitors doesn't, because one slow probe is too little reason to show it.
+    pub(super) fn relieves_suspects(&self, revision: RevisionNumber) -> bool {
+        self.has_weight(revision)
+            || (self.stand_ins.contains(&revision) && self.is_public(revision))
     }
 
     /// Whether ordinary clients get `revision` now, or may still have pages from it.

@@ -281,6 +281,7 @@ pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
             | RolloutEvent::Retried { .. }
             | RolloutEvent::FreezeOverridden { .. }
             | RolloutEvent::Unqueued { .. }
+            | RolloutEvent::StoodIn
             | RolloutEvent::SettingsKept { .. }
             | RolloutEvent::Analysed { .. }
             | RolloutEvent::Alerted { .. } => {}

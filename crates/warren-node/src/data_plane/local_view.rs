@@ -96,6 +96,7 @@ fn adapt(
         }
         if let Some(weights) = split {
             service.weights.clone_from(weights);
+            service.stand_ins.clear();
             service.split = None;
             service.ttl = TTL_LIVE;
             service.is_set_here = true;

@@ -171,6 +171,7 @@ fn trigger_and_reason(what: &RolloutEvent) -> (Option<String>, Option<&str>) {
         | RolloutEvent::Approved { .. }
         | RolloutEvent::HooksCalled { .. }
         | RolloutEvent::SettingsKept { .. }
+        | RolloutEvent::StoodIn
         | RolloutEvent::Accepted => (None, None),
     }
 }

@@ -51,7 +51,7 @@ impl Cluster {
         self.world.state.services().any(|service| {
             service.needs_counts()
                 || service.measured_rollout().is_some()
-                || service.on_probation().is_some()
+                || service.rollout.as_ref().is_some_and(|rollout| rollout.phase.is_accepted())
         })
     }
 

@@ -143,7 +143,7 @@ impl Judges {
         let mut previous = std::mem::take(&mut self.probations);
         let mut standings = OrdMap::new();
         for service in view.state.services() {
-            let Some(rollout) = service.on_probation() else { continue };
+            let Some(rollout) = service.judged_after_acceptance() else { continue };
             let earlier = || {
                 self.analyses
                     .get(&rollout.id)
@@ -164,7 +164,9 @@ impl Judges {
         let mut alerts = OrdMap::new();
         for service in view.state.services() {
             let watched = service.watched_rollout(view.now);
-            let Some(release) = watched.or_else(|| service.on_probation()) else { continue };
+            let Some(release) = watched.or_else(|| service.judged_after_acceptance()) else {
+                continue;
+            };
             let mut monitor = previous.remove(&release.id).unwrap_or_default();
             monitor.excuse(view, service, release);
 

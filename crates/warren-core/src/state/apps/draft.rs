@@ -197,7 +197,9 @@ fn unfinished_step<'a>(release: &'a Release, service: &ServiceName) -> Option<&'
 
 /// The spec of a service, without the rollout that's in progress.
 fn stable_spec(service: &Service) -> ServiceSpec {
-    let stable = service.stable.and_then(|stable| service.revisions.get(&stable));
+    // A release takes back the acceptance of a revision that's down, so that's not the one to return to.
+    let stable = service.accepted_but_down().map_or(service.stable, |rollout| rollout.from);
+    let stable = stable.and_then(|stable| service.revisions.get(&stable));
     let mut spec = service.spec.clone();
     if let Some(stable) = stable {
         spec.template = stable.template.clone();

@@ -49,7 +49,8 @@ impl Names {
             Pool::even(by_revision.values().flatten().copied().collect())
         } else {
             let with_targets = |(revision, weight)| (weight, by_revision[&revision].as_slice());
-            Pool::weighted(traffic.weights.iter().copied().map(with_targets))
+            let weights = traffic.usable_weights(|endpoint| is_ready(&endpoint));
+            Pool::weighted(weights.iter().copied().map(with_targets))
         };
         let revisions = by_revision
             .into_iter()

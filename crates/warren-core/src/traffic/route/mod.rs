@@ -372,7 +372,10 @@ impl Origin<'_> {
 
         let mut groups = Vec::new();
         if !self.service.weights.is_empty() {
-            for (revision, weight) in &self.service.weights {
+            let weights = self
+                .service
+                .usable_weights(|endpoint| by_revision.contains_key(&endpoint.revision));
+            for (revision, weight) in weights.iter() {
                 groups.push(WeightedGroup {
                     weight: weight.per_mille().into(),
                     is_new: is_new(*revision),

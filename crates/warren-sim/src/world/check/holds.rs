@@ -49,7 +49,7 @@ impl World {
             let settled_at = traffic::settled_at(&self.state, &self.leader.observed, epoch, since);
             let is_settled = service.split.weights.is_empty() || settled_at <= now;
 
-            let eligible = rollout.phase == Phase::Standby
+            let eligible = (rollout.phase == Phase::Standby && rollout.pauses.is_empty())
                 || (rollout.pauses.is_empty()
                     && is_settled
                     && ready >= ready_needed(service, rollout));
@@ -176,6 +176,8 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         Transition::Enter(phase) => matches!(phase, Phase::Gating | Phase::Finalizing),
         Transition::Shift { .. }
         | Transition::Retreat { .. }
+        | Transition::StandIn
+        | Transition::EndStandIn
         | Transition::Clock { .. }
         | Transition::Available(_)
         | Transition::FailSlot { .. }

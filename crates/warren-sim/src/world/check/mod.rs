@@ -121,14 +121,15 @@ fn service_of(command: &Command) -> Option<ServiceId> {
 }
 
 /// I10: the stable revision changes only when a rollout, or a complete service without a rollout, is accepted, or
-/// when it returns to its predecessor during a probation.
+/// when it returns to its predecessor before that rollout has ended.
 fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
     let accepts = matches!(
         command,
         Command::MoveRollout { to: Transition::Accept, .. } | Command::AcceptRevision { .. }
     );
     let about = || format!("{:?} became {:?}", was.stable, now.stable);
-    let is_revoked = was.on_probation().is_some_and(|rollout| rollout.from == now.stable);
+    let accepted = was.rollout.as_ref().filter(|rollout| rollout.phase.is_accepted());
+    let is_revoked = accepted.is_some_and(|rollout| rollout.from == now.stable);
     ensure(
         was.stable == now.stable || accepts || is_revoked,
         "I10: stable changes only by an accept",

@@ -7,8 +7,7 @@ use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::time::millis;
 use warren_core::traffic::dns::Index;
 use warren_core::traffic::route::Routes;
-use warren_core::traffic::{ServiceTraffic, TrafficView};
-use warren_core::units::Weight;
+use warren_core::traffic::{ServiceTraffic, TrafficView, has_weight};
 
 /// A traffic view, and what DNS servers answer from it.
 #[derive(Debug, Default)]
@@ -38,11 +37,9 @@ impl Answers {
     pub(crate) fn new(view: TrafficView) -> Self {
         let mut tasks = BTreeMap::new();
         for service in view.services.values() {
+            let weights = service.usable_weights(|endpoint| endpoint.ready);
             for endpoint in service.endpoints.iter().filter(|endpoint| endpoint.ready) {
-                let is_unsplit = service.weights.is_empty();
-                let share =
-                    service.weights.iter().find(|(revision, _)| *revision == endpoint.revision);
-                if is_unsplit || share.is_some_and(|(_, weight)| *weight > Weight::ZERO) {
+                if has_weight(&weights, endpoint.revision) {
                     tasks.insert(endpoint.task, endpoint.revision);
                 }
             }

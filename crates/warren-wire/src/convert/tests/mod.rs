@@ -199,6 +199,7 @@ fn view() -> impl Strategy<Value = TrafficView> {
                     .unwrap(),
                 split: split.map(Arc::new),
                 is_set_here: live,
+                stand_ins: vec![RevisionNumber(1)],
                 incoming_was_public: !live,
             })
         },

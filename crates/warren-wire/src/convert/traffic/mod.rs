@@ -285,6 +285,7 @@ fn parse(
     Ok(ServiceTraffic {
         split_epoch: service.split_epoch,
         weights: weights.collect::<Result<_, _>>()?,
+        stand_ins: service.stand_ins.into_iter().map(RevisionNumber).collect(),
         stable: revision(service.stable),
         incoming: revision(service.incoming),
         outgoing: revision(service.outgoing),
@@ -350,6 +351,7 @@ fn render_without_endpoints(name: &str, service: &ServiceTraffic) -> internal::S
         name: name.to_owned(),
         split_epoch: service.split_epoch,
         weights: render_weights(&service.weights),
+        stand_ins: service.stand_ins.iter().map(|number| number.0).collect(),
         stable: service.stable.map_or(0, |number| number.0),
         incoming: service.incoming.map_or(0, |number| number.0),
         outgoing: service.outgoing.map_or(0, |number| number.0),

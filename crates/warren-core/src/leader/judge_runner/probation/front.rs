@@ -112,7 +112,8 @@ impl Front {
             return Standing::Failed(Trigger::ErrorRate, why);
         }
 
-        let evidence = front.on_probation().and_then(|rollout| rollout.evidence.as_ref());
+        let evidence =
+            front.judged_after_acceptance().and_then(|rollout| rollout.evidence.as_ref());
         let during_rollout =
             evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
         let mut before =
