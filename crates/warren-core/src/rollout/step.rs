@@ -173,6 +173,10 @@ fn respond(
         _ if rollout.data.forbids_rollback() => {
             Some(Transition::Pause { pause: Pause::ChangedData, reason })
         }
+        // A version that somebody has rolled back only returns when somebody asks for it.
+        FailureAction::Rollback if has_gone_back(rollout, facts) => {
+            Some(Transition::Pause { pause: Pause::FailureAction, reason })
+        }
         FailureAction::Rollback => {
             let back =
                 if is_gradual && rollout.is_beside() { Back::Gradual } else { Back::Immediate };
@@ -180,6 +184,20 @@ fn respond(
         }
         FailureAction::Pause => Some(Transition::Pause { pause: Pause::FailureAction, reason }),
     }
+}
+
+/// Whether this is a rollback that has begun to take the place of the version that it leaves. Until then, giving it up
+/// brings nothing back, and if its tasks can't even start, that's the only way to serve at all.
+fn has_gone_back(rollout: &Rollout, facts: &Facts<'_>) -> bool {
+    if rollout.kind != Kind::Rollback {
+        return false;
+    }
+    if rollout.is_beside() {
+        return facts.share == Some(Weight::FULL);
+    }
+
+    let has_served = rollout.phase > Phase::Updating || rollout.available > 0 || facts.to.ready > 0;
+    has_served && facts.from.wanted < facts.replicas
 }
 
 /// A paused rollout stays as it is. The pause has stopped its hold's clock.
