@@ -70,6 +70,9 @@ pub enum StopReason {
     /// Its volume is about to switch to another copy.
     #[strum(serialize = "its volume is being moved or replaced")]
     VolumeSwitch,
+    /// It had no traffic, and a task with traffic needs its room.
+    #[strum(serialize = "a task with traffic needs its room")]
+    GaveWay,
     /// Somebody stopped its run.
     #[strum(serialize = "stopped on request")]
     Requested,

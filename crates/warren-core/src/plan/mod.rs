@@ -8,6 +8,7 @@ mod baseline;
 mod data;
 mod drain;
 mod health;
+mod idle;
 mod probation;
 mod release;
 mod replace;
@@ -76,6 +77,7 @@ pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
         let tasks = by_service.get(&service.id).map_or(&[][..], Vec::as_slice);
         service::plan(&mut planner, service, tasks);
     }
+    start::place_idle(&mut planner);
     for app in state.apps() {
         release::plan(&mut planner, app);
     }
@@ -149,6 +151,9 @@ struct Planner<'a> {
     settled: RefCell<BTreeMap<(u64, ClusterTime), ClusterTime>>,
     /// The draining tasks that no client uses any longer. This depends on every node, so it is computed once.
     drained: OnceCell<BTreeSet<TaskId>>,
+    idle_tasks: Option<idle::IdleTasks<'a>>,
+    /// The slots for idle tasks, which are placed after those of all services that have traffic.
+    idle_slots: Vec<start::IdleSlots<'a>>,
     plan: Plan,
 }
 
@@ -163,6 +168,8 @@ impl<'a> Planner<'a> {
             nodes: None,
             settled: RefCell::default(),
             drained: OnceCell::new(),
+            idle_tasks: None,
+            idle_slots: Vec::new(),
             plan: Plan::default(),
         }
     }

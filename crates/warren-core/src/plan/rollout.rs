@@ -246,8 +246,11 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let room = self.room();
         let goal = Goal { fresh: self.fresh_tasks(count), ..self.goal(from, room) };
         let first_command = self.planner.plan.commands.len();
+        let first_idle = self.planner.idle_slots.len();
         let report = self.reconcile_slots(goal, &old_tasks, None, report);
-        let room = room.saturating_sub(placed(&self.planner.plan.commands[first_command..]));
+        let deferred = self.planner.idle_slots[first_idle..].iter().map(|idle| idle.slots.len());
+        let started = placed(&self.planner.plan.commands[first_command..]) + to_u32(deferred.sum());
+        let room = room.saturating_sub(started);
 
         let Some(count) = count else { return self.trim(from, report) };
         let is_leftover = |task: &&TaskView<'_>| task.revision != from && task.revision != to;

@@ -1,5 +1,6 @@
 //! Plans one service, depending on what happens to it: a rollout, its deletion, or neither.
 
+use super::idle::Activity;
 use super::slots::{Goal, SlotPlanner, count};
 use super::task_view::TaskView;
 use super::{Planner, rollout, transitions};
@@ -87,7 +88,8 @@ fn complete_report(
     }
 
     report.running = count(tasks, |task| task.is_live() && task.phase == TaskPhase::Running);
-    report.ready = count(tasks, |task| task.is_serving());
+    let activity = Activity::of(service, tasks);
+    report.ready = count(tasks, |task| task.is_serving() && activity.has_traffic(task.revision));
 
     let recovery = last_recovery(service, tasks).filter(|recovery| recovery.at > planner.now);
     let is_recovering = recovery.is_some();
@@ -287,7 +289,10 @@ fn status(
     let is_updating = service.active_rollout().is_some_and(|rollout| rollout.from.is_some());
 
     let done_count = report.completed + report.failed;
-    let proven_count = count(tasks, |task| task.is_routable() && task.proven_since().is_some());
+    let activity = Activity::of(service, tasks);
+    let proven_count = count(tasks, |task| {
+        task.is_routable() && task.proven_since().is_some() && activity.has_traffic(task.revision)
+    });
     let lacks_tasks = proven_count + done_count < report.desired;
     let has_no_node = report.desired == 0 && service.spec.mode == Mode::Global;
 

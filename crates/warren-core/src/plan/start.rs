@@ -1,8 +1,9 @@
 //! Starts tasks in empty slots: after their backoff, within the surge limit, and on nodes that fit.
 
-use super::PLACEMENTS_PER_COMMAND;
-use super::slots::{SlotPlanner, to_u32};
+use super::idle::Activity;
+use super::slots::{Goal, SlotPlanner, to_u32};
 use super::task_view::TaskView;
+use super::{PLACEMENTS_PER_COMMAND, Planner};
 use crate::command::{Command, Placing};
 use crate::id::{NodeId, Slot};
 use crate::objects::service::{Revision, Service};
@@ -24,6 +25,27 @@ struct Choice {
 struct VolumeHome<'a> {
     name: &'a VolumeName,
     node: NodeId,
+}
+
+/// Slots that need a task of a revision without traffic.
+pub(super) struct IdleSlots<'a> {
+    service: &'a Service,
+    goal: Goal<'a>,
+    tasks: Vec<TaskView<'a>>,
+    pub(super) slots: Vec<Slot>,
+}
+
+/// Places the idle tasks of all services in the room that's left.
+pub(super) fn place_idle(planner: &mut Planner<'_>) {
+    for IdleSlots { service, goal, tasks, slots } in std::mem::take(&mut planner.idle_slots) {
+        let report = planner.plan.report.services.remove(&service.id).unwrap_or_default();
+        let mut slot_planner = SlotPlanner::new(planner, service, goal, &tasks, report);
+        slot_planner.place = slots;
+        slot_planner.place_now();
+
+        let report = slot_planner.report;
+        planner.plan.report.services.insert(service.id, report);
+    }
 }
 
 impl SlotPlanner<'_, '_> {
@@ -100,6 +122,19 @@ impl SlotPlanner<'_, '_> {
         if self.place.is_empty() {
             return;
         }
+        if self.activity().is_needed(self.goal.revision) {
+            return self.place_now();
+        }
+
+        self.planner.idle_slots.push(IdleSlots {
+            service: self.service,
+            goal: self.goal,
+            tasks: self.tasks.to_vec(),
+            slots: std::mem::take(&mut self.place),
+        });
+    }
+
+    fn place_now(&mut self) {
         let placements = self.choose_nodes();
         for batch in placements.chunks(PLACEMENTS_PER_COMMAND) {
             self.planner.plan.commands.push(Command::PlaceTasks {
@@ -130,7 +165,7 @@ impl SlotPlanner<'_, '_> {
             Mode::Replicated { .. } | Mode::Job => {
                 self.place_replicated(&group, slots, &mut presence)
             }
-            Mode::Global => self.place_global(&group, slots, &presence),
+            Mode::Global => self.place_global(&group, slots, &mut presence),
         };
         if self.makes_shared_volume(group.template) {
             // The first task decides where the volume is. The others follow it in the next round.
@@ -141,6 +176,34 @@ impl SlotPlanner<'_, '_> {
 }
 
 impl<'a> SlotPlanner<'_, 'a> {
+    fn activity(&self) -> Activity<'a> {
+        let tasks = self.planner.tasks.get(&self.service.id).map_or(&[][..], Vec::as_slice);
+        Activity::of(self.service, tasks)
+    }
+
+    /// Has idle tasks make room for slots that found no node, unless their visitors wouldn't miss the new tasks.
+    fn claim_room(
+        &mut self,
+        group: &Group<'_>,
+        slots: &[Slot],
+        only: Option<NodeId>,
+        presence: &mut Presence<'a>,
+    ) {
+        if self.service.stable.is_none() || !self.activity().is_needed(self.goal.revision) {
+            return;
+        }
+
+        // A rollback also needs the room where the failed version still serves.
+        let is_back = self.service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback());
+        let serving = self.tasks.iter().filter(|task| task.is_serving() && self.is_in_place(task));
+        let served_slots: BTreeSet<_> = serving.map(|task| task.slot).collect();
+        for _slot in slots.iter().filter(|slot| is_back || !served_slots.contains(slot)) {
+            if !self.planner.claim_room(group, only, presence) {
+                return;
+            }
+        }
+    }
+
     /// The nodes that run a stable task, if the requests to the new revision are analysed. If a node is to blame for
     /// errors, both tasks have them.
     fn nodes_to_compare(&self) -> BTreeSet<NodeId> {
@@ -153,7 +216,8 @@ impl<'a> SlotPlanner<'_, 'a> {
     }
 
     /// The nodes of tasks that run alongside those of this goal, as in a canary. Empty if the service does not limit
-    /// its tasks per node. The stable revision does not wait for such tasks, because a rollback needs it.
+    /// its tasks per node. The stable revision does not wait for such tasks, because a rollback needs it. Nor
+    /// does a revision with traffic wait for idle ones.
     fn nodes_beside(&self) -> Vec<NodeId> {
         let is_stable = self.service.stable == Some(self.goal.revision);
         if is_stable || self.service.spec.placement.max_per_node.is_none() {
@@ -162,7 +226,12 @@ impl<'a> SlotPlanner<'_, 'a> {
 
         let own: BTreeSet<_> = self.tasks.iter().map(|task| task.id).collect();
         let tasks = self.planner.tasks.get(&self.service.id).into_iter().flatten();
-        let others = tasks.filter(|task| task.is_wanted() && !own.contains(&task.id));
+        let activity = self.activity();
+        let is_in_the_way = |task: &&TaskView<'_>| {
+            activity.is_needed(task.revision) || !activity.is_needed(self.goal.revision)
+        };
+        let others =
+            tasks.filter(|task| task.is_wanted() && !own.contains(&task.id)).filter(is_in_the_way);
 
         // This plan may already start other tasks of the service.
         let placed = self.planner.plan.commands.iter().filter_map(|command| {
@@ -194,7 +263,7 @@ impl<'a> SlotPlanner<'_, 'a> {
         &mut self,
         group: &Group<'_>,
         slots: Vec<Slot>,
-        presence: &Presence<'_>,
+        presence: &mut Presence<'a>,
     ) -> Vec<Choice> {
         let mut choices = Vec::new();
         for slot in slots {
@@ -208,7 +277,11 @@ impl<'a> SlotPlanner<'_, 'a> {
 
             match obstacle {
                 None => choices.push(Choice { slot, node }),
-                Some(obstacle) => self.report_obstacle(slot, obstacle),
+                Some(obstacle @ Obstacle::Volume(_)) => self.report_obstacle(slot, obstacle),
+                Some(obstacle) => {
+                    self.claim_room(group, &[slot], Some(node), presence);
+                    self.report_obstacle(slot, obstacle);
+                }
             }
         }
         choices
@@ -251,6 +324,7 @@ impl<'a> SlotPlanner<'_, 'a> {
             scheduler::place(group, wanted_count, self.planner.nodes(), presence);
         let missing = wanted_count - to_u32(chosen_nodes.len());
         if missing > 0 {
+            self.claim_room(group, &unpinned_slots[chosen_nodes.len()..], None, presence);
             self.wait(None, WaitReason::NoNode { missing, explain }, None, None);
         }
 
@@ -284,6 +358,10 @@ impl<'a> SlotPlanner<'_, 'a> {
             (None, Some(node)) => scheduler::place_on(group, node, self.planner.nodes(), presence),
         };
         let Err(obstacle) = fits else { return Some(home) };
+
+        if elsewhere.is_none() {
+            self.claim_room(group, &[slot], Some(home), presence);
+        }
 
         let since = node.filter(|node| !node.up).map(|node| node.since);
         let node = self.planner.state.host(home);
