@@ -9,6 +9,7 @@ mod data;
 mod drain;
 mod health;
 mod idle;
+mod paused;
 mod probation;
 mod release;
 mod replace;

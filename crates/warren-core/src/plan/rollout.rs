@@ -7,7 +7,7 @@ use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
-use super::{data, smoke};
+use super::{data, paused, smoke};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -209,6 +209,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 let tasks: Vec<_> = tasks.copied().collect();
                 self.reconcile_slots(goal, &tasks, None, report)
             }
+            TaskGoal::Paused { from, to } => self.paused(from, to, report),
             TaskGoal::Beside { from, to, count } => self.beside(from, to, count, report),
         }
     }
@@ -226,6 +227,41 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let idle: Vec<_> = self.tasks.iter().filter(is_idle).collect();
         self.drain(idle.iter().copied());
         !idle.is_empty()
+    }
+
+    /// Keeps `to` in the slots that it has taken over, and `from` in all others.
+    fn paused(
+        &mut self,
+        from: RevisionNumber,
+        to: RevisionNumber,
+        mut report: ServiceReport,
+    ) -> ServiceReport {
+        let taken = paused::taken_slots(self.rollout, self.tasks);
+        let (new_slots, old_slots): (Vec<_>, Vec<_>) =
+            self.wanted.slots().into_iter().partition(|slot| taken.contains(slot));
+
+        // A new task in a slot of the old revision stays beside that for inspection, but isn't replaced.
+        let is_beside = |task: &TaskView<'_>| {
+            task.revision == to && old_slots.binary_search(&task.slot).is_ok()
+        };
+        let must_leave = |task: &&TaskView<'_>| {
+            is_beside(task)
+                && self.planner.node(task.node).is_some_and(|node| node.up && !node.is_open())
+        };
+        let leaving: Vec<_> = self.tasks.iter().filter(must_leave).collect();
+        self.drain(leaving.into_iter());
+
+        let (new_tasks, old_tasks): (Vec<_>, Vec<_>) = (self.tasks.iter().copied())
+            .filter(|task| !is_beside(task))
+            .partition(|task| new_slots.binary_search(&task.slot).is_ok());
+        for (revision, slots, tasks) in [(from, old_slots, old_tasks), (to, new_slots, new_tasks)] {
+            if slots.is_empty() && tasks.is_empty() {
+                continue;
+            }
+            let goal = self.goal(revision, u32::MAX);
+            report = self.reconcile_slots(goal, &tasks, Some(WantedSlots::Listed(slots)), report);
+        }
+        report
     }
 
     /// Keeps `from` at its full size, with `count` tasks of `to` beside it. Without a count, the existing ones stay.
@@ -257,7 +293,12 @@ impl<'a> RolloutPlanner<'_, 'a> {
         self.drain(self.tasks.iter().filter(is_leftover));
 
         let goal = self.goal(to, room);
-        self.reconcile_slots(goal, &new_tasks, Some(count.max(self.head_start())), report)
+        self.reconcile_slots(
+            goal,
+            &new_tasks,
+            Some(WantedSlots::Numbered(count.max(self.head_start()))),
+            report,
+        )
     }
 
     /// A rolling update normally tries one new task alone, so that it gets enough requests to warm up and be judged.
@@ -322,12 +363,12 @@ impl<'a> RolloutPlanner<'_, 'a> {
         }
     }
 
-    /// Brings the slots closer to `goal`, with `tasks` alone: all wanted slots, or the first `count`.
+    /// Brings the slots closer to `goal`, with `tasks` alone: all wanted slots, or `only` these.
     fn reconcile_slots(
         &mut self,
         goal: Goal<'a>,
         tasks: &[TaskView<'a>],
-        count: Option<u32>,
+        only: Option<WantedSlots>,
         report: ServiceReport,
     ) -> ServiceReport {
         // Every task of a rollout is planned here, so no phase can start the old image on changed data.
@@ -340,10 +381,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
         }
 
         let mut slots = SlotPlanner::new(self.planner, self.service, goal, tasks, report);
-        match count {
-            None => slots.reconcile(&self.wanted),
-            Some(count) => slots.reconcile(&WantedSlots::Numbered(count)),
-        }
+        slots.reconcile(only.as_ref().unwrap_or(&self.wanted));
         slots.report
     }
 

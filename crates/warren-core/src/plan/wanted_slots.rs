@@ -9,15 +9,15 @@ use crate::scheduler;
 pub(super) enum WantedSlots {
     /// The slots from 1 to this number, on any nodes that fit.
     Numbered(u32),
-    /// One slot per node, with the node's number.
-    PerNode(Vec<Slot>),
+    /// These slots, in order. A global service has one per node, with the node's number.
+    Listed(Vec<Slot>),
 }
 
 impl WantedSlots {
     pub(super) fn count(&self) -> u32 {
         match self {
             Self::Numbered(count) => *count,
-            Self::PerNode(slots) => u32::try_from(slots.len()).unwrap_or(u32::MAX),
+            Self::Listed(slots) => u32::try_from(slots.len()).unwrap_or(u32::MAX),
         }
     }
 
@@ -26,7 +26,7 @@ impl WantedSlots {
         match self {
             Self::Numbered(count) if slot.0 <= *count => slot.0.checked_sub(1).map(|i| i as usize),
             Self::Numbered(_) => None,
-            Self::PerNode(slots) => slots.binary_search(&slot).ok(),
+            Self::Listed(slots) => slots.binary_search(&slot).ok(),
         }
     }
 
@@ -34,7 +34,7 @@ impl WantedSlots {
     pub(super) fn slots(&self) -> Vec<Slot> {
         match self {
             Self::Numbered(count) => (1..=*count).map(Slot).collect(),
-            Self::PerNode(slots) => slots.clone(),
+            Self::Listed(slots) => slots.clone(),
         }
     }
 }
@@ -45,7 +45,7 @@ impl Planner<'_> {
             Some(replicas) => WantedSlots::Numbered(replicas),
             None => {
                 let nodes = scheduler::eligible_nodes(self.state, &service.spec).into_iter();
-                WantedSlots::PerNode(
+                WantedSlots::Listed(
                     nodes.filter_map(|node| u32::try_from(node.0).ok().map(Slot)).collect(),
                 )
             }

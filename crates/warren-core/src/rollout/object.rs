@@ -167,6 +167,8 @@ pub struct Rollout {
     pub awaits_pre_start: bool,
     /// Whether the service had any replicas at the start of the rollout.
     pub began_with_replicas: bool,
+    /// Whether it has placed a task of the new revision, even if that's gone.
+    pub has_started: bool,
     /// The data that its new image may convert.
     pub data: DataRisk,
     /// The approvals so far.

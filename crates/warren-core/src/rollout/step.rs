@@ -3,8 +3,9 @@
 use super::analysis::await_old_requests;
 use super::gate::{self, Gate};
 use super::{
-    Back, Facts, Kind, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal, Transition,
-    Trigger, blue_green, canary, ceiling, failure, rollback, rolling, stand_in, traffic_split,
+    Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
+    Transition, Trigger, blue_green, canary, ceiling, failure, rollback, rolling, stand_in,
+    traffic_split,
 };
 use crate::id::RevisionNumber;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
@@ -47,6 +48,9 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
             if rollout.is_beside() {
                 return traffic_split::task_goal(rollout, facts);
             }
+            if let Some(goal) = paused_goal(rollout, facts) {
+                return goal;
+            }
             match rollout.strategy {
                 Strategy::Recreate => TaskGoal::Recreate { revision: rollout.to },
                 Strategy::Rolling | Strategy::Canary | Strategy::BlueGreen => {
@@ -56,6 +60,31 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
             }
         }
     }
+}
+
+/// The tasks of an update that's paused halfway through its replacements. Without a traffic split, each new task takes
+/// a share of the visitors, so one that's lost or added must not become another.
+fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
+    let from = rollout.from.filter(|from| *from != rollout.to)?;
+    let is_paused = rollout.kind == Kind::Update
+        && rollout.phase == Phase::Updating
+        && !rollout.pauses.is_empty();
+
+    // A new image that has neither passed nor failed may be migrating, or have been interrupted while it was.
+    let is_unsettled =
+        rollout.has_started && rollout.smoke_summary.is_none() && rollout.failed_slots.is_empty();
+    let protects_data = rollout.data.mounts == Mounts::Changed
+        || facts.migration.is_some()
+        || (rollout.data.is_elsewhere && is_unsettled);
+    if !is_paused || protects_data {
+        return None;
+    }
+
+    if rollout.strategy == Strategy::Recreate {
+        // The two never run together, so all slots belong to the new revision from its first task on.
+        return (!rollout.has_started).then_some(TaskGoal::Recreate { revision: from });
+    }
+    Some(TaskGoal::Paused { from, to: rollout.to })
 }
 
 /// The next transitions of a rollout, or what it waits for.

@@ -26,6 +26,13 @@ pub enum TaskGoal {
         /// The revision whose tasks stay as they are.
         to: RevisionNumber,
     },
+    /// The new revision keeps the slots that it has taken over, and gets no more. The old one fills the others.
+    Paused {
+        /// The old revision.
+        from: RevisionNumber,
+        /// The new revision.
+        to: RevisionNumber,
+    },
     /// Two revisions side by side.
     Beside {
         /// The revision that keeps its full size.

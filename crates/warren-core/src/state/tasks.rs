@@ -28,7 +28,15 @@ impl State {
     ) -> Result<Applied, Rejection> {
         self.check_placements(service, expect, placements)?;
         let found = Arc::clone(self.service(service).ok_or(Rejection::NoService(service))?);
-        self.add_tasks(now, &found, placements).map(Applied::Tasks)
+        let ids = self.add_tasks(now, &found, placements)?;
+
+        if let Some(rollout) = &found.rollout
+            && !rollout.has_started
+            && placements.iter().any(|placing| placing.revision == rollout.to)
+        {
+            self.edit_rollout(service, |rollout| rollout.has_started = true);
+        }
+        Ok(Applied::Tasks(ids))
     }
 
     /// Creates a task for each placement, or none.

@@ -104,9 +104,9 @@ impl World {
         self.check_target(before, found, tasks, reason)
     }
 
-    /// I3: there are never more tasks than the wanted number plus the surge. With two revisions side by side and in
-    /// a rollback, the wanted number counts twice. Tasks that have left traffic only count if the old task has to stop
-    /// first.
+    /// I3: there are never more tasks than the wanted number plus the surge. With two revisions side by side, in
+    /// a pause and in a rollback, the wanted number counts twice. Tasks that have left traffic only count if the old
+    /// task has to stop first.
     fn check_surge(&self, id: ServiceId) -> Checked {
         let Some(service) = self.state.service(id) else { return Ok(()) };
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
@@ -116,7 +116,8 @@ impl World {
         let beside =
             rollout.is_some_and(|rollout| rollout.is_beside()) || !service.split.weights.is_empty();
         let is_back = rollout.is_some_and(|rollout| rollout.is_rollback());
-        let wanted = if beside || (is_back && limits.order == Order::StartFirst) {
+        let is_paused = rollout.is_some_and(|rollout| !rollout.pauses.is_empty());
+        let wanted = if beside || ((is_back || is_paused) && limits.order == Order::StartFirst) {
             replicas.saturating_mul(2)
         } else {
             replicas
