@@ -7,7 +7,7 @@ use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
 use crate::paths::Paths;
-use crate::rollout::{Comparison, Evidence, Standing, Trigger};
+use crate::rollout::{Comparison, Evidence, RollbackResponses, Standing, Trigger};
 use crate::smoke::SmokeStatus;
 use crate::time::ClusterTime;
 use crate::units::{Bytes, MilliCpu};
@@ -35,6 +35,8 @@ pub struct Observed {
     pub past_requests: OrdMap<(ServiceId, ClusterTime), ErrorCount>,
     /// How the revisions on probation are doing.
     pub standings: OrdMap<RolloutId, Standing>,
+    /// How the revisions in gradual rollbacks respond.
+    pub rollbacks: OrdMap<RolloutId, RollbackResponses>,
     /// Alerts about recently accepted revisions that aren't committed yet.
     pub alerts: OrdMap<RolloutId, String>,
     /// The newest measurements of the metrics of rollouts, which are not part of the state yet.

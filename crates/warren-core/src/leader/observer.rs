@@ -169,6 +169,7 @@ impl Observer {
         let Some(service) = state.service_named(&counts.service) else { return };
         self.measurer.add_requests(view, service, &counts);
         if service.analysed_rollout().is_some()
+            || service.judged_rollback().is_some()
             || service.watched_rollout(now).is_some()
             || service.baseline.is_some()
         {
@@ -245,6 +246,11 @@ impl Observer {
         let standings = self.judges.standings(LeaderView { state, observed: &self.observed, now });
         self.changed |= standings != self.observed.standings;
         self.observed.standings = standings;
+
+        let rollbacks =
+            self.judges.rollback_responses(LeaderView { state, observed: &self.observed, now });
+        self.changed |= rollbacks != self.observed.rollbacks;
+        self.observed.rollbacks = rollbacks;
 
         let alerts = self.judges.alerts(LeaderView { state, observed: &self.observed, now });
         self.changed |= alerts != self.observed.alerts;

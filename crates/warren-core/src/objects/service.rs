@@ -9,7 +9,7 @@ use crate::objects::policy::Verified;
 use crate::objects::run::Runs;
 use crate::objects::scaling::Scaling;
 use crate::objects::task::Task;
-use crate::rollout::{Back, Kind, Phase, ResolvedImage, Rollout};
+use crate::rollout::{Kind, Phase, ResolvedImage, Rollout};
 use crate::smoke::Report;
 use crate::spec::{
     Analysis, AppName, Autoscale, Mode, OnUpdate, Placement, RunSpec, ServiceSpec, Template,
@@ -309,6 +309,15 @@ impl Service {
         (is_in_progress && is_judged).then_some(rollout)
     }
 
+    /// The current rollout, while it rolls back gradually and the requests to both revisions are watched.
+    pub(crate) fn judged_rollback(&self) -> Option<&Arc<Rollout>> {
+        self.rollout.as_ref().filter(|rollout| {
+            rollout.is_gradual_rollback()
+                && rollout.settings.analysis.mode == Analysis::On
+                && self.spec.is_proxied()
+        })
+    }
+
     /// Whether the smoke test's report about `revision` was stored during `rollout`.
     pub(crate) fn has_report(&self, revision: RevisionNumber, rollout: RolloutId) -> bool {
         let report = self.revisions.get(&revision).and_then(|revision| revision.smoke.as_ref());
@@ -391,9 +400,9 @@ impl Service {
         let phase = rollout.phase;
         let analysis = &rollout.settings.analysis;
 
-        let is_gradual = rollout.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual);
         let is_in_progress = phase > Phase::Preparing && !phase.is_accepted();
-        let runs_new_revision = is_in_progress && (!phase.is_back() || is_gradual);
+        let runs_new_revision =
+            is_in_progress && (!phase.is_back() || rollout.is_gradual_rollback());
         let is_enabled = analysis.mode != Analysis::Off && !analysis.metrics.is_empty();
         (runs_new_revision && is_enabled).then_some(rollout)
     }
@@ -410,7 +419,8 @@ impl Service {
     pub fn needs_counts(&self) -> bool {
         let scales = self.spec.autoscale.as_ref().is_some_and(Autoscale::needs_counts);
         let is_compared = self.measured_rollout().is_some() || self.baseline.is_some();
-        scales || self.analysed_rollout().is_some() || (self.spec.is_proxied() && is_compared)
+        let is_judged = self.analysed_rollout().is_some() || self.judged_rollback().is_some();
+        scales || is_judged || (self.spec.is_proxied() && is_compared)
     }
 }
 

@@ -35,7 +35,8 @@ pub(super) fn plan<'a>(
     let wanted = planner.wanted(service);
     let mut facts = facts(planner, service, rollout, tasks, &wanted);
 
-    // While only the predecessor serves, the rollout goes on as if its tasks weren't there, and so leaves them running.
+    // While visitors need the predecessor, the rollout goes on as if its tasks weren't there, and so leaves them
+    // running.
     let all_tasks = tasks;
     let mut tasks = Cow::Borrowed(tasks);
     if let Some(predecessor) = serving_predecessor(service, rollout, &tasks, &facts) {
@@ -92,21 +93,23 @@ pub(super) fn plan<'a>(
     report
 }
 
-/// The revision of an earlier rollout, if it serves because the stable one is down and the new one has no traffic yet.
+/// The revision of an earlier rollout, if it serves because the stable one can't, and the new one hasn't taken over.
 fn serving_predecessor(
     service: &Service,
     rollout: &Rollout,
     tasks: &[TaskView<'_>],
     facts: &Facts<'_>,
 ) -> Option<RevisionNumber> {
-    let predecessor = rollout.predecessor?;
+    let predecessor = rollout.predecessor?.revision;
     let has_weight = service.split.weight_of(predecessor)? > Weight::ZERO;
 
     // Stable tasks that are only starting are worth the wait, which the predecessor's own weight covers.
     let is_stable_down = facts.from.ready == 0 && (facts.from.sick > 0 || !has_weight);
     let new_serves = facts.to.ready > 0 && facts.share > Some(Weight::ZERO);
     let serves = tasks.iter().any(|task| task.revision == predecessor && task.is_serving());
-    (serves && is_stable_down && !new_serves && facts.replicas > 0).then_some(predecessor)
+    let is_needed =
+        (is_stable_down && !new_serves) || (has_weight && rollout.weighted_predecessor().is_some());
+    (serves && is_needed && facts.replicas > 0).then_some(predecessor)
 }
 
 /// Stores what is known about the new revision, so that a new leader continues from there.
@@ -426,9 +429,12 @@ pub(super) fn facts<'a>(
 
     let split = &service.split;
     let settled_at = planner.settled_at(split.epoch, split.since);
-    let others_have_traffic = split.weights.iter().any(|(revision, weight)| {
-        *weight > Weight::ZERO && Some(*revision) != rollout.from && *revision != rollout.to
-    });
+    let predecessor = rollout.weighted_predecessor().map(|predecessor| predecessor.revision);
+    let own = [rollout.from, Some(rollout.to), predecessor];
+    let others_have_traffic = split
+        .weights
+        .iter()
+        .any(|(revision, weight)| *weight > Weight::ZERO && !own.contains(&Some(*revision)));
 
     let analysed = service.analysed_rollout();
     let judgement = if analysed.is_some() { observed.judgements.get(&rollout.id) } else { None };
@@ -472,6 +478,7 @@ pub(super) fn facts<'a>(
         pending: analysed.and(evidence).and_then(|evidence| evidence.pending.clone()),
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding,
+        responses: observed.rollbacks.get(&rollout.id).copied().unwrap_or_default(),
         standing: service.on_standby().and_then(|rollout| observed.standings.get(&rollout.id)),
         metrics,
         is_quiet: is_quiet

@@ -41,6 +41,27 @@ pub enum PreStart {
     Failed(String),
 }
 
+/// How a revision responds to its latest requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Responses {
+    /// There were too few requests to tell, or the result is mixed.
+    #[default]
+    Unknown,
+    /// Enough of them succeed.
+    Working,
+    /// Most of them fail.
+    Failing,
+}
+
+/// How both revisions respond during a gradual rollback.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RollbackResponses {
+    /// The revision that the traffic returns to.
+    pub old: Responses,
+    /// The revision that's being rolled back.
+    pub new: Responses,
+}
+
 /// Everything that decides the next step of a rollout, besides the rollout itself.
 #[derive(Clone, Debug, Default)]
 pub struct Facts<'a> {
@@ -78,6 +99,8 @@ pub struct Facts<'a> {
     pub finding: Option<(Trigger, String)>,
     /// How the new revision is doing since its acceptance, while the old one is on standby.
     pub standing: Option<&'a Standing>,
+    /// How both revisions respond during a gradual rollback.
+    pub responses: RollbackResponses,
     /// The amount of evidence from these requests so far.
     pub evidence: f64,
     /// Why it's too early to accept the new revision.

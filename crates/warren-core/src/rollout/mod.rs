@@ -45,14 +45,14 @@ pub use analysis::unanalysed;
 pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_steps};
 pub use data::{DataRisk, Migration, Mounts, Undo};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
-pub use facts::{Facts, PreStart, RevisionTasks};
+pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;
 pub use limits::ReplacementLimits;
 pub use metrics::{MetricFacts, MetricFinding};
 pub use next::Next;
 pub use object::{
-    Abort, Approval, Called, End, HOOK_RESPONSES_KEPT, Paused, REASON_BYTES_MAX, ROLLOUTS_KEPT,
-    ResolvedImage, Rollout, Skip,
+    Abort, Approval, Called, End, HOOK_RESPONSES_KEPT, Paused, Predecessor, REASON_BYTES_MAX,
+    ROLLOUTS_KEPT, ResolvedImage, Rollout, Skip,
 };
 pub use phase::{Back, Kind, Outcome, Pause, Phase, Setting, Trigger};
 pub use preview::{Planned, Preview, preview};

@@ -47,6 +47,8 @@ pub struct Abort {
     pub reason: String,
     /// How traffic returns to the old revision.
     pub back: Back,
+    /// Whether a gradual rollback has stopped, because the old revision fails its requests.
+    pub is_held: bool,
     /// Who decided it.
     pub by: Actor,
     /// When it was decided.
@@ -105,6 +107,17 @@ pub struct ResolvedImage {
     pub pinned: Option<PinnedImage>,
 }
 
+/// The revision of a superseded rollout. It keeps serving for as long as the stable one can't replace it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Predecessor {
+    /// The revision.
+    pub revision: RevisionNumber,
+    /// The part of the stable revision's traffic that it keeps. That's zero, unless its rollback was being held because
+    /// the stable revision fails its requests.
+    pub share: Weight,
+}
+
 /// The change of a service from one revision to another.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -121,9 +134,8 @@ pub struct Rollout {
     pub from: Option<RevisionNumber>,
     /// The new revision.
     pub to: RevisionNumber,
-    /// The revision of an earlier, unfinished rollout that still had traffic when this one began. It keeps serving for
-    /// as long as neither `from` nor `to` can.
-    pub predecessor: Option<RevisionNumber>,
+    /// The revision of an earlier, unfinished rollout that still had traffic when this one began.
+    pub predecessor: Option<Predecessor>,
     /// The update settings at the start of the rollout.
     pub settings: UpdateSettings,
     /// The settings that its update has changed along with the template.
@@ -324,10 +336,27 @@ impl Rollout {
 
     /// The traffic split in which the new revision has `weight`, and the old one the rest.
     pub(crate) fn split_at(&self, weight: Weight) -> Vec<(RevisionNumber, Weight)> {
-        match self.from {
-            Some(from) if from != self.to => vec![(from, weight.rest()), (self.to, weight)],
-            Some(_) | None => vec![(self.to, Weight::FULL)],
+        let Some(from) = self.from.filter(|from| *from != self.to) else {
+            return vec![(self.to, Weight::FULL)];
+        };
+
+        let mut weights = vec![(from, weight.rest()), (self.to, weight)];
+        if weight < Weight::FULL
+            && let Some(predecessor) = self.weighted_predecessor()
+        {
+            let per_mille = predecessor.share.ceil_of(weight.rest().per_mille().into());
+            let kept =
+                u16::try_from(per_mille).ok().and_then(Weight::from_per_mille).unwrap_or_default();
+            weights[0].1 = weight.rest().minus(kept);
+            weights.push((predecessor.revision, kept));
         }
+        weights
+    }
+
+    /// The predecessor, while it keeps a share of the traffic.
+    pub(crate) fn weighted_predecessor(&self) -> Option<Predecessor> {
+        self.predecessor
+            .filter(|predecessor| predecessor.share > Weight::ZERO && !self.phase.is_back())
     }
 
     /// Ends the first step of a rolling update, if it has one. From now on, every task gets an equal share.
@@ -343,6 +372,11 @@ impl Rollout {
     #[must_use]
     pub fn is_rollback(&self) -> bool {
         self.phase.is_back() || self.kind == Kind::Rollback
+    }
+
+    /// Whether it's being rolled back by one cut after the other.
+    pub(crate) fn is_gradual_rollback(&self) -> bool {
+        self.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual)
     }
 
     /// How long a task must have been ready before it counts. In a rollback this is zero, because the old revision has

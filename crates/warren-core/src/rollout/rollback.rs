@@ -3,7 +3,8 @@
 
 use super::rolling::missing_allowed;
 use super::{
-    Back, Facts, Mounts, Next, Phase, Rollout, RolloutWait, TaskGoal, Transition, failure,
+    Back, Facts, Mounts, Next, Phase, Responses, Rollout, RolloutWait, TaskGoal, Transition,
+    failure,
 };
 use crate::spec::Strategy;
 use crate::time::ClusterTime;
@@ -65,13 +66,8 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return next;
     }
 
-    // A finding that calls for an immediate rollback ends a gradual one.
-    let is_gradual = rollout.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual);
-    if is_gradual
-        && !facts.is_gradual
-        && let Some((_, reason)) = failure::analysis(rollout, facts)
-    {
-        return Next::one(Transition::Hasten { reason });
+    if let Some(next) = judge_gradual(rollout, facts) {
+        return next;
     }
 
     if facts.others_have_traffic {
@@ -82,6 +78,45 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         if rollout.is_beside() { traffic_split(rollout, facts) } else { replace(rollout, facts) };
     let stall_at = (rollout.phase == Phase::RollingBack).then(|| stall_at(rollout, facts));
     next.waking(stall_at)
+}
+
+/// Hastens a gradual rollback if the new revision gets worse, and holds it while only the old one fails.
+fn judge_gradual(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
+    let new_serves = facts.share > Some(Weight::ZERO) && facts.to.ready > 0;
+    if rollout.is_gradual_rollback() {
+        if !facts.is_gradual
+            && let Some((_, reason)) = failure::analysis(rollout, facts)
+        {
+            return Some(Next::one(Transition::Hasten { reason }));
+        }
+        if new_serves && facts.responses.new == Responses::Failing {
+            let reason = format!("{} is failing most of its requests", rollout.to);
+            return Some(Next::one(Transition::Hasten { reason }));
+        }
+    }
+
+    let can_hold = rollout.is_gradual_rollback() && new_serves;
+    if !rollout.abort.as_ref()?.is_held {
+        let must_hold = can_hold && facts.responses.old == Responses::Failing;
+        return must_hold.then(|| Next::one(Transition::HoldRollback));
+    }
+
+    // It takes evidence to end the hold, which a new leader doesn't have at first.
+    if !can_hold || facts.responses.old == Responses::Working {
+        return Some(Next::one(Transition::ResumeRollback));
+    }
+    Some(Next::default().wait(RolloutWait::Stalled { why: rollout.why_held() }))
+}
+
+impl Rollout {
+    /// Explains the hold of a gradual rollback, and the ways out.
+    pub(crate) fn why_held(&self) -> String {
+        let old = self.from.unwrap_or(self.to);
+        format!(
+            "{old} is failing most of its requests, so the rollback moves no more traffic to it until it recovers. \
+             Release a fix, or finish the rollback anyway with `warren service rollback --now`"
+        )
+    }
 }
 
 /// The new image has changed the mounts, perhaps only as it stopped. Waits for their restore, or else stalls.

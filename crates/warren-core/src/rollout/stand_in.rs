@@ -36,7 +36,7 @@ impl Service {
         if rollout.new_may_serve() && rollout.ceiling(self.spec.advance) != Some(Weight::ZERO) {
             revisions.push(rollout.to);
         }
-        revisions.extend(rollout.predecessor);
+        revisions.extend(rollout.predecessor.map(|predecessor| predecessor.revision));
         revisions
     }
 

@@ -129,6 +129,10 @@ pub enum Transition {
         /// What went wrong, and how to roll back.
         text: String,
     },
+    /// Stop a gradual rollback where it is, and raise an alert, because the old revision fails its requests.
+    HoldRollback,
+    /// End that hold.
+    ResumeRollback,
     /// Return the rest of the traffic at once in a gradual rollback.
     Hasten {
         /// The reason, as text.

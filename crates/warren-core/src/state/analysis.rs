@@ -177,6 +177,30 @@ impl State {
         }
     }
 
+    /// Stalls a gradual rollback, so that it needs attention and an update replaces it at once.
+    pub(super) fn hold_rollback(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
+        self.set_held(id, true);
+        self.enter_phase(now, id, Phase::RollbackStalled);
+
+        let text = rollout.why_held();
+        self.raise_alert(now, id, text.clone());
+        self.notify_of_alert(now, id, &text);
+    }
+
+    pub(super) fn resume_rollback(&mut self, now: Now, id: ServiceId) {
+        self.set_held(id, false);
+        self.edit_rollout(id, |rollout| rollout.alert = None);
+        self.enter_phase(now, id, Phase::RollingBack);
+    }
+
+    fn set_held(&mut self, id: ServiceId, is_held: bool) {
+        self.edit_rollout(id, |rollout| {
+            if let Some(abort) = rollout.abort.as_mut() {
+                abort.is_held = is_held;
+            }
+        });
+    }
+
     /// Returns the rest of the traffic at once in a gradual rollback.
     pub(super) fn hasten_rollback(&mut self, now: Now, id: ServiceId, reason: &str) {
         self.edit_rollout(id, |rollout| {

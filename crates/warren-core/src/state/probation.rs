@@ -162,7 +162,7 @@ impl State {
         Ok(())
     }
 
-    fn raise_alert(&mut self, now: Now, id: ServiceId, text: String) {
+    pub(super) fn raise_alert(&mut self, now: Now, id: ServiceId, text: String) {
         self.edit_rollout(id, |rollout| rollout.alert = Some(text.clone()));
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Alerted { text });
     }

@@ -255,6 +255,8 @@ impl State {
                 self.abort(now, id, rollout, trigger, reason, back, by)?;
             }
             Transition::Hasten { reason } => self.hasten_rollback(now, id, &reason),
+            Transition::HoldRollback => self.hold_rollback(now, id, rollout),
+            Transition::ResumeRollback => self.resume_rollback(now, id),
             Transition::Alert { text } => {
                 self.alert_once(now, id, rollout.id, text)?;
             }
@@ -372,6 +374,9 @@ impl State {
         }
 
         let epoch = self.set_split(now, id, rollout.split_at(weight))?;
+        if weight == Weight::FULL {
+            self.edit_rollout(id, |rollout| rollout.predecessor = None);
+        }
 
         // Leave the initial split out of the timeline: the old revision already has all traffic.
         let is_visible =
@@ -478,7 +483,14 @@ impl State {
         touch(service, now, &by);
         self.set_current(id, from);
 
-        let abort = Abort { trigger, reason: reason.clone(), back, by: by.clone(), at: now.at };
+        let abort = Abort {
+            trigger,
+            reason: reason.clone(),
+            back,
+            is_held: false,
+            by: by.clone(),
+            at: now.at,
+        };
         self.edit_rollout(id, |rollout| {
             rollout.abort = Some(abort);
             rollout.pauses.clear();

@@ -4,7 +4,7 @@ use super::{Now, State};
 use crate::command::Rejection;
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::Actor;
-use crate::rollout::{Rollout, RolloutEvent};
+use crate::rollout::{Predecessor, Rollout, RolloutEvent};
 use crate::units::Weight;
 use std::sync::Arc;
 
@@ -63,16 +63,22 @@ impl State {
     }
 
     /// The revision of an unfinished rollout that has traffic, and that a new rollout to `to` will replace.
-    pub(super) fn predecessor(&self, id: ServiceId, to: RevisionNumber) -> Option<RevisionNumber> {
+    pub(super) fn predecessor(&self, id: ServiceId, to: RevisionNumber) -> Option<Predecessor> {
         let service = self.service(id)?;
         let rollout = service.rollout.as_ref().filter(|rollout| !rollout.phase.is_accepted())?;
 
         let runs = |revision: &RevisionNumber| {
             self.tasks_of(id).any(|task| task.revision == *revision && task.is_routable())
         };
-        let has_weight = service.split.weight_of(rollout.to) != Some(Weight::ZERO);
-        let serving = has_weight.then_some(rollout.to).filter(runs);
-        let predecessor = serving.or_else(|| rollout.predecessor.filter(runs));
-        predecessor.filter(|revision| *revision != to && Some(*revision) != service.stable)
+        let weight = service.split.weight_of(rollout.to);
+        let predecessor = if weight != Some(Weight::ZERO) && runs(&rollout.to) {
+            let is_held = rollout.abort.as_ref().is_some_and(|abort| abort.is_held);
+            let share = if is_held { weight.unwrap_or_default() } else { Weight::ZERO };
+            Predecessor { revision: rollout.to, share }
+        } else {
+            rollout.predecessor.filter(|earlier| runs(&earlier.revision))?
+        };
+        (predecessor.revision != to && Some(predecessor.revision) != service.stable)
+            .then_some(predecessor)
     }
 }

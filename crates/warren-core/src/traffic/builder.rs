@@ -9,8 +9,9 @@ use crate::id::RevisionNumber;
 use crate::objects::service::Service;
 use crate::observed::Observed;
 use crate::rollout::{Kind, Phase, Rollout};
-use crate::spec::UpdateSettings;
+use crate::spec::{Sticky, UpdateSettings};
 use crate::state::State;
+use crate::units::Weight;
 use std::sync::Arc;
 
 /// Builds the traffic view from the state and from what the leader has heard.
@@ -94,17 +95,22 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
     traffic
 }
 
-/// The rules of the current rollout. They apply as long as it moves towards the new revision, so a rollback moves
-/// everyone back.
+/// The rules of the current rollout. In a rollback, nobody is sent to the new revision on purpose any more, but users
+/// stay sticky, so that each of them moves back once.
 fn split_rules(service: &Service) -> Option<SplitRules> {
     let live = service.active_rollout().filter(|live| live.kind == Kind::Update)?;
     let UpdateSettings { match_rules, sticky, mirror, .. } = &service.spec.update;
+    if live.phase.is_back() {
+        let has_users =
+            service.split.weight_of(live.to) > Some(Weight::ZERO) && *sticky != Sticky::Off;
+        return has_users.then(|| SplitRules { sticky: sticky.clone(), ..SplitRules::default() });
+    }
+
     let of_step = live.current_step().map(|step| &step.match_rules[..]).unwrap_or_default();
     let match_rules = [&match_rules[..], of_step].concat();
     let rules = SplitRules { match_rules, sticky: sticky.clone(), mirror: *mirror };
 
-    let is_advancing =
-        live.phase > Phase::Queued && !live.phase.is_accepted() && !live.phase.is_back();
+    let is_advancing = live.phase > Phase::Queued && !live.phase.is_accepted();
     (is_advancing && rules != SplitRules::default()).then_some(rules)
 }
 

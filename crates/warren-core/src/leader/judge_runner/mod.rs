@@ -4,12 +4,13 @@
 //! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees (`endpoints`), when
 //! slowness counts (`warm_up`), what a late outage means (`outage`), when failures are too many to count (`successes`),
 //! and when there's enough evidence to accept a version (`rollout_analysis`). `probation` and then `release_monitor`
-//! watch it afterwards.
+//! watch it afterwards, and `gradual_rollback` on its way out.
 
 mod context;
 mod disturbance;
 mod endpoints;
 mod error_series;
+mod gradual_rollback;
 mod outage;
 mod probation;
 mod rate;
@@ -27,12 +28,13 @@ use crate::lease::is_suspect;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
 use crate::observed::Judgement;
-use crate::rollout::{Rollout, Standing};
+use crate::rollout::{RollbackResponses, Rollout, Standing};
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
 use crate::units::Weight;
 use context::Context;
 use endpoints::Report;
+use gradual_rollback::GradualRollback;
 use imbl::OrdMap;
 use probation::Probation;
 use rate::RequestRate;
@@ -64,6 +66,7 @@ pub(crate) struct Judges {
     rates: BTreeMap<RolloutId, RequestRate>,
     releases: BTreeMap<RolloutId, ReleaseMonitor>,
     probations: BTreeMap<RolloutId, Probation>,
+    rollbacks: BTreeMap<RolloutId, GradualRollback>,
     /// The reports of proxies in the open cell.
     reports: BTreeMap<ServiceName, Vec<Report>>,
     /// The number of tasks and endpoints in these reports.
@@ -156,6 +159,23 @@ impl Judges {
             self.probations.insert(rollout.id, probation);
         }
         standings
+    }
+
+    /// Returns how the versions in gradual rollbacks respond. Call this before each [`Self::end_cell`].
+    pub(crate) fn rollback_responses(
+        &mut self,
+        view: LeaderView<'_>,
+    ) -> OrdMap<RolloutId, RollbackResponses> {
+        let mut previous = std::mem::take(&mut self.rollbacks);
+        let mut responses = OrdMap::new();
+        for service in view.state.services() {
+            let Some(rollout) = service.judged_rollback() else { continue };
+            let mut rollback = previous.remove(&rollout.id).unwrap_or_default();
+            let reports = self.reports.get(&service.spec.name).map_or(&[][..], Vec::as_slice);
+            responses.insert(rollout.id, rollback.end_cell(rollout, reports));
+            self.rollbacks.insert(rollout.id, rollback);
+        }
+        responses
     }
 
     /// Returns the alerts about recent releases that aren't stored yet. Call this before each [`Self::end_cell`].

@@ -185,6 +185,8 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::CallHooks(_)
         | Transition::Abort { .. }
         | Transition::Hasten { .. }
+        | Transition::HoldRollback
+        | Transition::ResumeRollback
         | Transition::SmokeTested { .. }
         | Transition::Unpause { .. }
         | Transition::MountsChanged

@@ -128,7 +128,12 @@ impl World {
             Order::StartFirst => task.is_wanted(),
             Order::StopFirst => task.is_live(),
         };
-        let count = self.state.tasks_of(id).filter(counts).count();
+        // The tasks of a superseded revision may be all that serves.
+        let predecessor = rollout.and_then(|rollout| rollout.predecessor);
+        let tasks = self.state.tasks_of(id).filter(counts);
+        let count = tasks
+            .filter(|task| predecessor.is_none_or(|old| old.revision != task.revision))
+            .count();
         let about = || format!("{count} tasks, {max} at most");
         ensure(count <= max as usize, "I3: no more tasks than surge allows", about)
     }

@@ -162,6 +162,11 @@ fn check_capacity(
     let max_unavailable =
         rollout.map_or(0, |rollout| rollout.settings.max_unavailable.floor_of(replicas));
     let none_ready = ready.values().all(|count| *count == 0);
+    let predecessor = rollout.and_then(|rollout| rollout.predecessor);
+    let has_stand_in = predecessor.is_some_and(|old| ready_count(ready, old.revision) > 0)
+        && rollout
+            .and_then(|rollout| rollout.from)
+            .is_some_and(|from| ready_count(ready, from) == 0);
 
     for (revision, weight) in
         new_service.split.weights.iter().filter(|(_, weight)| *weight > Weight::ZERO)
@@ -176,12 +181,23 @@ fn check_capacity(
             && old_service.split.weight_of(*revision) != new_service.split.weight_of(*revision);
 
         let about = || format!("{revision} gets {weight} per mille with {count} ready tasks");
-        ensure(count > 0 || none_ready || !rises, "I4: a share needs a ready task", about)?;
+        ensure(
+            count > 0 || none_ready || has_stand_in || !rises,
+            "I4: a share needs a ready task",
+            about,
+        )?;
 
         let has_alternative = ready.iter().any(|(other, count)| other != revision && *count > 0);
         let has_capacity =
             u64::from(count + 1 + max_unavailable) * 1000 >= weight * u64::from(replicas);
-        let fits = !rises || !has_alternative || has_capacity;
+        // A revision gets all traffic if it's the only one that may have it.
+        let is_only_choice = has_stand_in
+            || new_service
+                .split
+                .weights
+                .iter()
+                .all(|(other, _)| other == revision || ready_count(ready, *other) == 0);
+        let fits = !rises || !has_alternative || has_capacity || is_only_choice;
         ensure(fits, "I5: a share is no more than its ready tasks carry", about)?;
     }
     Ok(())
@@ -195,7 +211,8 @@ fn check_rolled_back(
 ) -> Checked {
     let old = shares(was, ready);
     let new = shares(now, ready);
-    let known = [now.stable, Some(now.current)];
+    let standing_in = now.rollout.as_ref().filter(|rollout| rollout.stand_in_since.is_some());
+    let known = [now.stable, Some(now.current), standing_in.and_then(|rollout| rollout.from)];
     let back =
         was.rollout.as_ref().filter(|rollout| rollout.abort.is_some()).map(|rollout| rollout.to);
 
@@ -228,8 +245,18 @@ fn shares(
         return ready.iter().map(|(revision, count)| (*revision, part(*count))).collect();
     }
 
-    // The share of a revision without ready tasks goes to the others.
+    // The share of a revision without ready tasks goes to the others, or else to a stand-in.
     let has_ready_task = |revision| ready_count(ready, revision) > 0;
+    let is_served = weights
+        .iter()
+        .any(|(revision, weight)| *weight > Weight::ZERO && has_ready_task(*revision));
+    if !is_served
+        && let Some(stand_in) =
+            service.stand_ins().into_iter().find(|revision| has_ready_task(*revision))
+    {
+        return [(stand_in, 1000)].into();
+    }
+
     let total: u64 = weights
         .iter()
         .filter(|(revision, _)| has_ready_task(*revision))

@@ -1,0 +1,76 @@
+//! Watches both versions during a gradual rollback, which leaves visitors on each of them for minutes.
+//!
+//! The verdict on the new version is already in, so this doesn't compare the two. It only notices that one has stopped
+//! working, which takes few requests and holds for sticky users too.
+
+use super::endpoints::Report;
+use crate::id::RevisionNumber;
+use crate::objects::baseline::ErrorCount;
+use crate::rollout::{Responses, RollbackResponses, Rollout};
+use std::collections::VecDeque;
+
+/// How many of a version's latest requests are looked at, unless one cell has more.
+const SAMPLE: u64 = 20;
+/// Fewer errors than this say nothing.
+const ERRORS_MIN: u64 = 8;
+/// The percentage of errors from which the new version is failing. Hastening its rollback does little harm.
+const NEW_FAILS_AT: u64 = 50;
+/// The same for the old version. It's high, so that one bad task of two or three doesn't hold up the way back.
+const OLD_FAILS_AT: u64 = 85;
+/// By how many percentage points a version has to be below that to count as working, so that it doesn't flap.
+const HYSTERESIS: u64 = 25;
+
+/// The latest requests to the two versions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct GradualRollback {
+    old: Latest,
+    new: Latest,
+}
+
+/// The latest cells with requests to one version, oldest first.
+#[derive(Clone, Debug, Default)]
+struct Latest(VecDeque<ErrorCount>);
+
+impl GradualRollback {
+    /// Adds what proxies have reported in a cell.
+    pub(super) fn end_cell(&mut self, rollout: &Rollout, reports: &[Report]) -> RollbackResponses {
+        if let Some(from) = rollout.from {
+            self.old.add(from, reports);
+        }
+        self.new.add(rollout.to, reports);
+        RollbackResponses {
+            old: self.old.responses(OLD_FAILS_AT),
+            new: self.new.responses(NEW_FAILS_AT),
+        }
+    }
+}
+
+impl Latest {
+    fn add(&mut self, revision: RevisionNumber, reports: &[Report]) {
+        let mut cell = ErrorCount::default();
+        let tasks = reports.iter().flat_map(|(_, report)| &report.tasks);
+        for task in tasks.filter(|task| task.revision == revision) {
+            cell += ErrorCount { requests: task.counts.total(), errors: task.counts.errors() };
+        }
+        if cell.requests > 0 {
+            self.0.push_back(cell);
+        }
+
+        while self.0.iter().skip(1).map(|cell| cell.requests).sum::<u64>() >= SAMPLE {
+            self.0.pop_front();
+        }
+    }
+
+    fn responses(&self, fails_at: u64) -> Responses {
+        let requests: u64 = self.0.iter().map(|cell| cell.requests).sum();
+        let errors: u64 = self.0.iter().map(|cell| cell.errors).sum();
+
+        if errors >= ERRORS_MIN && 100 * errors >= fails_at * requests {
+            Responses::Failing
+        } else if requests >= SAMPLE && 100 * errors <= (fails_at - HYSTERESIS) * requests {
+            Responses::Working
+        } else {
+            Responses::Unknown
+        }
+    }
+}
