@@ -3,9 +3,8 @@
 //! hickory-server's own `Server` would do that too, but it limits neither connections nor queries in flight (ADR-028).
 
 use crate::metrics;
-use crate::options::PAYLOAD_BYTES_MAX;
 use crate::reply::Reply;
-use crate::resolver::Resolver;
+use crate::resolver::{Resolver, udp_limit};
 use crate::shared::Shared;
 use futures::StreamExt as _;
 use hickory_proto::op::{Header, Message, MessageType, Metadata, OpCode, ResponseCode};
@@ -17,9 +16,6 @@ use hickory_server::server::{Request, RequestHandler as _, ResponseHandle};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// The UDP payload size that every client accepts.
-const UDP_BYTES_MIN: u16 = 512;
 
 /// Returns the response to a packet, or `None` if it gets none.
 pub(crate) async fn respond(
@@ -50,8 +46,7 @@ pub(crate) async fn respond(
     resolver.handle_request::<_, TokioTime>(&request, handle).await;
     let (response, _) = responses.next().await?.into_parts();
 
-    let udp_limit = request.max_payload().clamp(UDP_BYTES_MIN, PAYLOAD_BYTES_MAX);
-    if protocol == Protocol::Udp && response.len() > usize::from(udp_limit) {
+    if protocol == Protocol::Udp && response.len() > usize::from(udp_limit(&request)) {
         return Message::from_vec(&response).ok()?.truncate().to_vec().ok();
     }
     Some(response)

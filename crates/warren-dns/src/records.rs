@@ -23,7 +23,8 @@ pub(crate) fn to_reply(index: &Index, owner: &Name, answer: Answer) -> Reply {
             reply.code = ResponseCode::NXDomain;
             reply.authorities.extend(soa(index, owner));
         }
-        Answer::Records { ttl, data, extra } => {
+        Answer::Records { ttl, data, extra, is_truncated } => {
+            reply.is_truncated = is_truncated;
             let ttl = seconds(ttl);
             for data in data {
                 reply.answers.extend(record(index, owner, ttl, data));
@@ -49,7 +50,7 @@ fn record(index: &Index, owner: &Name, ttl: u32, data: Data) -> Option<Record> {
     let rdata = match data {
         Data::A(address) => RData::A(A(address)),
         Data::Aaaa(address) => RData::AAAA(AAAA(address)),
-        Data::Srv { port, target } => RData::SRV(SRV::new(0, 1, port, name(&target)?)),
+        Data::Srv { weight, port, target } => RData::SRV(SRV::new(0, weight, port, name(&target)?)),
         Data::Ptr(target) => RData::PTR(PTR(name(&target)?)),
         Data::Txt(texts) => RData::TXT(TXT::new(texts)),
         Data::Soa => return soa(index, owner),

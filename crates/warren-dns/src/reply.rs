@@ -9,6 +9,8 @@ pub(crate) struct Reply {
     pub(crate) code: ResponseCode,
     /// Whether this server is authoritative for the name.
     pub(crate) authoritative: bool,
+    /// Whether the client has to ask over TCP to get all records.
+    pub(crate) is_truncated: bool,
     pub(crate) answers: Vec<Record>,
     pub(crate) authorities: Vec<Record>,
     pub(crate) additionals: Vec<Record>,
@@ -19,6 +21,7 @@ impl Reply {
         Self {
             code,
             authoritative: false,
+            is_truncated: false,
             answers: Vec::new(),
             authorities: Vec::new(),
             additionals: Vec::new(),

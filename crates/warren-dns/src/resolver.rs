@@ -34,6 +34,7 @@ impl RequestHandler for Resolver {
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = reply.code;
         metadata.authoritative = reply.authoritative;
+        metadata.truncation = reply.is_truncated;
         metadata.recursion_available = self.shared.forwarder.load().is_some();
 
         // Only a query with an OPT record may get one back (RFC 6891, section 7).
@@ -96,7 +97,7 @@ impl Resolver {
             labels: index.unalias_labels(request.src().ip(), query.name().iter().collect()),
             kind: query_type(query.query_type()),
             room: if request.protocol() == Protocol::Udp {
-                AnswerLimit::Packet
+                AnswerLimit::Packet(udp_limit(request))
             } else {
                 AnswerLimit::Stream
             },
@@ -124,6 +125,13 @@ impl Resolver {
 
         Some(records::to_reply(index, query.original().name(), answer))
     }
+}
+
+/// The size of the largest response to `request` over UDP, in bytes.
+pub(crate) fn udp_limit(request: &Request) -> u16 {
+    /// What every client accepts.
+    const UDP_BYTES_MIN: u16 = 512;
+    request.max_payload().clamp(UDP_BYTES_MIN, PAYLOAD_BYTES_MAX)
 }
 
 fn query_type(kind: RecordType) -> QueryType {

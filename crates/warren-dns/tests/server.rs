@@ -245,7 +245,7 @@ async fn names_of_the_zone() {
     let services = dns.ask("_http._tcp.web.warren.", RecordType::SRV).await;
     let mut targets: Vec<_> = services.answers.iter().map(|r| r.data.to_string()).collect();
     targets.sort_unstable();
-    assert_eq!(targets, ["0 1 8080 t1.web.warren.", "0 1 8080 t2.web.warren."]);
+    assert_eq!(targets, ["0 65535 8080 t1.web.warren.", "0 65535 8080 t2.web.warren."]);
     assert_eq!(services.additionals.iter().filter_map(ipv4).count(), 2);
 }
 

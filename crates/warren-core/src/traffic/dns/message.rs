@@ -17,8 +17,9 @@ pub struct Question<'a> {
 /// How many endpoints an answer may contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AnswerLimit {
-    /// [`ANSWER_SIZE_MAX`](super::ANSWER_SIZE_MAX), as over UDP.
-    Packet,
+    /// As over UDP: [`ANSWER_SIZE_MAX`](super::ANSWER_SIZE_MAX) addresses, or the SRV records that fit into a message
+    /// of this many bytes.
+    Packet(u16),
     /// All of them, as over TCP.
     Stream,
 }
@@ -29,7 +30,7 @@ impl<'a> Question<'a> {
     pub fn new(name: &'a str, kind: QueryType) -> Self {
         let name = name.strip_suffix('.').unwrap_or(name);
         let labels = name.split('.').filter(|label| !label.is_empty()).map(str::as_bytes);
-        Self { labels: labels.collect(), kind, room: AnswerLimit::Packet }
+        Self { labels: labels.collect(), kind, room: AnswerLimit::Packet(512) }
     }
 }
 
@@ -73,6 +74,8 @@ pub enum Answer {
         data: Vec<Data>,
         /// Addresses of names that `data` mentions.
         extra: Vec<(String, Ipv4Addr)>,
+        /// Whether there are more records than fit, which the client can get over TCP.
+        is_truncated: bool,
     },
 }
 
@@ -83,9 +86,10 @@ pub enum Data {
     A(Ipv4Addr),
     /// An IPv6 address.
     Aaaa(Ipv6Addr),
-    /// A port of a task. All have the same priority and weight, because the choice of tasks already follows the traffic
-    /// split.
+    /// A port of a task. All have the same priority.
     Srv {
+        /// The task's share of the traffic relative to the others, at least 1.
+        weight: u16,
         /// The port, 1 to 65535.
         port: u16,
         /// The name of the task, absolute, without the final dot.
@@ -100,7 +104,7 @@ pub enum Data {
 }
 
 pub(super) fn records(ttl: Duration, data: Vec<Data>) -> Answer {
-    Answer::Records { ttl, data, extra: Vec::new() }
+    Answer::Records { ttl, data, extra: Vec::new(), is_truncated: false }
 }
 
 pub(super) fn parse_label<T: std::str::FromStr>(label: &[u8]) -> Option<T> {

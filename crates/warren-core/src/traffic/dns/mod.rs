@@ -22,6 +22,7 @@
 mod message;
 mod names;
 mod pool;
+mod srv;
 
 pub use message::{Answer, AnswerLimit, Data, QueryType, Question};
 use message::{parse_label, records};
@@ -271,7 +272,8 @@ impl Index {
                 let pool = names.pool(qualifier.first().copied());
                 match (names.port(port, protocol), pool) {
                     (Some(port), Some(pool)) if kind == QueryType::Srv => {
-                        self.answer_srv(&pick(pool), port, &service, names.traffic.ttl)
+                        let domain = format!("{service}.{}", self.zone);
+                        srv::answer(pool, port, &domain, question, names.traffic.ttl, draw)
                     }
                     (Some(_), Some(_)) => Answer::NoData,
                     (Some(_), None) | (None, Some(_) | None) => Answer::NoSuchName,
@@ -279,24 +281,6 @@ impl Index {
             }
             [..] => Answer::NoSuchName,
         }
-    }
-
-    fn answer_srv(&self, targets: &[&Target], port: u16, service: &str, ttl: Duration) -> Answer {
-        if targets.is_empty() {
-            return Answer::NoData;
-        }
-
-        let name_of = |target: &Target| {
-            if target.is_task() {
-                format!("{}.{service}.{}", target.task, self.zone)
-            } else {
-                format!("{service}.{}", self.zone)
-            }
-        };
-        let extra: Vec<_> =
-            targets.iter().map(|target| (name_of(target), target.address)).collect();
-        let data = extra.iter().map(|(target, _)| Data::Srv { port, target: target.clone() });
-        Answer::Records { ttl, data: data.collect(), extra }
     }
 
     fn answer_host(&self, labels: &[&[u8]], kind: QueryType) -> Answer {
@@ -359,7 +343,7 @@ impl Hosts {
 /// The endpoints that an answer names, in its order.
 fn pick_targets(pool: &Pool, room: AnswerLimit, draw: u64) -> Vec<&Target> {
     match room {
-        AnswerLimit::Packet => pool.draw(draw).iter().collect(),
+        AnswerLimit::Packet(_) => pool.draw(draw).iter().collect(),
         AnswerLimit::Stream => pool.draw_all(draw),
     }
 }

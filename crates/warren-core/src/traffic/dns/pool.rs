@@ -11,8 +11,8 @@ use crate::units::Weight;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-/// The maximum number of endpoints in one answer over UDP. With an SRV record for each, the answer still fits into one
-/// packet of 512 bytes, which every client accepts. Eight addresses take 128 bytes.
+/// The maximum number of addresses in one answer over UDP. Eight addresses take 128 bytes, so the answer fits into
+/// one packet of 512 bytes, which every client accepts.
 pub const ANSWER_SIZE_MAX: usize = 8;
 
 /// One ready endpoint.
@@ -96,6 +96,16 @@ impl Pool {
     #[must_use]
     pub fn ready(&self) -> usize {
         self.targets.len()
+    }
+
+    /// The weight and the targets of each track.
+    pub(super) fn tracks(&self) -> impl Iterator<Item = (usize, &[Target])> {
+        let mut rest = self.targets.as_slice();
+        self.tracks.iter().map(move |track| {
+            let (targets, others) = rest.split_at(track.ready);
+            rest = others;
+            (track.weight, targets)
+        })
     }
 
     /// Chooses the targets of an answer over UDP, all different, in the order of the answer. It is empty if no target

@@ -159,8 +159,9 @@ fn srv_names_the_port_and_each_task() {
     let target = "t2.web.warren".to_owned();
     let expected = Answer::Records {
         ttl: Duration::from_secs(1),
-        data: vec![Data::Srv { port: 8080, target: target.clone() }],
+        data: vec![Data::Srv { weight: u16::MAX, port: 8080, target: target.clone() }],
         extra: vec![(target, Ipv4Addr::new(10, 210, 0, 2))],
+        is_truncated: false,
     };
     let view = canary();
     assert_eq!(ask(&view, "_http._tcp.canary.web.warren", QueryType::Srv), expected);
@@ -224,8 +225,9 @@ fn a_virtual_address_stands_for_all_tasks_and_versions_keep_their_names() {
     let target = "web.warren".to_owned();
     let expected = Answer::Records {
         ttl: Duration::from_secs(1),
-        data: vec![Data::Srv { port: 8080, target: target.clone() }],
+        data: vec![Data::Srv { weight: u16::MAX, port: 8080, target: target.clone() }],
         extra: vec![(target, Ipv4Addr::new(10, 211, 0, 5))],
+        is_truncated: false,
     };
     assert_eq!(ask(&view, "_http._tcp.web.warren", QueryType::Srv), expected);
     let index = Index::new(&view, &BTreeSet::new(), None);
@@ -327,6 +329,54 @@ fn tasks_are_drawn_uniformly_without_a_split() {
             let share = f64::from(*count) / f64::from(DRAWS);
             assert!((share - 0.05).abs() < 0.005, "task {task} at place {place}: {share}");
         }
+    }
+}
+
+/// The weight of each target in an SRV answer of at most `bytes`, and whether it's truncated.
+fn srv_weights(view: &TrafficView, bytes: u16, draw: u64) -> (BTreeMap<String, u32>, bool) {
+    let question = Question::new("_http._tcp.web.warren", QueryType::Srv);
+    let question = Question { room: AnswerLimit::Packet(bytes), ..question };
+    let Answer::Records { data, is_truncated, .. } = answer(view, &question, draw) else {
+        panic!("no records")
+    };
+
+    let mut weights = BTreeMap::new();
+    for record in data {
+        let Data::Srv { weight, target, .. } = record else { panic!("{record:?}") };
+        weights.insert(target, weight.into());
+    }
+    (weights, is_truncated)
+}
+
+#[test]
+fn srv_lists_every_task_with_traffic_at_its_weight() {
+    // Tasks 11 and 12 are canaries, 13 isn't ready, and 14 has no traffic.
+    let revision = |task| match task {
+        11..=13 => 2,
+        14 => 3,
+        _ => 1,
+    };
+    let tasks = (1..=14).map(|task| endpoint(task, revision(task), task != 13)).collect();
+    let view = view([("web", service(&[(1, 900), (2, 100), (3, 0)], tasks))]);
+
+    let (weights, is_truncated) = srv_weights(&view, 512, 1);
+    assert_eq!((weights.len(), is_truncated), (12, false));
+    let canaries = weights["t11.web.warren"] + weights["t12.web.warren"];
+    assert_eq!((canaries * 1000).div_ceil(weights.values().sum()), 100);
+}
+
+#[test]
+fn srv_answer_that_lacks_room_keeps_its_tasks_and_the_split() {
+    let tasks = (1..=100).map(|task| endpoint(task, 1 + u32::from(task == 100), true)).collect();
+    let view = view([("web", service(&[(1, 750), (2, 250)], tasks))]);
+
+    for bytes in [512, 1232] {
+        let (weights, is_truncated) = srv_weights(&view, bytes, 1);
+        assert!(is_truncated && weights.len() > usize::from(bytes) / 45);
+        let percent =
+            f64::from(weights["t100.web.warren"] * 100) / f64::from(weights.values().sum::<u32>());
+        assert!((percent - 25.0).abs() < 0.1, "{percent}");
+        assert_eq!(srv_weights(&view, bytes, 2).0, weights);
     }
 }
 
