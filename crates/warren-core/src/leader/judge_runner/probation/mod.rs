@@ -1,10 +1,11 @@
-//! Judges a revision on probation by its crashes, and by the pages and requests of its app.
+//! Judges a revision on probation by its crashes and its readiness, and by the pages and requests of its app.
 //!
 //! No old task is left to compare with, so two rules keep other causes from being blamed on it. Nothing counts while a
 //! node or a dependency is down. And since Warren doesn't see every dependency, trouble has to outlast a short outage.
 
 mod crashes;
 mod front;
+mod readiness;
 
 use super::disturbance::Disturbances;
 use super::endpoints::Report;
@@ -46,6 +47,9 @@ impl Probation {
         let recovery = view.state.timings().recovery();
 
         let mut standing = self.crashes.judge(view, service, rollout, counts_from);
+        if standing == Standing::Good {
+            standing = readiness::judge(view, service, rollout, counts_from);
+        }
         let mut old_fronts = std::mem::take(&mut self.fronts);
 
         let ends_before_recovery =
