@@ -42,14 +42,11 @@ pub(super) fn health(
     // Ignore flapping if old tasks flap too, because the cause is then probably a dependency.
     let old_tasks_flap = tasks.iter().any(|task| task.revision != rollout.to && lapses(task) > 0);
 
-    // A rollback to tasks that were kept running does without one that's sick, so that's no failure of it.
-    let mut unready = tasks
-        .iter()
-        .filter(|task| task.revision == rollout.to && task.is_wanted() && !task.is_ready());
-    let spared = match (unready.next(), unready.next()) {
-        (Some(task), None) if rollout.kind == Kind::Rollback && task.created < rollout.started => {
-            Some(task.id)
-        }
+    // A rollback does without one task that's sick, so that's no failure of it.
+    let wanted = tasks.iter().filter(|task| task.revision == rollout.to && task.is_wanted());
+    let (ready, unready): (Vec<&TaskView<'_>>, Vec<_>) = wanted.partition(|task| task.is_ready());
+    let spared = match unready[..] {
+        [task] if rollout.kind == Kind::Rollback && !ready.is_empty() => Some(task.id),
         _ => None,
     };
     let is_judged = |task: &&TaskView<'_>| {

@@ -3,14 +3,11 @@
 use super::slots::{SlotPlanner, to_u32};
 use super::task_view::TaskView;
 use crate::report::WaitReason;
+use crate::rollout::RECOVERY;
 use crate::rollout::rolling::{self, ReplacementCounts};
 use crate::spec::Order;
 use crate::time::ClusterTime;
 use std::time::Duration;
-
-/// How long an old task may recover before it makes room for its successor. This is about the time that a node needs to
-/// restart a task whose health check fails.
-const RECOVERY: Duration = Duration::from_secs(30);
 
 impl<'a> SlotPlanner<'_, 'a> {
     /// Removes old tasks whose replacement has been ready for `min_ready`.
@@ -27,17 +24,26 @@ impl<'a> SlotPlanner<'_, 'a> {
         }
     }
 
-    /// Whether `task` is the only one of the stable revision that's missing from a rollback, and is sick. The failed
-    /// revision would otherwise keep serving in its slot.
-    fn goes_back_without(&self, task: &TaskView<'_>) -> bool {
-        let Some(rollout) = &self.service.rollout else { return false };
-        if !rollout.phase.is_back() || !task.is_sick(rollout.started) {
+    /// Whether `task` is the only one that a rollback still waits for, and is sick. The revision that's being rolled
+    /// back would otherwise keep serving in its slot.
+    fn goes_back_without(&mut self, task: &TaskView<'_>) -> bool {
+        let Some(rollout) = self.service.active_rollout().filter(|rollout| rollout.is_rollback())
+        else {
             return false;
-        }
+        };
 
         let new = self.slots.iter().filter_map(|slot| slot.new);
         let serving_count = new.filter(|other| other.is_serving()).count();
-        serving_count > 0 && serving_count + 1 >= self.slots.len()
+        if self.goal.revision != self.service.current
+            || serving_count == 0
+            || serving_count + 1 < self.slots.len()
+        {
+            return false;
+        }
+
+        let Some(straggles_from) = task.straggles_from() else { return false };
+        self.planner.wake(straggles_from);
+        task.is_sick(rollout.started) || straggles_from <= self.planner.now
     }
 
     /// Begins the next replacements: starts their new tasks or drains their old ones, whichever comes first.

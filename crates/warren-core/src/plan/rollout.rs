@@ -2,7 +2,7 @@
 //! adjusted to its goal.
 
 use super::health::{Health, failed_before_retry, health};
-use super::slots::{Goal, SlotPlanner, is_done, to_u32};
+use super::slots::{Goal, SlotPlanner, count, is_done, to_u32};
 use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
@@ -247,12 +247,16 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let is_beside = |task: &TaskView<'_>| {
             task.revision == to && old_slots.binary_search(&task.slot).is_ok()
         };
-        let must_leave = |task: &&TaskView<'_>| {
-            is_beside(task)
-                && self.planner.node(task.node).is_some_and(|node| node.up && !node.is_open())
-        };
-        let leaving: Vec<_> = self.tasks.iter().filter(must_leave).collect();
-        self.drain(leaving.into_iter());
+        let mut spare =
+            count(self.tasks, |task| task.is_serving()).saturating_sub(self.wanted.count());
+        for task in self.tasks.iter().filter(|task| is_beside(task) && task.is_wanted()) {
+            let must_leave =
+                self.planner.node(task.node).is_some_and(|node| node.up && !node.is_open());
+            if must_leave && (!task.is_serving() || spare > 0) {
+                spare -= u32::from(task.is_serving());
+                self.planner.drain(self.service, vec![task.id], StopReason::Moved);
+            }
+        }
 
         let (new_tasks, old_tasks): (Vec<_>, Vec<_>) = (self.tasks.iter().copied())
             .filter(|task| !is_beside(task))
@@ -528,6 +532,7 @@ impl Counter<'_, '_> {
         let mut done_slots = BTreeSet::new();
         let mut serving_slots = BTreeSet::new();
         let mut sick_slots = BTreeSet::new();
+        let mut straggles_from = None;
         for task in tasks {
             let slot = self.wanted.index(task.slot);
             if task.is_sick(self.rollout.started)
@@ -551,6 +556,7 @@ impl Counter<'_, '_> {
             counts.live += 1;
             counts.wanted += u32::from(task.is_wanted());
             if !task.is_serving() {
+                straggles_from = straggles_from.or_else(|| task.straggles_from());
                 continue;
             }
 
@@ -569,6 +575,20 @@ impl Counter<'_, '_> {
         counts.done = to_u32(done_slots.len());
         sick_slots.retain(|slot| !serving_slots.contains(slot) && !done_slots.contains(slot));
         counts.sick = to_u32(sick_slots.len());
+
+        // Once all others serve, the last task has had its time to start.
+        let lacks_one =
+            !serving_slots.is_empty() && to_u32(serving_slots.len()) + 1 == self.wanted.count();
+        if lacks_one
+            && self.rollout.is_rollback()
+            && let Some(at) = straggles_from
+        {
+            if at <= self.now {
+                counts.sick = 1;
+            } else {
+                counts.next = Some(counts.next.map_or(at, |next| next.min(at)));
+            }
+        }
         counts
     }
 }

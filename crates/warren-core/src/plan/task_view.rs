@@ -3,6 +3,7 @@
 use crate::id::{ServiceId, TaskId};
 use crate::objects::task::Task;
 use crate::observed::{Observed, TaskObserved};
+use crate::rollout::RECOVERY;
 use crate::state::State;
 use crate::time::ClusterTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,12 @@ impl TaskView<'_> {
             status.lapses > 0 || status.restarts > 0 || self.created < started
         };
         self.is_routable() && !self.is_ready() && self.status.is_some_and(is_past_start)
+    }
+
+    /// From when a task that runs without being ready counts as sick, if it's the only one that a rollback waits for.
+    pub(super) fn straggles_from(&self) -> Option<ClusterTime> {
+        let unready_since = self.status?.unready_since?;
+        self.is_routable().then(|| unready_since.after(RECOVERY))
     }
 
     /// The node's description of the task.

@@ -1,6 +1,6 @@
 //! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers, and freezes.
 
-use super::{MetricFacts, Migration, Pending, Standing, Trigger};
+use super::{Kind, MetricFacts, Migration, Pending, Rollout, Standing, Trigger};
 use crate::id::Slot;
 use crate::objects::service::Freeze;
 use crate::spec::Advance;
@@ -23,7 +23,7 @@ pub struct RevisionTasks {
     /// Wanted slots that have no ready task, and aren't just waiting for one to start. Waiting for them may take
     /// forever.
     pub sick: u32,
-    /// When the next task will have been ready for `min_ready`.
+    /// When the next task will have been ready for `min_ready`, or will count as sick.
     pub next: Option<ClusterTime>,
 }
 
@@ -123,6 +123,11 @@ pub struct Facts<'a> {
 }
 
 impl Facts<'_> {
+    /// How many tasks of its new revision a rollout does without: one that's sick, if it's a rollback and others serve.
+    pub(super) fn spared(&self, rollout: &Rollout) -> u32 {
+        u32::from(rollout.kind == Kind::Rollback && self.to.sick > 0 && self.to.ready > 0)
+    }
+
     /// Whether every DNS server uses the current split.
     #[must_use]
     pub fn is_settled(&self) -> bool {

@@ -1,6 +1,11 @@
 //! How many tasks a rollout may replace at once.
 
 use crate::spec::{Order, Template, UpdateSettings};
+use std::time::Duration;
+
+/// How long a rollout waits for an unready task of the old revision to recover. This is about the time that a node
+/// needs to restart a task whose health check fails.
+pub(crate) const RECOVERY: Duration = Duration::from_secs(30);
 
 /// The limits for replacing the tasks of one service, as numbers of tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

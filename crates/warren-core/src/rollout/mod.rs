@@ -47,6 +47,7 @@ pub use data::{DataRisk, Migration, Mounts, Undo};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;
+pub(crate) use limits::RECOVERY;
 pub use limits::ReplacementLimits;
 pub use metrics::{MetricFacts, MetricFinding};
 pub use next::Next;

@@ -1,6 +1,7 @@
 //! Rollback: traffic returns first, then tasks are replaced. No pause, freeze or gate stops a rollback, and it cannot
 //! be reversed.
 
+use super::limits::RECOVERY;
 use super::rolling::missing_allowed;
 use super::{
     Back, Facts, Mounts, Next, Phase, Responses, Rollout, RolloutWait, TaskGoal, Transition,
@@ -15,10 +16,6 @@ use std::time::Duration;
 const CUT: u16 = 200;
 /// The time between two cuts of a gradual rollback.
 const CUT_EVERY: Duration = Duration::from_secs(60);
-
-/// How long a rollback waits for the old revision to recover if all of its slots are sick. This is about the time that a
-/// node needs to restart a task whose health check fails.
-const RECOVERY: Duration = Duration::from_secs(30);
 
 pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     let Some(from) = rollout.from else {

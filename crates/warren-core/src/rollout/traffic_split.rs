@@ -23,11 +23,10 @@ pub(super) fn needed_for(weight: Weight, scale: Option<Quantity>, replicas: u32)
     weight.ceil_of(replicas).max(1).max(scale).min(replicas)
 }
 
-/// How many of the [`needed`] tasks the step waits for. A rollback does without one that's sick.
+/// How many of the [`needed`] tasks the step waits for.
 fn required(rollout: &Rollout, facts: &Facts<'_>) -> u32 {
     let need = needed(rollout, facts.replicas);
-    let can_spare_one = rollout.kind == Kind::Rollback && facts.to.sick > 0 && need > 1;
-    if can_spare_one { need - 1 } else { need }
+    need.saturating_sub(facts.spared(rollout)).max(need.min(1))
 }
 
 pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {

@@ -160,6 +160,8 @@ fn length_of(rollout: &Rollout) -> Duration {
 /// The number of ready tasks that a hold needs in order to count.
 fn ready_needed(service: &Service, rollout: &Rollout) -> u32 {
     let Mode::Replicated { replicas } = service.spec.mode else { return 0 };
+    // A rollback does without one sick task.
+    let replicas = if rollout.is_rollback() && replicas > 1 { replicas - 1 } else { replicas };
     if rollout.is_beside() {
         rollout.weight.ceil_of(replicas).max(1).min(replicas)
     } else {

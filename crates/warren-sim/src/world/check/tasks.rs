@@ -160,7 +160,7 @@ impl World {
             let new_count = self.serving(&self.state, service.id, revision);
             // A rollback doesn't wait for one sick task.
             let spared =
-                u32::from(rollout.is_some_and(|rollout| rollout.phase.is_back()) && replicas > 1);
+                u32::from(rollout.is_some_and(|rollout| rollout.is_rollback()) && replicas > 1);
             let min = needed_count.saturating_sub(limits.unavailable + spared).min(old_count);
             let which = revision.map_or_else(|| "all".to_owned(), |revision| revision.to_string());
             let about = || format!("{old_count} of {which} served, {new_count} do, {min} must");
