@@ -25,6 +25,7 @@ jobs:
           - tool-tests
           - sim-long
           - sim-failover
+          - event-pairs
           - torture
           - fuzz
           - mutants
