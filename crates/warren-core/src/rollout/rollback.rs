@@ -240,7 +240,8 @@ fn waits_for_stable(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     let revision = rollout.from.unwrap_or(rollout.to);
     let wait = RolloutWait::StableTasks { revision, have: facts.from.ready, need: facts.replicas };
     if rollout.phase == Phase::RollbackStalled {
-        let why = format!("{wait}, and the rollback has taken too long");
+        let why =
+            format!("{wait}, and the rollback has taken too long. Fix the cause, or release a fix");
         return Next::default().wait(RolloutWait::Stalled { why });
     }
     Next::default().wait(wait)

@@ -6,7 +6,7 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection, RolloutAction};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{Approval, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip};
+use crate::rollout::{Approval, Kind, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip};
 use crate::spec::{RoleName, Strategy};
 use crate::units::Weight;
 
@@ -42,7 +42,10 @@ impl State {
                 return Err(not_now(&rollout, "a rollback needs no approval"));
             }
             RolloutAction::Pause { reason } => {
-                if rollout.phase.is_back() {
+                // Recreate has no state between its two versions in which it could wait.
+                let recreates_back =
+                    rollout.kind == Kind::Rollback && rollout.strategy == Strategy::Recreate;
+                if rollout.phase.is_back() || recreates_back {
                     return Err(not_now(&rollout, "a rollback cannot be paused"));
                 }
                 self.pause(now, id, Pause::User, reason, by.clone());

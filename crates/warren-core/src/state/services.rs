@@ -10,7 +10,7 @@ use crate::objects::event::ServiceChange;
 use crate::objects::run::Runs;
 use crate::objects::scaling::Scaling;
 use crate::objects::service::{Actor, REVISIONS_KEPT, Revision, Service, Split};
-use crate::rollout::{Kind, Outcome};
+use crate::rollout::{Kind, Outcome, Phase, Rollout};
 use crate::spec::{Mode, REPLICAS_MAX, SERVICES_MAX, ServiceSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -261,9 +261,14 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.writable(id, None)?;
-        if let Some(rollout) =
-            service.active_rollout().cloned().filter(|rollout| rollout.from.is_some())
-        {
+
+        // A rollout that has got stuck may never end, and new tasks may be what it needs.
+        let is_in_the_way = |rollout: &Arc<Rollout>| {
+            let is_stuck =
+                rollout.phase == Phase::RollbackStalled || rollout.is_paused_by_failure();
+            rollout.from.is_some() && (!is_stuck || rollout.data.exists())
+        };
+        if let Some(rollout) = service.active_rollout().cloned().filter(is_in_the_way) {
             return Err(busy(service, &rollout, "wait for its end, then restart"));
         }
         service.round += 1;
