@@ -433,12 +433,6 @@ pub(super) fn facts<'a>(
 
     let split = &service.split;
     let settled_at = planner.settled_at(split.epoch, split.since);
-    let predecessor = rollout.weighted_predecessor().map(|predecessor| predecessor.revision);
-    let own = [rollout.from, Some(rollout.to), predecessor];
-    let others_have_traffic = split
-        .weights
-        .iter()
-        .any(|(revision, weight)| *weight > Weight::ZERO && !own.contains(&Some(*revision)));
 
     let analysed = service.analysed_rollout();
     let judgement = if analysed.is_some() { observed.judgements.get(&rollout.id) } else { None };
@@ -468,7 +462,7 @@ pub(super) fn facts<'a>(
         to: count(&|revision| revision == rollout.to, rollout.to),
         others: count(&|revision| revision != rollout.to && !is_from(revision), rollout.to),
         share: split.weight_of(rollout.to),
-        others_have_traffic,
+        others_have_traffic: others_have_traffic(service, rollout),
         split_since: split.since,
         settled_at,
         unacked: unacked_nodes(planner, split.epoch, settled_at),
@@ -492,6 +486,14 @@ pub(super) fn facts<'a>(
         migration: health.migration,
         unready_until: health.until,
     }
+}
+
+/// Whether a revision that has no part in the rollout has a traffic weight.
+fn others_have_traffic(service: &Service, rollout: &Rollout) -> bool {
+    let predecessor = rollout.weighted_predecessor().map(|predecessor| predecessor.revision);
+    let own = [rollout.from, Some(rollout.to), predecessor];
+    let mut weights = service.split.weights.iter();
+    weights.any(|(revision, weight)| *weight > Weight::ZERO && !own.contains(&Some(*revision)))
 }
 
 /// The names of the nodes that haven't acknowledged a traffic epoch. Empty once it has settled.

@@ -1,6 +1,6 @@
 //! Keeps a rollout at or below its declared position, [`Advance`].
 
-use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Transition, rollback};
+use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Transition};
 use crate::spec::{Advance, Strategy};
 use crate::units::Weight;
 
@@ -48,7 +48,7 @@ pub(super) fn retreat(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
 
     // Traffic returns as in a rollback: as far as the old revision can carry it, and the rest when it can.
     let share = facts.share.unwrap_or_default();
-    let weight_min = rollback::weight_min(facts);
+    let weight_min = facts.weight_min();
     if share <= weight || weight_min <= weight {
         return Some(Next::one(Transition::Retreat { step, weight }));
     }

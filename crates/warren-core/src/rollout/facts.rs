@@ -128,6 +128,19 @@ impl Facts<'_> {
         u32::from(rollout.kind == Kind::Rollback && self.to.sick > 0 && self.to.ready > 0)
     }
 
+    /// The weight that the new revision has to keep on any way back. The old one gets what its ready tasks can carry,
+    /// plus one task's share, so that one sick task never holds up the return.
+    pub(super) fn weight_min(&self) -> Weight {
+        let stable_capacity = match self.from.ready {
+            // A service without tasks cannot lose traffic.
+            _ if self.replicas == 0 => Weight::FULL,
+            0 => Weight::ZERO,
+            _ if self.to.ready == 0 => Weight::FULL,
+            ready => Weight::carried_by(ready + 1, self.replicas),
+        };
+        stable_capacity.rest()
+    }
+
     /// Whether every DNS server uses the current split.
     #[must_use]
     pub fn is_settled(&self) -> bool {

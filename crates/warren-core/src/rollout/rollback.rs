@@ -191,22 +191,9 @@ pub(super) fn stable_carries_all(rollout: &Rollout, facts: &Facts<'_>) -> bool {
     facts.from.ready >= need || (facts.to.ready == 0 && facts.others.ready == 0)
 }
 
-/// The weight that the new revision has to keep on any way back. The old one gets what its ready tasks can carry, plus
-/// one task's share, so that one sick task never holds up the return.
-pub(super) fn weight_min(facts: &Facts<'_>) -> Weight {
-    let stable_capacity = match facts.from.ready {
-        // A service without tasks cannot lose traffic.
-        _ if facts.replicas == 0 => Weight::FULL,
-        0 => Weight::ZERO,
-        _ if facts.to.ready == 0 => Weight::FULL,
-        ready => Weight::carried_by(ready + 1, facts.replicas),
-    };
-    stable_capacity.rest()
-}
-
 /// Moves traffic from the failed revision to the stable one.
 fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
-    let share_min = weight_min(facts);
+    let share_min = facts.weight_min();
 
     // A rollback only stays gradual while the failed revision has enough ready tasks for its weight.
     let back = rollout.abort.as_ref().map(|abort| abort.back).unwrap_or_default();

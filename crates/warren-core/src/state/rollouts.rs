@@ -5,7 +5,7 @@ use super::rollout_start::{Begin, first_phase, new_rollout, prepare_analysis};
 use super::service_edit::touch;
 use super::{Now, State};
 use crate::command::{Applied, Guard, Rejection};
-use crate::id::{RevisionNumber, RolloutId, ServiceId};
+use crate::id::{RevisionNumber, RolloutId, ServiceId, Slot};
 use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Split};
 use crate::objects::task::{Task, TaskPhase};
@@ -226,15 +226,7 @@ impl State {
                 rollout.available = rollout.available.max(count);
                 rollout.progress_at = now.at;
             }),
-            Transition::FailSlot { slot, why } => {
-                if rollout.failed_slots.contains_key(&slot) {
-                    return Err(Rejection::Stale(format!("slot {slot} has failed already")));
-                }
-                self.edit_rollout(id, |rollout| {
-                    rollout.failed_slots.insert(slot, why.clone());
-                });
-                self.record_rollout(now, id, by, RolloutEvent::SlotFailed { slot, why });
-            }
+            Transition::FailSlot { slot, why } => self.fail_slot(now, id, rollout, slot, why)?,
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
             Transition::Unpause { pause, reason } => self.unpause(now, id, pause, reason),
             Transition::MountsChanged => self.note_changed_mounts(id),
@@ -268,6 +260,25 @@ impl State {
             Transition::Suspect { reason } => self.record_suspicion(now, id, rollout, reason),
             Transition::Learn(evidence) => self.store_evidence(now, id, rollout, *evidence),
         }
+        Ok(())
+    }
+
+    fn fail_slot(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        rollout: &Rollout,
+        slot: Slot,
+        why: String,
+    ) -> Result<(), Rejection> {
+        if rollout.failed_slots.contains_key(&slot) {
+            return Err(Rejection::Stale(format!("slot {slot} has failed already")));
+        }
+
+        self.edit_rollout(id, |rollout| {
+            rollout.failed_slots.insert(slot, why.clone());
+        });
+        self.record_rollout(now, id, Actor::warren(), RolloutEvent::SlotFailed { slot, why });
         Ok(())
     }
 
