@@ -168,7 +168,15 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     // Traffic returns in the same moment as the decision, before any task stops.
     let actions = rollout.timeline.iter().map(|moment| moment.action.as_str());
     let after: Vec<&str> = actions.skip_while(|action| *action != "monitoring").collect();
-    let way = ["monitoring", "slot-failed", "aborted", "rolling-back", "shifted", "rolled-back"];
+    let way = [
+        "monitoring",
+        "slot-failed",
+        "aborted",
+        "settings-kept",
+        "rolling-back",
+        "shifted",
+        "rolled-back",
+    ];
     ensure!(after == way, "{after:?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
