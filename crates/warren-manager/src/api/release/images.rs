@@ -31,7 +31,7 @@ pub(super) enum Refresh {
 /// An image reference, and the members that use it.
 pub(in crate::api) struct Reference {
     image: Image,
-    /// The most eager policy among its users.
+    /// The pull policy of whichever member pulls most often: `always` overrides `missing`, which overrides `never`.
     pull: PullPolicy,
     users: Vec<User>,
 }

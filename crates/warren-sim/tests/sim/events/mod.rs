@@ -20,7 +20,7 @@ use warren_sim::Scenario;
 
 /// How long the consequences of an event are watched. That's more than any two deadlines of a [`Setup`] together.
 const WATCHED: Duration = Duration::from_secs(8 * 60);
-/// How often the operator looks whether an approval is missing.
+/// How often the operator polls for a missing approval.
 const POLL: Duration = Duration::from_secs(10);
 /// The times between the two events of a pair: before Warren has noticed the first, and after it has reacted.
 const GAPS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(40)];

@@ -32,7 +32,7 @@ impl World {
         connected.map(|(id, node)| (*id, node))
     }
 
-    /// Describes a way to the service that leads to no ready task, if there is one.
+    /// Describes a DNS answer or a proxy route of the service that has no ready task, if there is one.
     pub(super) fn failed_visit(&self, service: &Service) -> Option<String> {
         // Most nodes share one `Arc` of answers, so visit each only once.
         let mut visited = Vec::new();
