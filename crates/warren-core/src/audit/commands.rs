@@ -345,7 +345,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         Transition::Abort { reason, back: Back::Immediate, .. } | Transition::Hasten { reason } => {
             format!("roll-back{}", why(reason))
         }
-        Transition::HoldRollback => "hold-rollback".to_owned(),
+        Transition::SuspendRollback => "hold-rollback".to_owned(),
         Transition::ResumeRollback => "resume-rollback".to_owned(),
         // The reason for a rollback is in the entry that started it.
         Transition::Finish => {

@@ -15,7 +15,7 @@ pub use guard::Guard;
 pub use rejection::Rejection;
 pub use rollout_action::RolloutAction;
 pub use tasks::{Placing, TaskEdge};
-pub use witnessed::Witnessed;
+pub use witnessed::ObservedRollout;
 
 use crate::feature_level::FeatureLevel;
 use crate::id::{
@@ -445,7 +445,7 @@ pub enum Command {
         /// Who sent the command.
         by: Actor,
         /// The action.
-        action: Witnessed,
+        action: ObservedRollout,
         /// The name of the target.
         target: String,
         /// Details.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// An action that leaves no other trace in the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Witnessed {
+pub enum ObservedRollout {
     /// Somebody ran a command inside a task.
     Exec,
     /// Somebody made a backup of the whole state.
@@ -17,7 +17,7 @@ pub enum Witnessed {
     DashboardShare,
 }
 
-impl Witnessed {
+impl ObservedRollout {
     /// The name of the action in the audit log.
     #[must_use]
     pub const fn action_name(self) -> &'static str {

@@ -348,7 +348,7 @@ impl Service {
     }
 
     /// The current rollout during a blue-green standby, unless a user has told Warren not to judge it.
-    pub(crate) fn on_standby(&self) -> Option<&Arc<Rollout>> {
+    pub(crate) fn judged_standby(&self) -> Option<&Arc<Rollout>> {
         self.rollout
             .as_ref()
             .filter(|rollout| rollout.phase == Phase::Standby && rollout.is_revocable())
@@ -356,7 +356,7 @@ impl Service {
 
     /// The current rollout, while the judges of the probation watch it: in a probation, and during a standby.
     pub(crate) fn judged_after_acceptance(&self) -> Option<&Arc<Rollout>> {
-        self.on_probation().or_else(|| self.on_standby())
+        self.on_probation().or_else(|| self.judged_standby())
     }
 
     /// The current rollout, or else the last one.

@@ -45,12 +45,12 @@ pub(super) fn health(
     // A rollback does without one task that's sick, so that's no failure of it.
     let wanted = tasks.iter().filter(|task| task.revision == rollout.to && task.is_wanted());
     let (ready, unready): (Vec<&TaskView<'_>>, Vec<_>) = wanted.partition(|task| task.is_ready());
-    let spared = match unready[..] {
+    let tolerated = match unready[..] {
         [task] if rollout.kind == Kind::Rollback && !ready.is_empty() => Some(task.id),
         _ => None,
     };
     let is_judged = |task: &&TaskView<'_>| {
-        task.revision == rollout.to && !has_run(task) && Some(task.id) != spared
+        task.revision == rollout.to && !has_run(task) && Some(task.id) != tolerated
     };
 
     let old_tasks = OldTasks::of(rollout, tasks);

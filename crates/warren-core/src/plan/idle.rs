@@ -19,7 +19,7 @@ pub(super) type IdleTasks<'a> = BTreeMap<NodeId, Vec<TaskView<'a>>>;
 
 /// Which idle tasks a claim for room may count on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Yielding {
+enum Victims {
     AlreadyStopping,
     All,
 }
@@ -68,7 +68,7 @@ impl<'a> Activity<'a> {
 impl<'a> Planner<'a> {
     /// Makes idle tasks give up the room for one task of `group`, on the node `only` or else on any. Returns whether
     /// they have enough. A later plan places the task, when they have exited.
-    pub(super) fn claim_room(
+    pub(super) fn preempt(
         &mut self,
         group: &Group<'_>,
         only: Option<NodeId>,
@@ -78,9 +78,9 @@ impl<'a> Planner<'a> {
         let nodes: Vec<_> = nodes.filter(|node| only.is_none_or(|only| only == *node)).collect();
 
         // Room that's being freed comes first, or every plan would stop more tasks for the same claim.
-        for yielding in [Yielding::AlreadyStopping, Yielding::All] {
+        for victims in [Victims::AlreadyStopping, Victims::All] {
             for node in &nodes {
-                if let Some(count) = self.tasks_to_yield(group, *node, yielding, presence) {
+                if let Some(count) = self.victim_count(group, *node, victims, presence) {
                     self.take_room(group, *node, count);
                     return true;
                 }
@@ -90,23 +90,23 @@ impl<'a> Planner<'a> {
     }
 
     /// How many of a node's idle tasks have to exit before a task of `group` fits there. `None` if all aren't enough.
-    fn tasks_to_yield(
+    fn victim_count(
         &mut self,
         group: &Group<'_>,
         id: NodeId,
-        yielding: Yielding,
+        victims: Victims,
         presence: &mut Presence<'a>,
     ) -> Option<usize> {
         let state = self.state;
         let node = self.node(id)?;
         let index = self.nodes().index_of(id)?;
-        let mut trial = self.nodes().only(index);
+        let mut scratch_nodes = self.nodes().only(index);
 
         let idle = self.idle_tasks().get(&id)?.iter();
-        let idle = idle.filter(|task| yielding == Yielding::All || !task.is_wanted());
+        let idle = idle.filter(|task| victims == Victims::All || !task.is_wanted());
         for (position, task) in idle.enumerate() {
-            trial.release(0, template_of(state.service(task.service)?, task.revision)?);
-            if scheduler::place_on(group, node, &mut trial, presence).is_ok() {
+            scratch_nodes.release(0, template_of(state.service(task.service)?, task.revision)?);
+            if scheduler::place_on(group, node, &mut scratch_nodes, presence).is_ok() {
                 return Some(position + 1);
             }
         }
@@ -120,8 +120,8 @@ impl<'a> Planner<'a> {
         }
 
         let Some(idle) = self.idle_tasks().get_mut(&node) else { return };
-        let yielding: Vec<_> = idle.drain(..count).filter(|task| task.is_wanted()).collect();
-        for task in yielding {
+        let victims: Vec<_> = idle.drain(..count).filter(|task| task.is_wanted()).collect();
+        for task in victims {
             if let Some(service) = self.state.service(task.service) {
                 self.drain(service, vec![task.id], StopReason::GaveWay);
             }

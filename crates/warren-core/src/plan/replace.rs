@@ -17,7 +17,7 @@ impl<'a> SlotPlanner<'_, 'a> {
             let (Some(new), Some(old)) = (filled.new, filled.old) else { continue };
             if self.is_available(&new) {
                 self.drain_task(&old, self.why_replaced(&old));
-            } else if self.goes_back_without(&new) {
+            } else if self.is_last_sick_task_of_rollback(&new) {
                 self.spare += 1;
                 self.drain_task(&old, self.why_replaced(&old));
             }
@@ -26,7 +26,7 @@ impl<'a> SlotPlanner<'_, 'a> {
 
     /// Whether `task` is the only one that a rollback still waits for, and is sick. The revision that's being rolled
     /// back would otherwise keep serving in its slot.
-    fn goes_back_without(&mut self, task: &TaskView<'_>) -> bool {
+    fn is_last_sick_task_of_rollback(&mut self, task: &TaskView<'_>) -> bool {
         let Some(rollout) = self.service.active_rollout().filter(|rollout| rollout.is_rollback())
         else {
             return false;
@@ -41,9 +41,9 @@ impl<'a> SlotPlanner<'_, 'a> {
             return false;
         }
 
-        let Some(straggles_from) = task.straggles_from() else { return false };
-        self.planner.wake(straggles_from);
-        task.is_sick(rollout.started) || straggles_from <= self.planner.now
+        let Some(sick_at) = task.sick_at() else { return false };
+        self.planner.wake(sick_at);
+        task.is_sick(rollout.started) || sick_at <= self.planner.now
     }
 
     /// Begins the next replacements: starts their new tasks or drains their old ones, whichever comes first.

@@ -185,7 +185,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
         match goal {
             TaskGoal::Nothing => report,
             TaskGoal::Only { revision, fast } => {
-                if self.drain_idle(&[revision]) {
+                if self.drain_unweighted(&[revision]) {
                     return report;
                 }
                 let goal = Goal { fast, ..self.goal(revision, u32::MAX) };
@@ -203,7 +203,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 self.reconcile_slots(goal, &tasks, None, report)
             }
             TaskGoal::Settle { from, to } => {
-                if self.drain_idle(&[from, to]) {
+                if self.drain_unweighted(&[from, to]) {
                     return report;
                 }
 
@@ -219,17 +219,17 @@ impl<'a> RolloutPlanner<'_, 'a> {
 
     /// Drains the tasks of other revisions than `kept` that have no traffic weight, and returns whether there were any.
     /// They needn't wait for a replacement, which may never become ready.
-    fn drain_idle(&mut self, kept: &[RevisionNumber]) -> bool {
+    fn drain_unweighted(&mut self, kept: &[RevisionNumber]) -> bool {
         let split = &self.service.split;
-        let is_idle = |task: &&TaskView<'_>| {
+        let has_no_weight = |task: &&TaskView<'_>| {
             task.is_wanted()
                 && !kept.contains(&task.revision)
                 && split.weight_of(task.revision) == Some(Weight::ZERO)
         };
 
-        let idle: Vec<_> = self.tasks.iter().filter(is_idle).collect();
-        self.drain(idle.iter().copied());
-        !idle.is_empty()
+        let unweighted: Vec<_> = self.tasks.iter().filter(has_no_weight).collect();
+        self.drain(unweighted.iter().copied());
+        !unweighted.is_empty()
     }
 
     /// Keeps `to` in the slots that it has taken over, and `from` in all others.
@@ -477,7 +477,7 @@ pub(super) fn facts<'a>(
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding,
         responses: observed.rollbacks.get(&rollout.id).copied().unwrap_or_default(),
-        standing: service.on_standby().and_then(|rollout| observed.standings.get(&rollout.id)),
+        standing: service.judged_standby().and_then(|rollout| observed.standings.get(&rollout.id)),
         metrics,
         is_quiet: is_quiet
             && service.spec.update.monitor.is_none()
@@ -534,7 +534,7 @@ impl Counter<'_, '_> {
         let mut done_slots = BTreeSet::new();
         let mut serving_slots = BTreeSet::new();
         let mut sick_slots = BTreeSet::new();
-        let mut straggles_from = None;
+        let mut sick_at = None;
         for task in tasks {
             let slot = self.wanted.index(task.slot);
             if task.is_sick(self.rollout.started)
@@ -558,7 +558,7 @@ impl Counter<'_, '_> {
             counts.live += 1;
             counts.wanted += u32::from(task.is_wanted());
             if !task.is_serving() {
-                straggles_from = straggles_from.or_else(|| task.straggles_from());
+                sick_at = sick_at.or_else(|| task.sick_at());
                 continue;
             }
 
@@ -583,7 +583,7 @@ impl Counter<'_, '_> {
             !serving_slots.is_empty() && to_u32(serving_slots.len()) + 1 == self.wanted.count();
         if lacks_one
             && self.rollout.is_rollback()
-            && let Some(at) = straggles_from
+            && let Some(at) = sick_at
         {
             if at <= self.now {
                 counts.sick = 1;

@@ -182,7 +182,7 @@ impl<'a> SlotPlanner<'_, 'a> {
     }
 
     /// Has idle tasks make room for slots that found no node, unless their visitors wouldn't miss the new tasks.
-    fn claim_room(
+    fn preempt(
         &mut self,
         group: &Group<'_>,
         slots: &[Slot],
@@ -198,7 +198,7 @@ impl<'a> SlotPlanner<'_, 'a> {
         let serving = self.tasks.iter().filter(|task| task.is_serving() && self.is_in_place(task));
         let served_slots: BTreeSet<_> = serving.map(|task| task.slot).collect();
         for _slot in slots.iter().filter(|slot| is_back || !served_slots.contains(slot)) {
-            if !self.planner.claim_room(group, only, presence) {
+            if !self.planner.preempt(group, only, presence) {
                 return;
             }
         }
@@ -279,7 +279,7 @@ impl<'a> SlotPlanner<'_, 'a> {
                 None => choices.push(Choice { slot, node }),
                 Some(obstacle @ Obstacle::Volume(_)) => self.report_obstacle(slot, obstacle),
                 Some(obstacle) => {
-                    self.claim_room(group, &[slot], Some(node), presence);
+                    self.preempt(group, &[slot], Some(node), presence);
                     self.report_obstacle(slot, obstacle);
                 }
             }
@@ -324,7 +324,7 @@ impl<'a> SlotPlanner<'_, 'a> {
             scheduler::place(group, wanted_count, self.planner.nodes(), presence);
         let missing = wanted_count - to_u32(chosen_nodes.len());
         if missing > 0 {
-            self.claim_room(group, &unpinned_slots[chosen_nodes.len()..], None, presence);
+            self.preempt(group, &unpinned_slots[chosen_nodes.len()..], None, presence);
             self.wait(None, WaitReason::NoNode { missing, explain }, None, None);
         }
 
@@ -360,7 +360,7 @@ impl<'a> SlotPlanner<'_, 'a> {
         let Err(obstacle) = fits else { return Some(home) };
 
         if elsewhere.is_none() {
-            self.claim_room(group, &[slot], Some(home), presence);
+            self.preempt(group, &[slot], Some(home), presence);
         }
 
         let since = node.filter(|node| !node.up).map(|node| node.since);

@@ -54,7 +54,7 @@ impl TaskView<'_> {
     }
 
     /// From when a task that runs without being ready counts as sick, if it's the only one that a rollback waits for.
-    pub(super) fn straggles_from(&self) -> Option<ClusterTime> {
+    pub(super) fn sick_at(&self) -> Option<ClusterTime> {
         let unready_since = self.status?.unready_since?;
         self.is_routable().then(|| unready_since.after(RECOVERY))
     }

@@ -124,7 +124,7 @@ pub struct Facts<'a> {
 
 impl Facts<'_> {
     /// How many tasks of its new revision a rollout does without: one that's sick, if it's a rollback and others serve.
-    pub(super) fn spared(&self, rollout: &Rollout) -> u32 {
+    pub(super) fn tolerated_sick_tasks(&self, rollout: &Rollout) -> u32 {
         u32::from(rollout.kind == Kind::Rollback && self.to.sick > 0 && self.to.ready > 0)
     }
 

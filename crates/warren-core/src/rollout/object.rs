@@ -48,7 +48,7 @@ pub struct Abort {
     /// How traffic returns to the old revision.
     pub back: Back,
     /// Whether a gradual rollback has stopped, because the old revision fails its requests.
-    pub is_held: bool,
+    pub is_suspended: bool,
     /// Who decided it.
     pub by: Actor,
     /// When it was decided.
@@ -180,7 +180,7 @@ pub struct Rollout {
     /// Whether the service had any replicas at the start of the rollout.
     pub began_with_replicas: bool,
     /// Whether it has placed a task of the new revision, even if that's gone.
-    pub has_started: bool,
+    pub has_placed_task: bool,
     /// The data that its new image may convert.
     pub data: DataRisk,
     /// The approvals so far.

@@ -93,21 +93,21 @@ fn judge_gradual(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
     }
 
     let can_hold = rollout.is_gradual_rollback() && new_serves;
-    if !rollout.abort.as_ref()?.is_held {
+    if !rollout.abort.as_ref()?.is_suspended {
         let must_hold = can_hold && facts.responses.old == Responses::Failing;
-        return must_hold.then(|| Next::one(Transition::HoldRollback));
+        return must_hold.then(|| Next::one(Transition::SuspendRollback));
     }
 
     // It takes evidence to end the hold, which a new leader doesn't have at first.
     if !can_hold || facts.responses.old == Responses::Working {
         return Some(Next::one(Transition::ResumeRollback));
     }
-    Some(Next::default().wait(RolloutWait::Stalled { why: rollout.why_held() }))
+    Some(Next::default().wait(RolloutWait::Stalled { why: rollout.suspension_reason() }))
 }
 
 impl Rollout {
     /// Explains the hold of a gradual rollback, and the ways out.
-    pub(crate) fn why_held(&self) -> String {
+    pub(crate) fn suspension_reason(&self) -> String {
         let old = self.from.unwrap_or(self.to);
         format!(
             "{old} is failing most of its requests, so the rollback moves no more traffic to it until it recovers. \

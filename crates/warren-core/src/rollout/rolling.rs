@@ -92,7 +92,7 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 
 fn update(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     let old = facts.from.wanted + facts.others.wanted;
-    if facts.to.done + facts.spared(rollout) < facts.replicas || old > 0 {
+    if facts.to.done + facts.tolerated_sick_tasks(rollout) < facts.replicas || old > 0 {
         if facts.to.available > rollout.available {
             return Next::one(Transition::Available(facts.to.available));
         }
@@ -113,7 +113,7 @@ fn update(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
     // Even if every task may be unavailable, time without any says nothing about the new revision.
     let need = facts.replicas.saturating_sub(missing_allowed(rollout, facts.replicas));
-    let need = need.saturating_sub(facts.spared(rollout)).max(facts.replicas.min(1));
+    let need = need.saturating_sub(facts.tolerated_sick_tasks(rollout)).max(facts.replicas.min(1));
     let ready = facts.to.ready;
     (ready < need).then(|| format!("{ready} of {} of {} ready", counted(need, "task"), rollout.to))
 }

@@ -71,8 +71,9 @@ fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
         && !rollout.pauses.is_empty();
 
     // A new image that has neither passed nor failed may be migrating, or have been interrupted while it was.
-    let is_unsettled =
-        rollout.has_started && rollout.smoke_summary.is_none() && rollout.failed_slots.is_empty();
+    let is_unsettled = rollout.has_placed_task
+        && rollout.smoke_summary.is_none()
+        && rollout.failed_slots.is_empty();
     let protects_data = rollout.data.mounts == Mounts::Changed
         || facts.migration.is_some()
         || (rollout.data.is_elsewhere && is_unsettled);
@@ -82,7 +83,7 @@ fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
 
     if rollout.strategy == Strategy::Recreate {
         // The two never run together, so all slots belong to the new revision from its first task on.
-        return (!rollout.has_started).then_some(TaskGoal::Recreate { revision: from });
+        return (!rollout.has_placed_task).then_some(TaskGoal::Recreate { revision: from });
     }
     Some(TaskGoal::Paused { from, to: rollout.to })
 }
@@ -203,7 +204,7 @@ fn respond(
             Some(Transition::Pause { pause: Pause::ChangedData, reason })
         }
         // A version that somebody has rolled back only returns when somebody asks for it.
-        FailureAction::Rollback if has_gone_back(rollout, facts) => {
+        FailureAction::Rollback if rollback_has_taken_over(rollout, facts) => {
             Some(Transition::Pause { pause: Pause::FailureAction, reason })
         }
         FailureAction::Rollback => {
@@ -217,7 +218,7 @@ fn respond(
 
 /// Whether this is a rollback that has begun to take the place of the version that it leaves. Until then, giving it up
 /// brings nothing back, and if its tasks can't even start, that's the only way to serve at all.
-fn has_gone_back(rollout: &Rollout, facts: &Facts<'_>) -> bool {
+fn rollback_has_taken_over(rollout: &Rollout, facts: &Facts<'_>) -> bool {
     if rollout.kind != Kind::Rollback {
         return false;
     }

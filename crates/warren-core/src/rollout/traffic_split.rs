@@ -24,9 +24,9 @@ pub(super) fn needed_for(weight: Weight, scale: Option<Quantity>, replicas: u32)
 }
 
 /// How many of the [`needed`] tasks the step waits for.
-fn required(rollout: &Rollout, facts: &Facts<'_>) -> u32 {
+fn awaited_tasks(rollout: &Rollout, facts: &Facts<'_>) -> u32 {
     let need = needed(rollout, facts.replicas);
-    need.saturating_sub(facts.spared(rollout)).max(need.min(1))
+    need.saturating_sub(facts.tolerated_sick_tasks(rollout)).max(need.min(1))
 }
 
 pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
@@ -146,7 +146,7 @@ fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return Next::one(Transition::Step(step));
     }
 
-    let need = required(rollout, facts);
+    let need = awaited_tasks(rollout, facts);
     let have = facts.to.available;
     if have < need {
         if have > rollout.available {
@@ -168,7 +168,7 @@ fn hold_phase(rollout: &Rollout) -> Phase {
 
 /// Why the hold's clock is stopped.
 fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
-    let need = required(rollout, facts);
+    let need = awaited_tasks(rollout, facts);
     if !facts.is_settled() {
         return Some("not every DNS server has applied the new traffic weights".to_owned());
     }

@@ -130,7 +130,7 @@ pub enum Transition {
         text: String,
     },
     /// Stop a gradual rollback where it is, and raise an alert, because the old revision fails its requests.
-    HoldRollback,
+    SuspendRollback,
     /// End that hold.
     ResumeRollback,
     /// Return the rest of the traffic at once in a gradual rollback.

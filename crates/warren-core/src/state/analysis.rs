@@ -179,24 +179,24 @@ impl State {
 
     /// Stalls a gradual rollback, so that it needs attention and an update replaces it at once.
     pub(super) fn hold_rollback(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
-        self.set_held(id, true);
+        self.set_suspended(id, true);
         self.enter_phase(now, id, Phase::RollbackStalled);
 
-        let text = rollout.why_held();
+        let text = rollout.suspension_reason();
         self.raise_alert(now, id, text.clone());
         self.notify_of_alert(now, id, &text);
     }
 
     pub(super) fn resume_rollback(&mut self, now: Now, id: ServiceId) {
-        self.set_held(id, false);
+        self.set_suspended(id, false);
         self.edit_rollout(id, |rollout| rollout.alert = None);
         self.enter_phase(now, id, Phase::RollingBack);
     }
 
-    fn set_held(&mut self, id: ServiceId, is_held: bool) {
+    fn set_suspended(&mut self, id: ServiceId, is_suspended: bool) {
         self.edit_rollout(id, |rollout| {
             if let Some(abort) = rollout.abort.as_mut() {
-                abort.is_held = is_held;
+                abort.is_suspended = is_suspended;
             }
         });
     }

@@ -43,7 +43,7 @@ impl State {
         fronts
     }
 
-    pub(super) fn fail_probation(
+    pub(super) fn fail_after_acceptance(
         &mut self,
         now: Now,
         id: ServiceId,

@@ -51,7 +51,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         tolerated: 0,
         awaits_pre_start: false,
         began_with_replicas: false,
-        has_started: false,
+        has_placed_task: false,
         data: DataRisk::default(),
         approvals: Vec::new(),
         called: None,

@@ -237,7 +237,7 @@ impl State {
             Transition::CallHooks(on) => self.call_hooks(now, id, rollout, on),
             Transition::Accept => self.accept(now, id, rollout),
             Transition::Revoke { trigger, reason } => {
-                self.fail_probation(now, id, trigger, &reason)?
+                self.fail_after_acceptance(now, id, trigger, &reason)?
             }
             Transition::FinishInDoubt { why } => self.finish_in_doubt(now, id, rollout, &why)?,
             Transition::OldTasksCrash => {
@@ -247,7 +247,7 @@ impl State {
                 self.abort(now, id, rollout, trigger, reason, back, by)?;
             }
             Transition::Hasten { reason } => self.hasten_rollback(now, id, &reason),
-            Transition::HoldRollback => self.hold_rollback(now, id, rollout),
+            Transition::SuspendRollback => self.hold_rollback(now, id, rollout),
             Transition::ResumeRollback => self.resume_rollback(now, id),
             Transition::Alert { text } => {
                 self.alert_once(now, id, rollout.id, text)?;
@@ -498,7 +498,7 @@ impl State {
             trigger,
             reason: reason.clone(),
             back,
-            is_held: false,
+            is_suspended: false,
             by: by.clone(),
             at: now.at,
         };

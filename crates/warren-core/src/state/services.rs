@@ -264,9 +264,9 @@ impl State {
 
         // A rollout that has got stuck may never end, and new tasks may be what it needs.
         let is_in_the_way = |rollout: &Arc<Rollout>| {
-            let is_stuck =
+            let is_stalled_or_failed =
                 rollout.phase == Phase::RollbackStalled || rollout.is_paused_by_failure();
-            rollout.from.is_some() && (!is_stuck || rollout.data.exists())
+            rollout.from.is_some() && (!is_stalled_or_failed || rollout.data.exists())
         };
         if let Some(rollout) = service.active_rollout().cloned().filter(is_in_the_way) {
             return Err(busy(service, &rollout, "wait for its end, then restart"));

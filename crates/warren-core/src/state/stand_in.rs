@@ -72,8 +72,8 @@ impl State {
         };
         let weight = service.split.weight_of(rollout.to);
         let predecessor = if weight != Some(Weight::ZERO) && runs(&rollout.to) {
-            let is_held = rollout.abort.as_ref().is_some_and(|abort| abort.is_held);
-            let share = if is_held { weight.unwrap_or_default() } else { Weight::ZERO };
+            let is_suspended = rollout.abort.as_ref().is_some_and(|abort| abort.is_suspended);
+            let share = if is_suspended { weight.unwrap_or_default() } else { Weight::ZERO };
             Predecessor { revision: rollout.to, share }
         } else {
             rollout.predecessor.filter(|earlier| runs(&earlier.revision))?

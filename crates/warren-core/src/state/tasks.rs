@@ -31,10 +31,10 @@ impl State {
         let ids = self.add_tasks(now, &found, placements)?;
 
         if let Some(rollout) = &found.rollout
-            && !rollout.has_started
+            && !rollout.has_placed_task
             && placements.iter().any(|placing| placing.revision == rollout.to)
         {
-            self.edit_rollout(service, |rollout| rollout.has_started = true);
+            self.edit_rollout(service, |rollout| rollout.has_placed_task = true);
         }
         Ok(Applied::Tasks(ids))
     }

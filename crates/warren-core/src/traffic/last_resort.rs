@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Marks the suspected endpoints as ready if no other would get the traffic.
 pub(super) fn keep_last_resort(service: &mut ServiceTraffic, observed: &Observed) {
     let mut ready = service.endpoints.iter().filter(|endpoint| endpoint.ready);
-    if ready.any(|endpoint| service.relieves_suspects(endpoint.revision)) {
+    if ready.any(|endpoint| service.may_replace_suspect_tasks(endpoint.revision)) {
         return;
     }
 
@@ -39,7 +39,7 @@ pub fn local_readiness(
                 .endpoints
                 .iter()
                 .filter(is_ready)
-                .any(|endpoint| service.relieves_suspects(endpoint.revision))
+                .any(|endpoint| service.may_replace_suspect_tasks(endpoint.revision))
         })
     };
 

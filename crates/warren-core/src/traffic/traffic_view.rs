@@ -250,7 +250,7 @@ impl ServiceTraffic {
 
     /// Whether ready tasks of `revision` should get the traffic of a task that's only suspected. A stand-in that has
     /// never had visitors doesn't, because one slow probe is too little reason to show it.
-    pub(super) fn relieves_suspects(&self, revision: RevisionNumber) -> bool {
+    pub(super) fn may_replace_suspect_tasks(&self, revision: RevisionNumber) -> bool {
         self.has_weight(revision)
             || (self.stand_ins.contains(&revision) && self.is_public(revision))
     }

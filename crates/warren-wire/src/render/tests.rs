@@ -170,7 +170,7 @@ fn task_that_crashed_before_a_rollback_is_shown_as_crashed() {
         let rollout = std::sync::Arc::make_mut(service.rollout.as_mut().unwrap());
         rollout.failed_slots.insert(Slot(1), "its task exited: exit code 70".to_owned());
         rollout.abort = is_rolled_back.then(|| Abort {
-            is_held: false,
+            is_suspended: false,
             trigger: Trigger::HealthCheck,
             reason: String::new(),
             back: Back::Immediate,

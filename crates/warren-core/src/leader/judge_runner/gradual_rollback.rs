@@ -10,26 +10,26 @@ use crate::rollout::{Responses, RollbackResponses, Rollout};
 use std::collections::VecDeque;
 
 /// How many of a version's latest requests are looked at, unless one cell has more.
-const SAMPLE: u64 = 20;
+const WINDOW_REQUESTS: u64 = 20;
 /// Fewer errors than this say nothing.
 const ERRORS_MIN: u64 = 8;
 /// The percentage of errors from which the new version is failing. Hastening its rollback does little harm.
-const NEW_FAILS_AT: u64 = 50;
+const NEW_ERROR_THRESHOLD_PERCENT: u64 = 50;
 /// The same for the old version. It's high, so that one bad task of two or three doesn't hold up the way back.
-const OLD_FAILS_AT: u64 = 85;
+const OLD_ERROR_THRESHOLD_PERCENT: u64 = 85;
 /// By how many percentage points a version has to be below that to count as working, so that it doesn't flap.
-const HYSTERESIS: u64 = 25;
+const HYSTERESIS_PERCENT: u64 = 25;
 
 /// The latest requests to the two versions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GradualRollback {
-    old: Latest,
-    new: Latest,
+    old: SlidingWindow,
+    new: SlidingWindow,
 }
 
 /// The latest cells with requests to one version, oldest first.
 #[derive(Clone, Debug, Default)]
-struct Latest(VecDeque<ErrorCount>);
+struct SlidingWindow(VecDeque<ErrorCount>);
 
 impl GradualRollback {
     /// Adds what proxies have reported in a cell.
@@ -39,13 +39,13 @@ impl GradualRollback {
         }
         self.new.add(rollout.to, reports);
         RollbackResponses {
-            old: self.old.responses(OLD_FAILS_AT),
-            new: self.new.responses(NEW_FAILS_AT),
+            old: self.old.responses(OLD_ERROR_THRESHOLD_PERCENT),
+            new: self.new.responses(NEW_ERROR_THRESHOLD_PERCENT),
         }
     }
 }
 
-impl Latest {
+impl SlidingWindow {
     fn add(&mut self, revision: RevisionNumber, reports: &[Report]) {
         let mut cell = ErrorCount::default();
         let tasks = reports.iter().flat_map(|(_, report)| &report.tasks);
@@ -56,7 +56,7 @@ impl Latest {
             self.0.push_back(cell);
         }
 
-        while self.0.iter().skip(1).map(|cell| cell.requests).sum::<u64>() >= SAMPLE {
+        while self.0.iter().skip(1).map(|cell| cell.requests).sum::<u64>() >= WINDOW_REQUESTS {
             self.0.pop_front();
         }
     }
@@ -67,7 +67,9 @@ impl Latest {
 
         if errors >= ERRORS_MIN && 100 * errors >= fails_at * requests {
             Responses::Failing
-        } else if requests >= SAMPLE && 100 * errors <= (fails_at - HYSTERESIS) * requests {
+        } else if requests >= WINDOW_REQUESTS
+            && 100 * errors <= (fails_at - HYSTERESIS_PERCENT) * requests
+        {
             Responses::Working
         } else {
             Responses::Unknown

@@ -46,7 +46,7 @@ pub(super) fn answer(
 
     // If not all fit, it has to be the same ones every time.
     let mut listed = Vec::new();
-    for candidate in in_turns(pool, domain) {
+    for candidate in round_robin(pool, domain) {
         let Some(left) = room.checked_sub(SRV_BYTES + name_bytes(&candidate.name)) else { break };
         room = left;
         listed.push(candidate);
@@ -75,7 +75,7 @@ pub(super) fn answer(
 }
 
 /// The targets of all tracks in turns, so that each track is in any answer with room for one of each.
-fn in_turns<'p>(pool: &'p Pool, domain: &str) -> impl Iterator<Item = Listed<'p>> {
+fn round_robin<'p>(pool: &'p Pool, domain: &str) -> impl Iterator<Item = Listed<'p>> {
     let longest = pool.tracks().map(|(_, targets)| targets.len()).max().unwrap_or(0);
     (0..longest).flat_map(move |turn| {
         pool.tracks().enumerate().filter_map(move |(track, (_, targets))| {

@@ -187,7 +187,7 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::CallHooks(_)
         | Transition::Abort { .. }
         | Transition::Hasten { .. }
-        | Transition::HoldRollback
+        | Transition::SuspendRollback
         | Transition::ResumeRollback
         | Transition::SmokeTested { .. }
         | Transition::Unpause { .. }

@@ -30,7 +30,7 @@ pub(crate) struct Ledger {
     /// What `warren service ls` and `warren why` last said.
     pub(in crate::world) report: ServiceReport,
     /// The latest rollout.
-    pub(in crate::world) rollout: Witnessed,
+    pub(in crate::world) rollout: ObservedRollout,
     /// The images that were rolled back, and that nobody has asked for since.
     pub(in crate::world) rolled_back: BTreeSet<String>,
     /// For how long each promise has been unmet without interruption.
@@ -41,7 +41,7 @@ pub(crate) struct Ledger {
 
 /// What an operator has seen of one rollout.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Witnessed {
+pub(crate) struct ObservedRollout {
     pub(in crate::world) id: Option<RolloutId>,
     /// Whether the service had replicas when the rollout began.
     pub(in crate::world) began_with_replicas: bool,

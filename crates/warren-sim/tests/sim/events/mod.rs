@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_secs(10);
 /// The times between the two events of a pair: before Warren has noticed the first, and after it has reacted.
 const GAPS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(40)];
 /// One pair in this many is tried, which takes about 15 minutes on two cores. It's prime, so that the sample doesn't
-/// fall into step with the number of events. `WARREN_SIM_PAIRS` overrides it, and `WARREN_SIM_FIRST` shifts the sample.
+/// fall into step with the number of events. `WARREN_SIM_STRIDE` overrides it, and `WARREN_SIM_FIRST` shifts the sample.
 const PAIRS_STRIDE: usize = 7;
 
 /// Lets a rollout run its course, with an operator who only approves, and ends the freeze that it started in.
@@ -168,7 +168,7 @@ fn check_single_events(setup: Setup) {
 /// Tries a sample of all pairs of events at each moment.
 fn check_pairs(setup: Setup) {
     let number = |name| std::env::var(name).ok()?.parse().ok();
-    let stride = number("WARREN_SIM_PAIRS").unwrap_or(PAIRS_STRIDE);
+    let stride = number("WARREN_SIM_STRIDE").unwrap_or(PAIRS_STRIDE);
     let mut position = number("WARREN_SIM_FIRST").unwrap_or(0);
 
     let mut tried_count = 0;

@@ -5,12 +5,12 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `entries` | what no single log entry may do |
-//! | `lapses` | what may be wrong for a moment, but not for long |
+//! | `safety` | what no single log entry may do |
+//! | `liveness` | what may be wrong for a moment, but not for long |
 //! | `visits` | the visitors, by DNS and through the proxy |
 
-mod entries;
-mod lapses;
+mod liveness;
+mod safety;
 mod visits;
 
 use crate::world::World;
@@ -22,7 +22,7 @@ use warren_core::objects::service::Service;
 use warren_core::objects::task::Task;
 use warren_core::report::Report;
 
-/// The minimum time between two checks. Every lapse is tolerated for several times as long.
+/// The minimum time between two checks. Every unmet is tolerated for several times as long.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How long a new leader may wait for the reports of nodes, in milliseconds.
 const TAKEOVER_MS: u64 = 16_000;
@@ -63,15 +63,15 @@ impl World {
 
             let unmet_before = std::mem::take(&mut ledger.unmet);
             if is_calm && !service.deleting && !service.stopped {
-                for lapse in self.lapses(service, &mut ledger) {
-                    let earlier = unmet_before.get(lapse.promise);
+                for unmet in self.unmet_promises(service, &mut ledger) {
+                    let earlier = unmet_before.get(unmet.promise);
                     let lasted = earlier.map_or(passed, |earlier| *earlier + since_check);
                     let lasted = lasted.saturating_sub(delay);
-                    ledger.unmet.insert(lapse.promise, lasted);
+                    ledger.unmet.insert(unmet.promise, lasted);
 
-                    let about = || format!("{} for {lasted:?}", lapse.about);
+                    let about = || format!("{} for {lasted:?}", unmet.about);
                     if checked.is_ok() {
-                        checked = ensure(lasted <= lapse.grace, lapse.promise, about);
+                        checked = ensure(lasted <= unmet.grace, unmet.promise, about);
                     }
                 }
             }

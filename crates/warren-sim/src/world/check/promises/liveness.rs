@@ -14,20 +14,20 @@ use warren_core::spec::{Advance, Analysis, FailureAction, Sticky};
 use warren_core::units::Weight;
 
 /// The grace period for moving traffic.
-const SECONDS: Duration = Duration::from_secs(5);
+const TRAFFIC_GRACE: Duration = Duration::from_secs(5);
 /// The grace period for anything that needs a task to stop or start.
-const A_MINUTE: Duration = Duration::from_secs(60);
+const TASK_GRACE: Duration = Duration::from_secs(60);
 /// How long a version may fail every request before Warren reacts: during a gradual rollback, and otherwise.
 const FAILS_IN_ROLLBACK: Duration = Duration::from_secs(20);
 const FAILS_IN_UPDATE: Duration = Duration::from_secs(150);
 /// The requests per second that make those limits fair at any weight of at least [`WEIGHT_MIN`] thousandths.
-const REQUESTS_MIN: f64 = 10.0;
+const REQUESTS_PER_SECOND_MIN: f64 = 10.0;
 const WEIGHT_MIN: u16 = 100;
 /// How many sticky users are followed through a gradual rollback.
 const USERS: u8 = 16;
 
 /// A promise that's unmet at the moment.
-pub(super) struct Lapse {
+pub(super) struct UnmetPromise {
     pub(super) promise: &'static str,
     /// How long that may last.
     pub(super) grace: Duration,
@@ -36,17 +36,21 @@ pub(super) struct Lapse {
 
 impl World {
     /// The promises that are unmet for this service right now.
-    pub(super) fn lapses(&self, service: &Service, ledger: &mut Ledger) -> Vec<Lapse> {
-        let mut lapses = vec![
+    pub(super) fn unmet_promises(
+        &self,
+        service: &Service,
+        ledger: &mut Ledger,
+    ) -> Vec<UnmetPromise> {
+        let mut unmet = vec![
             self.unserved(service, ledger),
             self.idle_counted_as_ready(service, ledger),
             self.crowded_out(service, ledger),
         ];
         if let Some(rollout) = service.on_probation() {
-            lapses.push(self.probation_unjudged(service, rollout, ledger));
+            unmet.push(self.probation_unjudged(service, rollout, ledger));
         }
         if let Some(rollout) = service.active_rollout() {
-            lapses.extend([
+            unmet.extend([
                 self.served_past_approval(service, rollout, ledger),
                 self.blocked_by_sick_task(service, rollout, ledger),
                 self.requests_unjudged(service, rollout),
@@ -56,16 +60,16 @@ impl World {
                 self.above_advance(service, rollout),
             ]);
         }
-        lapses.into_iter().flatten().collect()
+        unmet.into_iter().flatten().collect()
     }
 
-    fn unserved(&self, service: &Service, ledger: &Ledger) -> Option<Lapse> {
+    fn unserved(&self, service: &Service, ledger: &Ledger) -> Option<UnmetPromise> {
         let mut allowed = may_serve(service, ledger).into_iter();
         let ready = allowed.find(|revision| self.ready_count(service, *revision) > 0)?;
         let failure = self.failed_visit(service)?;
-        Some(Lapse {
+        Some(UnmetPromise {
             promise: "promise 1, visitors get an answer",
-            grace: SECONDS,
+            grace: TRAFFIC_GRACE,
             about: format!("{ready} is ready, but {failure}"),
         })
     }
@@ -75,21 +79,23 @@ impl World {
         service: &Service,
         rollout: &Rollout,
         ledger: &Ledger,
-    ) -> Option<Lapse> {
+    ) -> Option<UnmetPromise> {
         let has_weight = service.split.weight_of(rollout.to) != Some(Weight::ZERO);
         if has_weight || ledger.rollout.has_had_weight || rollout.weight > Weight::ZERO {
             return None;
         }
 
         let is_withheld = rollout.approval_wanted().is_some() && rollout.kind == Kind::Update;
-        (is_withheld && self.serving_revisions(service.id).contains(&rollout.to)).then(|| Lapse {
-            promise: "promise 1, no version stands in past an approval",
-            grace: SECONDS,
-            about: format!("{} serves", rollout.to),
+        (is_withheld && self.serving_revisions(service.id).contains(&rollout.to)).then(|| {
+            UnmetPromise {
+                promise: "promise 1, no version stands in past an approval",
+                grace: TRAFFIC_GRACE,
+                about: format!("{} serves", rollout.to),
+            }
         })
     }
 
-    fn idle_counted_as_ready(&self, service: &Service, ledger: &Ledger) -> Option<Lapse> {
+    fn idle_counted_as_ready(&self, service: &Service, ledger: &Ledger) -> Option<UnmetPromise> {
         if service.split.weights.is_empty() {
             return None;
         }
@@ -97,15 +103,15 @@ impl World {
         let serving = self.serving_revisions(service.id).into_iter();
         let count: usize = serving.map(|revision| self.ready_count(service, revision)).sum();
         let reported = ledger.report.ready as usize;
-        (reported > count).then(|| Lapse {
+        (reported > count).then(|| UnmetPromise {
             promise: "promise 2, idle tasks don't count as ready",
-            grace: SECONDS,
+            grace: TRAFFIC_GRACE,
             about: format!("{reported} are said to be ready, and {count} serve"),
         })
     }
 
     /// A version with traffic lacks a task that would fit on a node, if idle tasks of any service left it.
-    fn crowded_out(&self, service: &Service, ledger: &Ledger) -> Option<Lapse> {
+    fn crowded_out(&self, service: &Service, ledger: &Ledger) -> Option<UnmetPromise> {
         let mut waits = ledger.report.waits.iter();
         if !waits.any(|wait| matches!(wait.reason, WaitReason::NoNode { .. })) {
             return None;
@@ -138,9 +144,9 @@ impl World {
             let used: u32 = busy.map(|task| self.cpu_of(task)).sum();
             used + needed <= node.facts.cpu.0 && live().any(|task| self.is_idle(task))
         })?;
-        (needed > 0).then(|| Lapse {
+        (needed > 0).then(|| UnmetPromise {
             promise: "promise 2, idle tasks give way",
-            grace: A_MINUTE,
+            grace: TASK_GRACE,
             about: format!(
                 "{short} lacks the room that idle tasks have on {}",
                 node.facts.hostname
@@ -170,7 +176,7 @@ impl World {
         service: &Service,
         rollout: &Rollout,
         ledger: &Ledger,
-    ) -> Option<Lapse> {
+    ) -> Option<UnmetPromise> {
         let is_way_back = rollout.phase.is_back() || rollout.kind == Kind::Rollback;
         let old = if is_way_back { service.current } else { rollout.from? };
 
@@ -195,19 +201,19 @@ impl World {
             }
             matches!(wait, RolloutWait::Stalled { .. }) && !self.fails_requests(old)
         })?;
-        Some(Lapse {
+        Some(UnmetPromise {
             promise: "promise 3, one sick task blocks nothing",
-            grace: A_MINUTE,
+            grace: TASK_GRACE,
             about: format!("only {} is sick, but {}", sick.id, wait.reason),
         })
     }
 
     /// One version fails every request while both run, and Warren carries on as if it didn't.
-    fn requests_unjudged(&self, service: &Service, rollout: &Rollout) -> Option<Lapse> {
+    fn requests_unjudged(&self, service: &Service, rollout: &Rollout) -> Option<UnmetPromise> {
         let from = rollout.from?;
         let is_measurable = service.spec.is_analysed()
             && rollout.settings.analysis.mode == Analysis::On
-            && self.requests.per_second >= REQUESTS_MIN
+            && self.requests.per_second >= REQUESTS_PER_SECOND_MIN
             && !self.requests.are_lost;
         if !is_measurable || self.ready_count(service, from) == 0 {
             return None;
@@ -223,7 +229,7 @@ impl World {
         if is_gradual {
             let is_moving = service.split.weight_of(rollout.to) > Some(Weight::ZERO);
             let ignores_old = hurts(from) && rollout.phase == Phase::RollingBack;
-            return (is_moving && (hurts(rollout.to) || ignores_old)).then(|| Lapse {
+            return (is_moving && (hurts(rollout.to) || ignores_old)).then(|| UnmetPromise {
                 promise: "promise 5, a gradual rollback is judged",
                 grace: FAILS_IN_ROLLBACK,
                 about: "a version fails every request".to_owned(),
@@ -232,12 +238,12 @@ impl World {
 
         // Sticky users aren't comparable, which makes any finding a warning. And failures are normal if they were
         // before.
-        let is_ignored = is_trusted_to_act(rollout)
+        let is_ignored = must_act_on_failure(rollout)
             && rollout.suspicion.is_none()
             && service.spec.update.sticky == Sticky::Off
             && self.requests.outliers.is_empty()
             && !self.fails_requests(from);
-        (is_ignored && hurts(rollout.to)).then(|| Lapse {
+        (is_ignored && hurts(rollout.to)).then(|| UnmetPromise {
             promise: "promise 5, requests are judged until the end",
             grace: FAILS_IN_UPDATE,
             about: format!("{} fails every request while {}", rollout.to, rollout.phase),
@@ -250,16 +256,16 @@ impl World {
         service: &Service,
         rollout: &Rollout,
         ledger: &Ledger,
-    ) -> Option<Lapse> {
+    ) -> Option<UnmetPromise> {
         let mut tasks = self.state.tasks_of(service.id);
         let runs = tasks.any(|task| task.revision == rollout.to && task.is_routable());
         let is_down = runs && self.ready_count(service, rollout.to) == 0;
         let has_way_back =
             self.ready_count(service, rollout.from?) > 0 && ledger.rollout.has_had_weight;
 
-        (is_down && has_way_back && is_trusted_to_act(rollout)).then(|| Lapse {
+        (is_down && has_way_back && must_act_on_failure(rollout)).then(|| UnmetPromise {
             promise: "promise 5, readiness is judged until the end",
-            grace: rollout.settings.healthy_deadline + A_MINUTE,
+            grace: rollout.settings.healthy_deadline + TASK_GRACE,
             about: format!("{} isn't ready while {}", rollout.to, rollout.phase),
         })
     }
@@ -270,7 +276,7 @@ impl World {
         service: &Service,
         rollout: &Rollout,
         ledger: &Ledger,
-    ) -> Option<Lapse> {
+    ) -> Option<UnmetPromise> {
         let mut tasks = self.state.tasks_of(service.id);
         let is_down =
             tasks.any(|task| task.is_routable()) && self.ready_count(service, rollout.to) == 0;
@@ -278,14 +284,14 @@ impl World {
         let seems_well = waits
             .any(|wait| matches!(wait.reason, WaitReason::Rollout(RolloutWait::Probation { .. })));
 
-        (is_down && seems_well).then(|| Lapse {
+        (is_down && seems_well).then(|| UnmetPromise {
             promise: "promise 5, readiness is judged until the end",
-            grace: 2 * A_MINUTE,
+            grace: 2 * TASK_GRACE,
             about: format!("{} isn't ready on probation", rollout.to),
         })
     }
 
-    fn served_after_rollback(&self, service: &Service, rollout: &Rollout) -> Option<Lapse> {
+    fn served_after_rollback(&self, service: &Service, rollout: &Rollout) -> Option<UnmetPromise> {
         let left = match rollout.kind {
             _ if rollout.phase.is_back() => rollout.to,
             Kind::Rollback if rollout.phase > Phase::Preparing => rollout.from?,
@@ -293,10 +299,12 @@ impl World {
         };
 
         let has_lost_traffic = service.split.weight_of(left) == Some(Weight::ZERO);
-        (has_lost_traffic && self.serving_revisions(service.id).contains(&left)).then(|| Lapse {
-            promise: "promise 6, a rolled-back version doesn't stand in",
-            grace: SECONDS,
-            about: format!("{left} serves"),
+        (has_lost_traffic && self.serving_revisions(service.id).contains(&left)).then(|| {
+            UnmetPromise {
+                promise: "promise 6, a rolled-back version doesn't stand in",
+                grace: TRAFFIC_GRACE,
+                about: format!("{left} serves"),
+            }
         })
     }
 
@@ -306,7 +314,7 @@ impl World {
         service: &Service,
         rollout: &Rollout,
         ledger: &mut Ledger,
-    ) -> Option<Lapse> {
+    ) -> Option<UnmetPromise> {
         let from = rollout.from?;
         let is_sticky = rollout.phase.is_back() && service.spec.update.sticky == Sticky::Address;
         if !is_sticky
@@ -326,15 +334,15 @@ impl World {
                 flipped = Some(user);
             }
         }
-        Some(Lapse {
+        Some(UnmetPromise {
             promise: "promise 6, each user moves back once",
-            grace: SECONDS,
+            grace: TRAFFIC_GRACE,
             about: format!("user {} gets {} again", flipped?, rollout.to),
         })
     }
 
     /// The new version has more traffic than `advance` allows, although the old one lacks at most one task.
-    fn above_advance(&self, service: &Service, rollout: &Rollout) -> Option<Lapse> {
+    fn above_advance(&self, service: &Service, rollout: &Rollout) -> Option<UnmetPromise> {
         let ceiling = service.spec.advance.ceiling()?;
         let weight = service.split.weight_of(rollout.to)?;
         let is_undecided = rollout.phase > Phase::Preparing
@@ -345,9 +353,9 @@ impl World {
 
         let ready = self.ready_count(service, rollout.from?);
         let can_retreat = ready > 0 && ready + 1 >= service.spec.mode.replicas()? as usize;
-        (is_undecided && can_retreat && weight > ceiling).then(|| Lapse {
+        (is_undecided && can_retreat && weight > ceiling).then(|| UnmetPromise {
             promise: "promise 7, a lower `advance` takes effect",
-            grace: SECONDS,
+            grace: TRAFFIC_GRACE,
             about: format!("{} has {weight} at `advance: {}`", rollout.to, service.spec.advance),
         })
     }
@@ -380,7 +388,7 @@ fn may_serve(service: &Service, ledger: &Ledger) -> BTreeSet<RevisionNumber> {
 }
 
 /// Whether an update is in progress, and nobody has told Warren to let it fail.
-fn is_trusted_to_act(rollout: &Rollout) -> bool {
+fn must_act_on_failure(rollout: &Rollout) -> bool {
     rollout.kind == Kind::Update
         && !rollout.phase.is_back()
         && rollout.settings.failure_action != FailureAction::Continue

@@ -2,7 +2,7 @@
 
 use super::image_of;
 use crate::world::World;
-use crate::world::state::{Checked, Ledger, Witnessed, ensure};
+use crate::world::state::{Checked, Ledger, ObservedRollout, ensure};
 use warren_core::State;
 use warren_core::command::{Command, Placing, RolloutAction};
 use warren_core::id::ServiceId;
@@ -56,7 +56,12 @@ impl World {
     }
 
     /// A version only passes a step if it runs, and Warren doesn't undo a rollback that has taken over.
-    fn check_judging(&self, change: &Change<'_>, rollout: &Rollout, seen: &Witnessed) -> Checked {
+    fn check_judging(
+        &self,
+        change: &Change<'_>,
+        rollout: &Rollout,
+        seen: &ObservedRollout,
+    ) -> Checked {
         let Command::MoveRollout { to: transition, .. } = change.command else { return Ok(()) };
         let service = change.was;
         let mut tasks = self.state.tasks_of(service.id);
@@ -105,7 +110,7 @@ fn check_return(change: &Change<'_>, ledger: &Ledger) -> Checked {
 }
 
 /// A paused update doesn't spread, and a paused rollout doesn't move on.
-fn check_paused(change: &Change<'_>, rollout: &Rollout, seen: &Witnessed) -> Checked {
+fn check_paused(change: &Change<'_>, rollout: &Rollout, seen: &ObservedRollout) -> Checked {
     let Change { was, now, command } = change;
     if rollout.pauses.is_empty() {
         return Ok(());
@@ -119,7 +124,7 @@ fn check_paused(change: &Change<'_>, rollout: &Rollout, seen: &Witnessed) -> Che
 
     // A version that has started beside a database, and has never been ready, may have left a migration half done.
     let may_have_migrated =
-        rollout.data.is_elsewhere && rollout.has_started && !seen.has_been_ready;
+        rollout.data.is_elsewhere && rollout.has_placed_task && !seen.has_been_ready;
     let protects_data = rollout.data.mounts == Mounts::Changed
         || rollout.pauses.contains_key(&Pause::Migration)
         || may_have_migrated;
@@ -187,13 +192,13 @@ fn note_versions(change: &Change<'_>, ledger: &mut Ledger) {
 }
 
 impl World {
-    fn note_rollout(&self, service: &Service, seen: &mut Witnessed) {
+    fn note_rollout(&self, service: &Service, seen: &mut ObservedRollout) {
         let Some(rollout) = &service.rollout else { return };
         if seen.id != Some(rollout.id) {
-            *seen = Witnessed {
+            *seen = ObservedRollout {
                 id: Some(rollout.id),
                 began_with_replicas: service.spec.mode.replicas().is_some_and(|count| count > 0),
-                ..Witnessed::default()
+                ..ObservedRollout::default()
             };
         }
 
