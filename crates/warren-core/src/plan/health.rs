@@ -42,7 +42,7 @@ pub(super) fn health(
     // Ignore flapping if old tasks flap too, because the cause is then probably a dependency.
     let old_tasks_flap = tasks.iter().any(|task| task.revision != rollout.to && lapses(task) > 0);
 
-    // A rollback does without one task that's sick, so that's no failure of it.
+    // A rollback tolerates one unready task while others are ready, so don't count it as a failure.
     let wanted = tasks.iter().filter(|task| task.revision == rollout.to && task.is_wanted());
     let (ready, unready): (Vec<&TaskView<'_>>, Vec<_>) = wanted.partition(|task| task.is_ready());
     let tolerated = match unready[..] {

@@ -1,4 +1,4 @@
-//! Idle tasks: those that run without traffic, such as blue on standby or green before the switch.
+//! Preempts idle tasks: those that run without traffic, such as blue on standby or green before the switch.
 //!
 //! They only get the room that no task with traffic needs, in any service. So they're placed last in each plan, and
 //! they stop if such a task fits nowhere else.
@@ -128,7 +128,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// They're collected when the first task finds no node.
+    /// The idle tasks by node, computed when the first task finds no node.
     fn idle_tasks(&mut self) -> &mut IdleTasks<'a> {
         self.idle_tasks.get_or_insert_with(|| {
             let mut by_node = IdleTasks::new();

@@ -18,6 +18,7 @@ impl<'a> SlotPlanner<'_, 'a> {
             if self.is_available(&new) {
                 self.drain_task(&old, self.why_replaced(&old));
             } else if self.is_last_sick_task_of_rollback(&new) {
+                // Exceed `max_unavailable` by one, or `drain_task` would keep the old task.
                 self.spare += 1;
                 self.drain_task(&old, self.why_replaced(&old));
             }

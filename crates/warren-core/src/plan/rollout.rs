@@ -103,7 +103,8 @@ fn serving_predecessor(
     let predecessor = rollout.predecessor?.revision;
     let has_weight = service.split.weight_of(predecessor)? > Weight::ZERO;
 
-    // Stable tasks that are only starting are worth the wait, which the predecessor's own weight covers.
+    // While the predecessor still has a weight, it serves until the stable tasks have started, so those only count as
+    // down if they're sick.
     let is_stable_down = facts.from.ready == 0 && (facts.from.sick > 0 || !has_weight);
     let new_serves = facts.to.ready > 0 && facts.share > Some(Weight::ZERO);
     let serves = tasks.iter().any(|task| task.revision == predecessor && task.is_serving());

@@ -181,7 +181,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         Activity::of(self.service, tasks)
     }
 
-    /// Has idle tasks make room for slots that found no node, unless their visitors wouldn't miss the new tasks.
+    /// Preempts idle tasks for slots that found no node. Skips first deployments, idle revisions and, except in a
+    /// rollback, slots that still have a serving task.
     fn preempt(
         &mut self,
         group: &Group<'_>,

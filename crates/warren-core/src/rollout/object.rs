@@ -257,12 +257,13 @@ impl Rollout {
         )
     }
 
-    /// Whether only a user can end it. An update then replaces it, whatever `on_update` says: it may be the fix.
+    /// Whether it may never end by itself. An update then replaces it, whatever `on_update` says: it may be the fix.
     pub(crate) fn is_stuck(&self) -> bool {
         self.phase == Phase::RollbackStalled || self.pauses.contains_key(&Pause::ChangedData)
     }
 
-    /// Whether a new update replaces it at once, because it won't end until somebody changes the service.
+    /// Whether a new update replaces it at once, because it won't end until somebody changes the service. An update
+    /// that was queued before the service was scaled to 0 keeps waiting: it asked to run after this rollout's verdict.
     pub(crate) fn yields_to_updates(&self) -> bool {
         self.is_stuck() || self.pauses.contains_key(&Pause::NoReplicas)
     }

@@ -34,7 +34,8 @@ pub enum Phase {
     Probation,
     /// Traffic returns to the old revision, then the new tasks stop.
     RollingBack,
-    /// The rollback takes longer than a task may take to become ready. A user must intervene.
+    /// The rollback can't proceed: the old revision isn't ready in time, fails its requests, or can't use the data. It
+    /// needs attention, but continues if the cause goes away.
     RollbackStalled,
 }
 
@@ -86,7 +87,7 @@ pub enum Pause {
     /// A new task has exceeded its deadline, but may be converting data. This pause ends when the task is ready.
     #[strum(serialize = "during a possible migration")]
     Migration,
-    /// The service was scaled to 0, so the new revision can't show that it works. This pause ends with that.
+    /// The service was scaled to 0, so the new revision can't show that it works. The pause ends when it's scaled up.
     #[strum(serialize = "while the service has no replicas")]
     NoReplicas,
     /// The analysis was inconclusive.

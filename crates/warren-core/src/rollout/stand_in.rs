@@ -17,7 +17,8 @@ use crate::time::ClusterTime;
 use crate::units::Weight;
 use std::sync::Arc;
 
-/// An accepted revision that needs a stand-in this often has failed, however soon it recovers.
+/// From this many stand-ins on, a failing slot revokes the acceptance without waiting for `healthy_deadline`. It
+/// matches the number of lapses at which the slot of a flapping task fails.
 const STAND_INS_MAX: usize = 3;
 
 impl Service {

@@ -63,7 +63,7 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
 }
 
 /// The tasks of an update that's paused halfway through its replacements. Without a traffic split, each new task takes
-/// a share of the visitors, so one that's lost or added must not become another.
+/// a share of the visitors, so a lost old task or an added replica must not be filled with the new revision.
 fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
     let from = rollout.from.filter(|from| *from != rollout.to)?;
     let is_paused = rollout.kind == Kind::Update

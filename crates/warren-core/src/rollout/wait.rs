@@ -208,7 +208,7 @@ impl fmt::Display for RolloutWait {
                 write!(f, "{have} of {} of {revision} {} ready", counted(*need, "task"), is(*need))
             }
             Self::StandIn { old, new } => {
-                write!(f, "{old} serves in place of {new}, until that has been ready long enough")
+                write!(f, "{old} serves in place of {new}, until {new} has been ready long enough")
             }
             Self::Leftovers { left } => {
                 let tasks = counted(*left, "task");

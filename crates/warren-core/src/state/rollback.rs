@@ -28,7 +28,7 @@ impl State {
             return Err(not_kept(service, to));
         }
 
-        // A rollback passes every gate, which only a version that has passed them once may do.
+        // A rollback can skip the gates, so only a version that has passed them once may be its target.
         if let Some(to) = to.filter(|to| !service.has_accepted(*to)) {
             return Err(Rejection::NotNow(format!(
                 "{to} was never accepted, so it can't be rolled back to: release it with `warren service update`"
@@ -43,6 +43,7 @@ impl State {
             self.revoke_if_stood_in(now, id);
         }
 
+        // Read the author first, because `abort` drops the queued update.
         let service = self.service_mut(id)?;
         let queued_by = service.queued.as_ref().map(|queued| queued.by.clone());
         let rollout = service.rollout.clone().filter(|rollout| !rollout.phase.is_accepted());

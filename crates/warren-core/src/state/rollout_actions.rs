@@ -347,8 +347,8 @@ impl State {
 
 fn check_promotable(rollout: &Rollout) -> Result<(), Rejection> {
     if rollout.stand_in_since.is_some() {
-        let why = "the old version is serving in place of the new one: wait until that has recovered, release a fix, or \
-                   roll back with `warren service rollback`";
+        let why = "the old version is serving in place of the new one: wait until the new one has recovered, release a \
+                   fix, or roll back with `warren service rollback`";
         return Err(not_now(rollout, why));
     }
 

@@ -525,8 +525,7 @@ impl State {
             self.note_kept_settings(now, id);
         }
 
-        // It was written on top of the version that's leaving, and would bring back all of that which it doesn't
-        // change.
+        // A queued update's spec is based on the failed version, so it would release that version's changes again.
         self.drop_queued(now, id, &by, &format!("{} was rolled back", rollout.to));
 
         let ends_at_once = rollout.phase <= Phase::Preparing && self.is_stable_alone(id, from);

@@ -52,6 +52,8 @@ impl State {
         else {
             return;
         };
+
+        // This can't be refused: `accepted_but_down` is one of the cases that it accepts.
         let _stale = self.revoke_acceptance(now, id);
 
         // It's a user who leaves this revision, as in any rollback by hand, so they may return to it.

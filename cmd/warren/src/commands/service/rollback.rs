@@ -15,8 +15,9 @@ use warren_wire::v1;
 /// During a rollout, this aborts it: traffic returns to the version before it first, then the new tasks stop.
 /// Otherwise, the service returns to the accepted version before the current one. If that is one of the last few
 /// (update.rollback_window), this happens immediately, without steps. A rollback works in every state, even during a
-/// freeze, and is never rolled back itself. To reverse one, name the version with --to. A version that was never
-/// accepted is released like any update instead: with its steps and approvals, and only by those who may deploy.
+/// freeze. If the earlier version fails before it has taken over, the current one stays; if it fails later, the
+/// rollback pauses. To reverse a rollback, name the version with --to. A version that was never accepted is released
+/// like any update instead: with its steps and approvals, and only by those who may deploy.
 ///
 /// The exit code is 0 once the earlier version has all traffic. In a script, use --to: if Warren has just rolled back
 /// by itself, the service would otherwise go back one version further.

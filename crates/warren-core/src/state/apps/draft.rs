@@ -203,6 +203,7 @@ fn stable_spec(service: &Service) -> ServiceSpec {
     let mut spec = service.spec.clone();
     if let Some(stable) = stable {
         spec.template = stable.template.clone();
+        // Keep the current `max_per_node`: the old limit might leave no node for the way back.
         spec.placement.constraints.clone_from(&stable.placement.constraints);
         spec.placement.spread.clone_from(&stable.placement.spread);
     }

@@ -1,8 +1,8 @@
 //! SRV answers (RFC 2782).
 //!
 //! Load balancers such as HAProxy take an SRV answer as the list of their servers, and mark one down as soon as it's
-//! missing. So unlike an address answer, this one is no random sample: it lists every ready task that has traffic, and
-//! the split is in the records' weights.
+//! missing. So unlike an address answer, this one is no random sample: it lists every ready task that has traffic, as
+//! far as they fit in the message, and the split is in the records' weights.
 
 use super::message::{Answer, AnswerLimit, Data, Question};
 use super::pool::{Pool, Target};

@@ -22,17 +22,19 @@ use warren_sim::Scenario;
 const WATCHED: Duration = Duration::from_secs(8 * 60);
 /// How often the operator polls for a missing approval.
 const POLL: Duration = Duration::from_secs(10);
+/// Watching continues for this many polls after the rollout has ended, in case another one starts.
+const QUIET_POLLS: u32 = 6;
 /// The times between the two events of a pair: before Warren has noticed the first, and after it has reacted.
 const GAPS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(40)];
 /// One pair in this many is tried, which takes about 15 minutes on two cores. It's prime, so that the sample doesn't
-/// fall into step with the number of events. `WARREN_SIM_STRIDE` overrides it, and `WARREN_SIM_FIRST` shifts the sample.
+/// fall into step with the number of events. `WARREN_SIM_STRIDE` overrides it, and `WARREN_SIM_FIRST` shifts it.
 const PAIRS_STRIDE: usize = 7;
 
 /// Lets a rollout run its course, with an operator who only approves, and ends the freeze that it started in.
 fn watch(scenario: &mut Scenario) {
     let until = scenario.cluster().elapsed() + WATCHED;
     let mut quiet_polls = 0;
-    while scenario.cluster().elapsed() < until && quiet_polls < 6 {
+    while scenario.cluster().elapsed() < until && quiet_polls < QUIET_POLLS {
         let service = web(scenario);
         if service.rollout.as_ref().is_some_and(|rollout| rollout.approval_wanted().is_some()) {
             let _refused = scenario.perform("approve web");

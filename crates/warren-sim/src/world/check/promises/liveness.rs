@@ -177,7 +177,7 @@ impl World {
         rollout: &Rollout,
         ledger: &Ledger,
     ) -> Option<UnmetPromise> {
-        let is_way_back = rollout.phase.is_back() || rollout.kind == Kind::Rollback;
+        let is_way_back = rollout.is_rollback();
         let old = if is_way_back { service.current } else { rollout.from? };
 
         let tasks = self.state.tasks_of(service.id);

@@ -1,7 +1,8 @@
 //! Checks the seven promises that open the guide to deployment strategies.
 //!
 //! They're stated from outside: by what a visitor gets, what really runs on the nodes, and what an operator has typed
-//! and reads. No check asks core which version may serve, which task is idle or whether a rollout has failed.
+//! and reads. They read a rollout's phase, pauses and data risk from the state, but decide for themselves which version
+//! may serve and which task is idle.
 //!
 //! | file | content |
 //! |---|---|
