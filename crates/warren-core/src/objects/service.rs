@@ -265,10 +265,15 @@ impl Service {
 
     /// The number of replicas that the service gets back, because the update that lowered it was rolled back.
     pub(crate) fn replicas_to_restore(&self) -> Option<u32> {
+        if self.stable == Some(self.current) { self.replicas_before_update() } else { None }
+    }
+
+    /// The number of replicas that the current revision had before an update lowered it, if its rollback restores that.
+    pub(crate) fn replicas_before_update(&self) -> Option<u32> {
         let Mode::Replicated { replicas } = self.spec.mode else { return None };
         let (revision, last) = self.last_replicas?;
-        let is_back = self.stable == Some(revision) && self.current == revision;
-        (is_back && last > replicas && self.spec.autoscale.is_none()).then_some(last)
+        let was_lowered = revision == self.current && last > replicas;
+        (was_lowered && self.spec.autoscale.is_none()).then_some(last)
     }
 
     /// Adapts a new spec to the service: with `autoscale`, it keeps the current number of tasks. Lists that were

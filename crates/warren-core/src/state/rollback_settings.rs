@@ -61,7 +61,7 @@ impl State {
         };
 
         let mut settings = service.settings_changed_since(service.current);
-        if service.restores_replicas() {
+        if service.replicas_before_update().is_some() {
             settings.remove(&Setting::Replicas);
         }
         if !settings.is_empty() {
@@ -126,12 +126,5 @@ impl Service {
             settings.extend(&rollout.changed_settings);
         }
         settings
-    }
-
-    /// Whether the number of replicas goes back up once the current revision is the stable one.
-    fn restores_replicas(&self) -> bool {
-        self.last_replicas.is_some_and(|(revision, last)| {
-            revision == self.current && Some(last) > self.spec.mode.replicas()
-        })
     }
 }
