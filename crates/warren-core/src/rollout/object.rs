@@ -177,7 +177,7 @@ pub struct Rollout {
     pub tolerated: u32,
     /// Whether `pre_start` steps have yet to succeed. They have timeouts of their own, so there's no progress deadline.
     pub awaits_pre_start: bool,
-    /// Whether the service had any replicas at the start of the rollout.
+    /// Whether the service had any replicas at the start of the rollout, or of an undecided one that it superseded.
     pub began_with_replicas: bool,
     /// Whether it has placed a task of the new revision, even if that's gone.
     pub has_placed_task: bool,
@@ -266,6 +266,12 @@ impl Rollout {
     /// that was queued before the service was scaled to 0 keeps waiting: it asked to run after this rollout's verdict.
     pub(crate) fn yields_to_updates(&self) -> bool {
         self.is_stuck() || self.pauses.contains_key(&Pause::NoReplicas)
+    }
+
+    /// Whether it's an update that can't reach a verdict unless its tasks run.
+    pub(crate) fn needs_replicas(&self) -> bool {
+        let is_undecided = !self.phase.is_accepted() && !self.phase.is_back();
+        self.kind == Kind::Update && is_undecided && self.began_with_replicas
     }
 
     /// Whether it has failed, and waits for a user instead of rolling back.

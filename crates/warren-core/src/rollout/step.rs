@@ -159,8 +159,7 @@ fn await_replicas(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
         return (facts.replicas > 0).then_some(Transition::Unpause { pause, reason });
     }
 
-    let is_undecided = rollout.kind == Kind::Update && !rollout.phase.is_accepted();
-    (facts.replicas == 0 && is_undecided && rollout.began_with_replicas)
+    (facts.replicas == 0 && rollout.needs_replicas())
         .then(|| Transition::Pause { pause, reason: String::new() })
 }
 

@@ -35,14 +35,18 @@ impl State {
             begin.settings.strategy = Strategy::Rolling;
         }
 
+        let began_with_replicas = self.service(id).is_some_and(|service| {
+            // The new spec builds on the version that's being superseded, which may still have to be tried.
+            let is_untried = service.rollout.as_ref().is_some_and(|old| old.needs_replicas());
+            is_untried || wanted_tasks(self, &service.spec) > 0
+        });
+
         self.end_current(now, id, &begin);
         self.forget_earlier_attempt(id, begin.to);
 
         let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
         let is_settled = self.wants_only_stable(id);
         let timings = self.timings();
-        let began_with_replicas =
-            self.service(id).is_some_and(|service| wanted_tasks(self, &service.spec) > 0);
         // Don't compare after a stop either: that would start the old version again.
         let skips_comparison = is_fix || self.is_resuming(id);
         self.expand_templates(&mut begin.settings);

@@ -43,8 +43,10 @@ pub(crate) struct Ledger {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ObservedRollout {
     pub(in crate::world) id: Option<RolloutId>,
-    /// Whether the service had replicas when the rollout began.
+    /// Whether the service had replicas when the rollout began, or when an undecided one before it did.
     pub(in crate::world) began_with_replicas: bool,
+    /// Whether it's an update that has been neither accepted nor rolled back.
+    pub(in crate::world) is_undecided: bool,
     /// Whether the new revision has had a traffic weight.
     pub(in crate::world) has_had_weight: bool,
     /// Whether a task of the new revision has been ready.

@@ -193,15 +193,23 @@ fn note_versions(change: &Change<'_>, ledger: &mut Ledger) {
 
 impl World {
     fn note_rollout(&self, service: &Service, seen: &mut ObservedRollout) {
-        let Some(rollout) = &service.rollout else { return };
+        let Some(rollout) = &service.rollout else {
+            seen.is_undecided = false;
+            return;
+        };
         if seen.id != Some(rollout.id) {
+            let has_replicas = service.spec.mode.replicas().is_some_and(|count| count > 0);
+            let supersedes_untried = seen.began_with_replicas && seen.is_undecided;
             *seen = ObservedRollout {
                 id: Some(rollout.id),
-                began_with_replicas: service.spec.mode.replicas().is_some_and(|count| count > 0),
+                began_with_replicas: has_replicas || supersedes_untried,
                 ..ObservedRollout::default()
             };
         }
 
+        seen.is_undecided = rollout.kind == Kind::Update
+            && !rollout.phase.is_accepted()
+            && !rollout.phase.is_back();
         seen.has_had_weight |= rollout.phase > Phase::Preparing
             && service.split.weight_of(rollout.to) > Some(Weight::ZERO);
 
