@@ -13,14 +13,20 @@ impl Service {
     #[must_use]
     pub fn smoke_test(&self, number: RevisionNumber, timings: Timings) -> SmokeTest {
         let Some(revision) = self.revisions.get(&number) else { return SmokeTest::default() };
+
+        // With a traffic split, the other revision can take over from one that stops listening.
+        let watches_ports = !self.split.weights.is_empty();
         if let Some(rollout) = self.trial_of(number) {
-            return self.test_of_candidate(revision, rollout, timings);
+            return SmokeTest {
+                watches_ports,
+                ..self.test_of_candidate(revision, rollout, timings)
+            };
         }
 
         // Require only one port, because replicas may differ in which ones they open, and an accepted version must not
         // stay down for that.
         let ports = one_of(self.main_ports(revision));
-        let mut test = SmokeTest { ports, ..SmokeTest::default() };
+        let mut test = SmokeTest { ports, watches_ports, ..SmokeTest::default() };
         if let Some(baseline) = &self.baseline
             && self.stable == Some(number)
         {

@@ -37,17 +37,32 @@ pub(super) fn smoke_target(
     container: &Container,
     state: &TaskState,
 ) -> Option<smoke::Target> {
-    if !state.needs_smoke_test(assignment) {
+    let needs_smoke_test = state.needs_smoke_test(assignment);
+    if !needs_smoke_test && !state.needs_port_check(assignment) {
         return None;
     }
-    Some(smoke::Target {
+
+    let port_check = smoke::Target {
         service: assignment.service,
         run: state.run()?,
         container: container.id.clone(),
         address: assignment.address,
+        rollout: None,
+        asked_at: None,
+        repeats: false,
+        pages: Vec::new(),
+        is_port_check: true,
+    };
+    if !needs_smoke_test {
+        return Some(port_check);
+    }
+
+    Some(smoke::Target {
         rollout: assignment.smoke.rollout,
         asked_at: assignment.smoke.asked_at,
         repeats: assignment.smoke.repeats,
         pages: assignment.smoke.pages.clone(),
+        is_port_check: false,
+        ..port_check
     })
 }

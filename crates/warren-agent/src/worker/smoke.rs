@@ -20,6 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const PAUSE_AFTER_PAGES: Duration = Duration::from_secs(1);
 /// The pause while the pages of an accepted task keep working. Each attempt shows up in its access log.
 const PAUSE_WHILE_WORKING: Duration = Duration::from_secs(10);
+/// The pause between port checks. It takes two of them to find that a task has stopped listening.
+const PAUSE_BETWEEN_PORT_CHECKS: Duration = Duration::from_secs(1);
 /// How many tasks of one service are tested at once. A limit for the node would let one service hold up all others.
 const CONCURRENT_PER_SERVICE: usize = 4;
 
@@ -34,6 +36,8 @@ pub(super) struct Target {
     pub(super) asked_at: Option<ClusterTime>,
     pub(super) repeats: bool,
     pub(super) pages: Vec<Page>,
+    /// Whether the task has passed, and the node only checks that it still listens.
+    pub(super) is_port_check: bool,
 }
 
 /// A finished attempt.
@@ -62,6 +66,10 @@ struct Test {
 
 impl Test {
     fn pause_after(&self, attempt: &Attempt) -> Duration {
+        if self.target.is_port_check {
+            return PAUSE_BETWEEN_PORT_CHECKS;
+        }
+
         let outcomes = || attempt.report.iter().flat_map(|report| report.pages.values());
         let has_served = outcomes().any(|outcome| *outcome != Outcome::Closed);
         if self.target.repeats && has_served && outcomes().all(Outcome::is_success) {

@@ -1,6 +1,6 @@
 //! Turns the attempts of a smoke test into a verdict on one run of a task.
 
-use crate::smoke::{Finding, Outcome, Report, SmokeStatus, SmokeTest, Verdict};
+use crate::smoke::{Finding, Outcome, PortRule, Report, SmokeStatus, SmokeTest, Sockets, Verdict};
 use crate::time::Tick;
 use std::sync::Arc;
 
@@ -13,12 +13,40 @@ const WEB_PORT_GRACE: u32 = 4;
 pub(super) struct SmokeGate {
     report: Option<Arc<Report>>,
     verdict: Verdict,
-    /// Whether the task may get traffic. The smoke test never takes that away again.
+    /// Whether the task may get traffic. Failing pages never take that away again.
     is_open: bool,
     listening_since: Option<Tick>,
     failing_since: Option<Tick>,
     /// Why it hasn't passed.
     problem: Option<String>,
+    port_watch: PortWatch,
+}
+
+/// Notices that a task has stopped listening after it passed. Without a health check, nothing else would.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct PortWatch {
+    previous: Option<Sockets>,
+    latest: Option<Sockets>,
+    /// Which port is closed, if that was so in both readings. One alone may have caught a server's reload.
+    problem: Option<String>,
+}
+
+impl PortWatch {
+    fn record(&mut self, sockets: Option<Sockets>) {
+        self.previous = std::mem::replace(&mut self.latest, sockets);
+    }
+
+    fn update(&mut self, test: &SmokeTest) {
+        // A closed port is watched until it opens again, even after the rollout.
+        if !test.watches_ports && self.problem.is_none() {
+            *self = Self::default();
+            return;
+        }
+
+        let closed = |sockets: &Option<Sockets>| test.ports.all_closed(sockets.as_ref()?);
+        let was_closed = closed(&self.previous).is_some();
+        self.problem = if was_closed { closed(&self.latest) } else { None };
+    }
 }
 
 impl SmokeGate {
@@ -32,7 +60,12 @@ impl SmokeGate {
     }
 
     pub(super) fn problem(&self) -> Option<&str> {
-        self.problem.as_deref()
+        self.problem.as_deref().or(self.port_watch.problem.as_deref())
+    }
+
+    /// Whether the task has closed its ports since it passed.
+    pub(super) const fn has_stopped_listening(&self) -> bool {
+        self.port_watch.problem.is_some()
     }
 
     pub(super) fn status(&self, test: &SmokeTest) -> SmokeStatus {
@@ -46,12 +79,27 @@ impl SmokeGate {
         owes_report || test.repeats || (test.is_gate() && self.verdict != Verdict::Passed)
     }
 
+    /// Whether the node should keep reading the task's sockets, even if it needs no attempt.
+    pub(super) fn needs_port_check(&self, test: &SmokeTest) -> bool {
+        (test.watches_ports && test.ports != PortRule::None) || self.has_stopped_listening()
+    }
+
     pub(super) fn record(&mut self, report: Report) {
+        if self.verdict == Verdict::Passed {
+            self.port_watch.record(report.sockets.clone());
+
+            // A mere port check mustn't replace the report that the leader has asked for.
+            if report.rollout.is_none() && report.asked_at.is_none() {
+                return;
+            }
+        }
         self.report = Some(Arc::new(report));
     }
 
     /// Judges the latest attempt. `is_healthy` says whether the task has a check of its own, and passes it.
     pub(super) fn update(&mut self, test: &SmokeTest, is_healthy: bool, now: Tick) {
+        self.port_watch.update(test);
+
         let is_trusted = self.is_open && test.trial.is_none();
         if self.verdict == Verdict::Passed || is_trusted || !test.is_gate() {
             return self.pass();
@@ -105,5 +153,37 @@ impl SmokeGate {
         self.verdict = Verdict::Passed;
         self.is_open = true;
         self.problem = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Has the gate judge a reading with these open ports, and returns whether the task has stopped listening.
+    fn read(gate: &mut SmokeGate, test: &SmokeTest, open: &[u16]) -> bool {
+        let sockets = Sockets { open: open.iter().copied().collect(), ..Sockets::default() };
+        gate.record(Report { sockets: Some(sockets), ..Report::default() });
+        gate.update(test, false, Tick::default());
+        gate.has_stopped_listening()
+    }
+
+    #[test]
+    fn task_has_stopped_listening_once_all_its_ports_are_closed_twice_in_a_row() {
+        let ports = PortRule::All([22, 80].into());
+        let mut test = SmokeTest { ports, watches_ports: true, ..SmokeTest::default() };
+        let mut gate = SmokeGate::default();
+        assert!(!read(&mut gate, &test, &[22, 80]) && gate.is_open());
+
+        for open in [&[][..], &[22, 80], &[80], &[80], &[81]] {
+            assert!(!read(&mut gate, &test, open), "{open:?}");
+        }
+        assert!(read(&mut gate, &test, &[81]));
+        assert_eq!(gate.problem(), Some("it listens on port 81, but not on 22 or 80"));
+
+        // The end of the rollout doesn't make it ready.
+        test.watches_ports = false;
+        assert!(read(&mut gate, &test, &[81]) && gate.needs_port_check(&test));
+        assert!(!read(&mut gate, &test, &[80]) && !gate.needs_port_check(&test));
     }
 }

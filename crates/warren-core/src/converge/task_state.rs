@@ -35,8 +35,8 @@ pub struct TaskStatus {
     pub phase: TaskPhase,
     /// Whether the task may get traffic.
     pub ready: bool,
-    /// Whether the task is only unready because of failed health probes, too few to fail its check. It then still gets
-    /// traffic if no other task can take it.
+    /// Whether the task is only unready because it has stopped listening, or because of failed health probes, too few
+    /// to fail its check. It then still gets traffic if no other task can take it.
     pub is_suspect: bool,
     /// Whether the last health probe succeeded. Absent without a health check, or before its first result.
     pub healthy: Option<bool>,
@@ -299,6 +299,15 @@ impl TaskState {
         self.run.is_some()
             && assignment.want == Want::Run
             && self.smoke.needs_attempt(&assignment.smoke)
+    }
+
+    /// Whether the node has to keep checking that the current run listens. It reports that like an attempt of the smoke
+    /// test which has no pages, and which nobody has asked for.
+    #[must_use]
+    pub fn needs_port_check(&self, assignment: &Assignment) -> bool {
+        self.run.is_some()
+            && assignment.want == Want::Run
+            && self.smoke.needs_port_check(&assignment.smoke)
     }
 
     /// Records an attempt of the smoke test in the run that started at `run`. Those of earlier runs are ignored.
@@ -589,6 +598,7 @@ impl TaskState {
         let detail = if is_running { self.running_detail(template) } else { self.detail.clone() };
         let may_serve =
             assignment.want == Want::Run && is_running && !self.unhealthy && self.smoke.is_open();
+        let is_closed = self.smoke.has_stopped_listening();
         let mounts_unchanged = assignment.watches_mounts && self.mounts.is_unchanged();
         let awaits_restart =
             !self.phase.is_final() && self.run.is_none() && !self.restarts.is_empty();
@@ -596,9 +606,10 @@ impl TaskState {
             phase: self.phase,
             waiting: assignment.want == Want::Run && awaits_restart,
             unseen: false,
-            ready: may_serve && passes_checks,
+            ready: may_serve && passes_checks && !is_closed,
             smoke,
-            is_suspect: may_serve && self.checks.is_suspect(template),
+            is_suspect: may_serve
+                && (self.checks.is_suspect(template) || (passes_checks && is_closed)),
             oom_kills: self.earlier_kills + self.current_kills,
             healthy: if is_running { self.checks.healthy(template) } else { None },
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),

@@ -20,6 +20,8 @@ pub struct SmokeTest {
     pub repeats: bool,
     /// Where the task must listen to be ready.
     pub ports: PortRule,
+    /// Whether the node keeps checking those ports after the task has passed.
+    pub watches_ports: bool,
     /// The pages to request.
     pub pages: Vec<Page>,
     /// How they're judged. Absent if they're only reported.
@@ -115,6 +117,14 @@ impl SmokeTest {
 }
 
 impl PortRule {
+    /// Like [`Self::violation`], but only if `sockets` have none of the rule's ports.
+    pub(crate) fn all_closed(&self, sockets: &Sockets) -> Option<String> {
+        match self {
+            Self::All(ports) if !ports.is_disjoint(&sockets.open) => None,
+            Self::None | Self::Any | Self::OneOf(_) | Self::All(_) => self.violation(sockets),
+        }
+    }
+
     /// Explains how `sockets` fall short of the rule, if they do.
     fn violation(&self, sockets: &Sockets) -> Option<String> {
         let missing = match self {
