@@ -5,6 +5,7 @@
 
 mod autoscale;
 mod baseline;
+mod bystanders;
 mod data;
 mod drain;
 mod health;

@@ -7,7 +7,7 @@ use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
-use super::{data, paused, smoke};
+use super::{bystanders, data, paused, smoke};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -35,11 +35,9 @@ pub(super) fn plan<'a>(
     let wanted = planner.wanted(service);
     let mut facts = facts(planner, service, rollout, tasks, &wanted);
 
-    // While visitors need the predecessor, the rollout goes on as if its tasks weren't there, and so leaves them
-    // running.
     let all_tasks = tasks;
     let mut tasks = Cow::Borrowed(tasks);
-    if let Some(predecessor) = serving_predecessor(service, rollout, &tasks, &facts) {
+    if let Some(predecessor) = bystanders::serving_predecessor(service, rollout, &tasks, &facts) {
         tasks.to_mut().retain(|task| task.revision != predecessor);
         facts = self::facts(planner, service, rollout, &tasks, &wanted);
     }
@@ -91,26 +89,6 @@ pub(super) fn plan<'a>(
     }
     planner.stop_drained(all_tasks, &mut report);
     report
-}
-
-/// The revision of an earlier rollout, if it serves because the stable one can't, and the new one hasn't taken over.
-fn serving_predecessor(
-    service: &Service,
-    rollout: &Rollout,
-    tasks: &[TaskView<'_>],
-    facts: &Facts<'_>,
-) -> Option<RevisionNumber> {
-    let predecessor = rollout.predecessor?.revision;
-    let has_weight = service.split.weight_of(predecessor)? > Weight::ZERO;
-
-    // While the predecessor still has a weight, it serves until the stable tasks have started, so those only count as
-    // down if they're sick.
-    let is_stable_down = facts.from.ready == 0 && (facts.from.sick > 0 || !has_weight);
-    let new_serves = facts.to.ready > 0 && facts.share > Some(Weight::ZERO);
-    let serves = tasks.iter().any(|task| task.revision == predecessor && task.is_serving());
-    let is_needed =
-        (is_stable_down && !new_serves) || (has_weight && rollout.weighted_predecessor().is_some());
-    (serves && is_needed && facts.replicas > 0).then_some(predecessor)
 }
 
 /// Stores what is known about the new revision, so that a new leader continues from there.
