@@ -1,10 +1,14 @@
 //! Tasks that have no part in a rollout, but that visitors still need. The rollout goes on as if they weren't there,
 //! and so leaves them running.
 
+use super::Planner;
 use super::task_view::TaskView;
+use super::wanted_slots::WantedSlots;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
-use crate::rollout::{Facts, Rollout};
+use crate::rollout::{Facts, Kind, Phase, Rollout};
+use crate::scheduler::is_met;
+use crate::spec::{Mode, Strategy};
 use crate::units::Weight;
 
 /// The revision of an earlier rollout, if it serves because the stable one can't, and the new one hasn't taken over.
@@ -25,4 +29,29 @@ pub(super) fn serving_predecessor(
     let is_needed =
         (is_stable_down && !new_serves) || (has_weight && rollout.weighted_predecessor().is_some());
     (serves && is_needed && facts.replicas > 0).then_some(predecessor)
+}
+
+/// Whether `task` belongs to a global service, on a node that only the update's own constraints exclude. It stays until
+/// that update is accepted, or else a constraint would take effect past every gate, and even if the update fails.
+pub(super) fn is_excluded_by_update(
+    planner: &Planner<'_>,
+    service: &Service,
+    rollout: &Rollout,
+    wanted: &WantedSlots,
+    task: &TaskView<'_>,
+) -> bool {
+    let is_pending = rollout.kind == Kind::Update && rollout.is_undecided();
+    if service.spec.mode != Mode::Global || !is_pending || Some(task.revision) != rollout.from {
+        return false;
+    }
+
+    // Recreate never runs two versions at once.
+    if rollout.strategy == Strategy::Recreate && rollout.phase > Phase::Preparing {
+        return false;
+    }
+
+    let Some(old) = service.revisions.get(&task.revision) else { return false };
+    let Some(node) = planner.node(task.node) else { return false };
+    let fits = node.is_open() && old.placement.constraints.iter().all(|rule| is_met(rule, node));
+    task.is_wanted() && fits && wanted.index(task.slot).is_none()
 }

@@ -22,7 +22,6 @@ use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
 use crate::time::ClusterTime;
 use crate::traffic;
 use crate::units::Weight;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// Plans a service with a rollout in progress.
@@ -33,15 +32,18 @@ pub(super) fn plan<'a>(
     tasks: &[TaskView<'a>],
 ) -> ServiceReport {
     let wanted = planner.wanted(service);
-    let mut facts = facts(planner, service, rollout, tasks, &wanted);
 
     let all_tasks = tasks;
-    let mut tasks = Cow::Borrowed(tasks);
+    let mut tasks = tasks.to_vec();
+    tasks.retain(|task| {
+        !bystanders::is_excluded_by_update(planner, service, rollout, &wanted, task)
+    });
+    let mut facts = facts(planner, service, rollout, &tasks, &wanted);
     if let Some(predecessor) = bystanders::serving_predecessor(service, rollout, &tasks, &facts) {
-        tasks.to_mut().retain(|task| task.revision != predecessor);
+        tasks.retain(|task| task.revision != predecessor);
         facts = self::facts(planner, service, rollout, &tasks, &wanted);
     }
-    let tasks = &*tasks;
+    let tasks = tasks.as_slice();
 
     let mut next = if data::sees_change(planner.state, service, rollout, tasks) {
         // Record changed mounts before handling any failure, because they rule out an automatic rollback.
@@ -405,8 +407,7 @@ pub(super) fn facts<'a>(
         counter.count(tasks.iter().filter(|task| which(task.revision)), revision)
     };
     let is_from = |revision| rollout.from == Some(revision) && revision != rollout.to;
-    let is_advancing = !rollout.phase.is_accepted() && !rollout.phase.is_back();
-    let is_judged = is_advancing || rollout.stand_in_since.is_some();
+    let is_judged = rollout.is_undecided() || rollout.stand_in_since.is_some();
     let health =
         if is_judged { health(planner, service, rollout, tasks) } else { Health::default() };
 

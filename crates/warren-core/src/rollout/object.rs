@@ -268,10 +268,14 @@ impl Rollout {
         self.is_stuck() || self.pauses.contains_key(&Pause::NoReplicas)
     }
 
+    /// Whether its new revision has been neither accepted nor given up.
+    pub(crate) fn is_undecided(&self) -> bool {
+        !self.phase.is_accepted() && !self.phase.is_back()
+    }
+
     /// Whether it's an update that can't reach a verdict unless its tasks run.
     pub(crate) fn needs_replicas(&self) -> bool {
-        let is_undecided = !self.phase.is_accepted() && !self.phase.is_back();
-        self.kind == Kind::Update && is_undecided && self.began_with_replicas
+        self.kind == Kind::Update && self.is_undecided() && self.began_with_replicas
     }
 
     /// Whether it has failed, and waits for a user instead of rolling back.

@@ -201,3 +201,27 @@ async fn lose_old_task_while_paused(fleet: &mut Fleet) -> anyhow::Result<()> {
     await_version(fleet, "v1").await?;
     await_rollout(fleet.node(0), "action_needed", "resume").await
 }
+
+#[tokio::test]
+async fn new_constraint_of_a_global_service_waits_for_its_update() {
+    let test = "new_constraint_of_a_global_service_waits_for_its_update";
+    let Some(fleet) = build(test, 2).await else { return };
+    constrain_a_global_service(&fleet).await.unwrap();
+}
+
+async fn constrain_a_global_service(fleet: &Fleet) -> anyhow::Result<()> {
+    let node = fleet.node(0);
+    create(fleet, "web", "--mode=global --port=http=8080").await?;
+    resolve(node, "v1.web.warren.", 2).await?;
+
+    let update = "service update web --constraint=node.hostname==m1 --analysis=off";
+    let crashing = "--env=FAULT_CRASH_AFTER_S=1 --env=FAULT_NEVER_READY=true";
+    run(node, &format!("{update} {crashing} --failure-action=pause --detach")).await?;
+    await_rollout(node, "action_needed", "resume").await?;
+    resolve(node, "v1.web.warren.", 2).await?;
+
+    run(node, "service rollback web").await?;
+    run(node, &format!("{update} --env=VERSION=v3")).await?;
+    resolve(node, "web.warren.", 1).await?;
+    Ok(())
+}
