@@ -26,6 +26,7 @@ mod transfers;
 mod transitions;
 mod verify;
 mod wanted_slots;
+mod way_back;
 
 use crate::command::Command;
 use crate::id::{NodeId, RevisionNumber, ServiceId, TaskId};

@@ -7,7 +7,7 @@ use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
-use super::{bystanders, data, paused, smoke};
+use super::{bystanders, data, paused, smoke, way_back};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -162,6 +162,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 .iter()
                 .filter(|task| task.is_live() && failed_before_retry(self.rollout, task)),
         );
+        let dead_ends = way_back::dead_ends(self.planner, self.service, self.rollout, self.tasks);
+        self.drain(dead_ends.iter());
 
         match goal {
             TaskGoal::Nothing => report,
