@@ -15,7 +15,7 @@ use warren_core::observed::Observed;
 use warren_core::report::WaitReason;
 use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
-    RolloutWait, Standing, Undo, paused, unanalysed,
+    RolloutWait, Standing, Trigger, Undo, paused, unanalysed,
 };
 use warren_core::spec::{FailureAction, Mode, Step};
 use warren_core::time::{ClusterTime, millis};
@@ -214,6 +214,19 @@ impl Sources<'_> {
         if !is_decided {
             return RolloutOutcome::Unspecified;
         }
+
+        // Whoever asked for the current revision would be told that it's live, so it has to serve.
+        let is_requested = rollout
+            .abort
+            .as_ref()
+            .is_none_or(|abort| matches!(abort.trigger, Trigger::Manual | Trigger::Reverted));
+        let is_down = self.replicas(service) > 0
+            && !service.spec.is_one_off()
+            && self.ready(service, |revision| revision == service.current) == 0;
+        if is_requested && is_down {
+            return RolloutOutcome::Unspecified;
+        }
+
         rollout.outcome().map_or(RolloutOutcome::Unspecified, |(outcome, _)| outcome.into())
     }
 

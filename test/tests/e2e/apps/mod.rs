@@ -3,6 +3,7 @@
 mod adopt;
 mod adopted_binds;
 mod bucket;
+mod closed_ports;
 mod compose;
 mod copies;
 mod deploy;
