@@ -133,6 +133,10 @@ fn health(rollout: &v1::Rollout) -> Health {
     if rollout.has_ended() || rollout.is_aborted() {
         return Health::neutral(ended(rollout, &new));
     }
+    if rollout.old_version_stands_in {
+        let old = rollout.from_version;
+        return Health::suspicious(format!("{new} went down, so v{old} serves until it recovers."));
+    }
     if let Some(probation) = &rollout.probation {
         return match probation.doubt.as_str() {
             "" => Health::neutral(format!("{new} is on probation, and hasn't failed it so far.")),

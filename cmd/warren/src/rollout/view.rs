@@ -93,16 +93,6 @@ pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     }
     notes.extend(smoke_problem(rollout));
 
-    // An operator who's watching should know at once that visitors are back on the old version.
-    let last_shift = rollout
-        .timeline
-        .iter()
-        .rev()
-        .find(|moment| ["shifted", "stood-in"].contains(&moment.action.as_str()));
-    if let Some(moment) = last_shift.filter(|moment| moment.action == "stood-in" && !is_verbose) {
-        notes.push(moment.text.clone());
-    }
-
     let is_blocked =
         summary.state == RolloutState::Waiting || rollout.phase() == RolloutPhase::Queued;
     if is_verbose || is_blocked || rollout.phase_for_ms >= SLOW_MS {

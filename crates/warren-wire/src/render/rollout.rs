@@ -117,6 +117,7 @@ impl Sources<'_> {
             weight_per_mille: weight.map(|weight| weight.per_mille().into()),
             pauses: pauses(rollout),
             paused_by_failure: rollout.is_paused_by_failure(),
+            old_version_stands_in: is_live && rollout.stand_in_since.is_some(),
             phase_for_ms: millis(until.since(rollout.since)),
             held_ms: millis(hold_elapsed),
             hold_ms: millis(hold_duration),
