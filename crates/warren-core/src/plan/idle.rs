@@ -10,7 +10,7 @@ use crate::id::{NodeId, RevisionNumber};
 use crate::objects::service::Service;
 use crate::objects::task::StopReason;
 use crate::scheduler::{self, Group, Presence};
-use crate::traffic::has_weight;
+use crate::traffic::{has_weight, split_rules};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) type IdleTasks<'a> = BTreeMap<NodeId, Vec<TaskView<'a>>>;
 
 /// Which idle tasks a claim for room may count on.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Victims {
+enum Candidates {
     AlreadyStopping,
     All,
 }
@@ -78,10 +78,10 @@ impl<'a> Planner<'a> {
         let nodes: Vec<_> = nodes.filter(|node| only.is_none_or(|only| only == *node)).collect();
 
         // Room that's being freed comes first, or every plan would stop more tasks for the same claim.
-        for victims in [Victims::AlreadyStopping, Victims::All] {
+        for candidates in [Candidates::AlreadyStopping, Candidates::All] {
             for node in &nodes {
-                if let Some(count) = self.victim_count(group, *node, victims, presence) {
-                    self.take_room(group, *node, count);
+                if let Some(victims) = self.find_victims(group, *node, candidates, presence) {
+                    self.take_room(group, *node, &victims);
                     return true;
                 }
             }
@@ -89,39 +89,47 @@ impl<'a> Planner<'a> {
         false
     }
 
-    /// How many of a node's idle tasks have to exit before a task of `group` fits there. `None` if all aren't enough.
-    fn victim_count(
+    /// Which of a node's idle tasks have to exit before a task of `group` fits there. `None` if all aren't enough.
+    fn find_victims(
         &mut self,
         group: &Group<'_>,
         id: NodeId,
-        victims: Victims,
+        candidates: Candidates,
         presence: &mut Presence<'a>,
-    ) -> Option<usize> {
+    ) -> Option<Vec<TaskView<'a>>> {
         let state = self.state;
         let node = self.node(id)?;
         let index = self.nodes().index_of(id)?;
         let mut scratch_nodes = self.nodes().only(index);
 
-        let idle = self.idle_tasks().get(&id)?.iter();
-        let idle = idle.filter(|task| victims == Victims::All || !task.is_wanted());
-        for (position, task) in idle.enumerate() {
-            scratch_nodes.release(0, template_of(state.service(task.service)?, task.revision)?);
+        let mut victims = Vec::new();
+        for task in self.idle_tasks().get(&id)? {
+            let owner = state.service(task.service)?;
+            let may_stop = candidates == Candidates::All
+                && (owner.id == group.service || !is_reserved(owner, task.revision));
+            if task.is_wanted() && !may_stop {
+                continue;
+            }
+
+            victims.push(*task);
+            scratch_nodes.release(0, template_of(owner, task.revision)?);
             if scheduler::place_on(group, node, &mut scratch_nodes, presence).is_ok() {
-                return Some(position + 1);
+                return Some(victims);
             }
         }
         None
     }
 
-    /// Drains the first `count` idle tasks of a node, and keeps other tasks from taking their room in this plan.
-    fn take_room(&mut self, group: &Group<'_>, node: NodeId, count: usize) {
+    /// Drains the victims on a node, and keeps other tasks from taking their room in this plan.
+    fn take_room(&mut self, group: &Group<'_>, node: NodeId, victims: &[TaskView<'a>]) {
         if let Some(index) = self.nodes().index_of(node) {
             self.nodes().reserve(index, group.template);
         }
+        if let Some(idle) = self.idle_tasks().get_mut(&node) {
+            idle.retain(|task| victims.iter().all(|victim| victim.id != task.id));
+        }
 
-        let Some(idle) = self.idle_tasks().get_mut(&node) else { return };
-        let victims: Vec<_> = idle.drain(..count).filter(|task| task.is_wanted()).collect();
-        for task in victims {
+        for task in victims.iter().filter(|task| task.is_wanted()) {
             if let Some(service) = self.state.service(task.service) {
                 self.drain(service, vec![task.id], StopReason::GaveWay);
             }
@@ -151,4 +159,15 @@ impl<'a> Planner<'a> {
             by_node
         })
     }
+}
+
+/// Whether the idle tasks of a revision only give way to their own service. They have no weight, but are more than a
+/// spare: they serve the requests that match a rule, or get all traffic back as soon as they have recovered.
+fn is_reserved(service: &Service, revision: RevisionNumber) -> bool {
+    let Some(rollout) = service.active_rollout().filter(|rollout| rollout.to == revision) else {
+        return false;
+    };
+
+    let is_recovering = rollout.stand_in_since.is_some() && !rollout.is_paused_by_failure();
+    is_recovering || split_rules(service).is_some_and(|rules| !rules.match_rules.is_empty())
 }

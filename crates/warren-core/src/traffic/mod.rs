@@ -18,6 +18,7 @@ pub mod scrape_targets;
 mod traffic_view;
 
 pub use acks::{SilenceDeadlines, drained, settled_at, unacked};
+pub(crate) use builder::split_rules;
 pub use builder::{service_traffic, view};
 pub use expiry::{
     TRAFFIC_LATE, TRAFFIC_LEASE, TTL, TTL_LIVE, TTL_SLACK, forgotten_within, traffic_lease,
