@@ -263,6 +263,15 @@ impl Service {
         self.moves.get(&slot).filter(|moving| moving.task == task).map(|moving| moving.to)
     }
 
+    /// Whether an update to `revision`, or to a new one, has to be tried even if the service has no replicas: because
+    /// it was rolled back before, or builds on a revision that's still being tried.
+    pub(crate) fn is_in_doubt(&self, revision: Option<RevisionNumber>) -> bool {
+        let mut rollouts = self.rollout.iter().chain(&self.past);
+        let was_rolled_back =
+            rollouts.any(|rollout| Some(rollout.to) == revision && rollout.abort.is_some());
+        was_rolled_back || self.rollout.as_ref().is_some_and(|rollout| rollout.needs_replicas())
+    }
+
     /// The number of replicas that the service gets back, because the update that lowered it was rolled back.
     pub(crate) fn replicas_to_restore(&self) -> Option<u32> {
         if self.stable == Some(self.current) { self.replicas_before_update() } else { None }

@@ -177,8 +177,9 @@ pub struct Rollout {
     pub tolerated: u32,
     /// Whether `pre_start` steps have yet to succeed. They have timeouts of their own, so there's no progress deadline.
     pub awaits_pre_start: bool,
-    /// Whether the service had any replicas at the start of the rollout, or of an undecided one that it superseded.
-    pub began_with_replicas: bool,
+    /// Whether the new revision has to run before it's accepted, even if it has yet to get a task. Only an update of a
+    /// service without replicas may not need to.
+    pub must_run: bool,
     /// Whether it has placed a task of the new revision, even if that's gone.
     pub has_placed_task: bool,
     /// The data that its new image may convert.
@@ -275,7 +276,7 @@ impl Rollout {
 
     /// Whether it's an update that can't reach a verdict unless its tasks run.
     pub(crate) fn needs_replicas(&self) -> bool {
-        self.kind == Kind::Update && self.is_undecided() && self.began_with_replicas
+        self.kind == Kind::Update && self.is_undecided() && (self.must_run || self.has_placed_task)
     }
 
     /// Whether it has failed, and waits for a user instead of rolling back.

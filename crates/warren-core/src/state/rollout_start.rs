@@ -50,7 +50,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         failed_slots: BTreeMap::new(),
         tolerated: 0,
         awaits_pre_start: false,
-        began_with_replicas: false,
+        must_run: false,
         has_placed_task: false,
         data: DataRisk::default(),
         approvals: Vec::new(),

@@ -35,10 +35,8 @@ impl State {
             begin.settings.strategy = Strategy::Rolling;
         }
 
-        let began_with_replicas = self.service(id).is_some_and(|service| {
-            // The new spec builds on the version that's being superseded, which may still have to be tried.
-            let is_untried = service.rollout.as_ref().is_some_and(|old| old.needs_replicas());
-            is_untried || wanted_tasks(self, &service.spec) > 0
+        let must_run = self.service(id).is_some_and(|service| {
+            wanted_tasks(self, &service.spec) > 0 || service.is_in_doubt(Some(begin.to))
         });
 
         self.end_current(now, id, &begin);
@@ -79,7 +77,7 @@ impl State {
             steps,
             phase,
             awaits_pre_start,
-            began_with_replicas,
+            must_run,
             data,
             ..new_rollout(rollout_id, service, begin, now)
         };

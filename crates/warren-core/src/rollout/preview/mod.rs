@@ -161,7 +161,11 @@ fn describe_rollout(
     let room_note = room::note(state, service, spec, preview);
     preview.notes.extend(room_note);
     if replicas == 0 {
-        let note = "the service has 0 replicas, so this version is accepted without ever running";
+        let note = if service.is_in_doubt(preview.to) {
+            "the service has 0 replicas, so this update waits until it's scaled up"
+        } else {
+            "the service has 0 replicas, so this version is accepted without ever running"
+        };
         preview.notes.push(note.to_owned());
     }
 
