@@ -33,6 +33,9 @@ impl Api {
     ) -> Result<(), ApiError> {
         if let Some(current) = current {
             self.may_change(principal, current)?;
+            if current.spec.placement != spec.placement {
+                self.may_place(principal, current)?;
+            }
         }
         let old_secrets =
             current.map(|current| state.secrets_of(&current.spec)).unwrap_or_default();
@@ -71,6 +74,18 @@ impl Api {
         uses.extend(host_access::shared_versions(&state, service, template, open));
         uses.extend(host_access::shared_network(&state, &service.spec.name));
         refuse(principal, "changing it", service, uses)
+    }
+
+    /// Refuses to change where a service runs if any kept version has access to its node, unless the caller has the
+    /// permission `host`. A rollback would start that version on a node of the caller's choice.
+    fn may_place(&self, principal: &Principal, service: &Service) -> Result<(), ApiError> {
+        let state = self.state();
+        for version in service.revisions.keys() {
+            let uses = host_access::version_uses(&state, service, Some(*version), &self.open_paths);
+            let what = format!("changing its placement, while {version} can be rolled back to,");
+            refuse(principal, &what, service, uses)?;
+        }
+        Ok(())
     }
 
     /// Refuses a command that gives access to the node if the caller does not have the permission `host`. The access

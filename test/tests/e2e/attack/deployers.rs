@@ -225,7 +225,19 @@ async fn takes_nothing_over(node: &Node, eve: &Person, image: &str) -> anyhow::R
     let said = ann.run("agent", "", "id -u").await?;
     ensure!(said == "0\n", "{said}");
     mine.user = "root".to_owned();
-    Ok(ann.update(mine).await?)
+    ann.update(mine).await?;
+
+    // Once it has given that access up, she still can't choose the node on which a rollback would bring it back.
+    let mut harmless = spec("agent", image);
+    let asked = v1::UpdateServiceRequest {
+        service_id: "agent".to_owned(),
+        spec: Some(harmless.clone()),
+        update_mask: vec!["user".to_owned()],
+        ..Default::default()
+    };
+    Box::pin(ann.services().update_service(ann.asks(asked))).await?;
+    harmless.placement.get_or_insert_default().constraints = vec!["node.hostname!=a".to_owned()];
+    is_refused(eve.update(harmless).await, "changing its placement")
 }
 
 #[tokio::test]
