@@ -5,6 +5,14 @@ use crate::units::Weight;
 use std::time::Duration;
 
 impl UpdateSettings {
+    /// Whether an approval, a hook or a metric can hold up a rollout.
+    pub(crate) fn has_gates(&self) -> bool {
+        self.approve.is_some()
+            || self.hooks.iter().any(|hook| hook.on.is_gate())
+            || self.steps.iter().any(|step| step.approve.is_some() || step.run.is_some())
+            || !self.analysis.metrics.is_empty()
+    }
+
     /// Whether the strategy uses the steps as they are. Blue-green only has gates, which carry no traffic.
     #[must_use]
     pub fn uses_its_steps(&self) -> bool {

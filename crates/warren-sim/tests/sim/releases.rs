@@ -155,6 +155,25 @@ fn database_with_a_new_image_stays_when_the_rest_goes_back() {
 }
 
 #[test]
+fn rollback_keeps_an_approval_that_a_later_release_added() {
+    let mut cluster = Cluster::with_managers(1, 1, 1);
+    let plain = json!({ "name": "web", "image": "shop" });
+    let gated = json!({ "name": "web", "image": "shop", "update": { "approve": { "min": 1 } } });
+    for (manifest, tag) in [(plain.clone(), 1), (plain, 2), (gated, 2)] {
+        cluster.request(deploy(vec![member(manifest, tag, &[])])).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    }
+
+    let rollback = AppChange::Rollback { to: Some(1), force: false, with_data: false };
+    cluster.request(change(rollback)).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    let web = cluster.state().service_named(&"web".parse().unwrap()).unwrap();
+    assert_eq!(web.spec.template.image.to_string(), "shop:1");
+    assert!(web.spec.update.approve.is_some());
+}
+
+#[test]
 fn failed_hotfix_returns_to_the_last_release_that_succeeded() {
     let mut cluster = live(2);
     let mut members = shop(1, 2);

@@ -30,10 +30,11 @@ impl State {
         let mut steps = Vec::new();
         for mut member in sort_by_dependencies(members)? {
             self.pin_files(&mut member.spec.template)?;
-            if restores.is_none()
-                && let Some(service) = self.own_service(name, &member.spec.name)
-            {
-                check_new_targets(&service, &member.spec)?;
+            if let Some(service) = self.own_service(name, &member.spec.name) {
+                match restores {
+                    Some(_) => keep_gates(&mut member.spec, &service.spec),
+                    None => check_new_targets(&service, &member.spec)?,
+                }
             }
 
             let mut step = self.draft_step(now, name, member, last.map(Arc::as_ref))?;
@@ -176,6 +177,25 @@ impl State {
 
         let mut dependents = steps.iter().filter(|step| step.member.depends_on(name));
         job.member.runs && (is_changed(job) || !has_succeeded || dependents.any(is_changed))
+    }
+}
+
+/// Gives the `old` spec of a rollback the gates of the `current` one. An operator may roll back, but not remove a gate
+/// from later updates.
+fn keep_gates(old: &mut ServiceSpec, current: &ServiceSpec) {
+    if !current.update.has_gates() {
+        return;
+    }
+
+    // Steps and metrics may not suit the old template, but an approval before the start always does.
+    let combined = ServiceSpec { update: current.update.clone(), ..old.clone() };
+    if let Ok(combined) = combined.checked() {
+        *old = combined;
+        return;
+    }
+    let of_steps = current.update.steps.iter().find_map(|step| step.approve.as_ref());
+    if let Some(rule) = current.update.approve.as_ref().or(of_steps) {
+        old.update.approve = Some(rule.clone());
     }
 }
 
