@@ -47,6 +47,10 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
         }
     }
 
+    if plan.services.iter().all(|service| service.action() == PlannedAction::None) {
+        page += "  no service changes: the release only records what's running\n";
+    }
+
     if !plan.snapshots.is_empty() {
         page += &format!("  + snapshot of {}, first\n", plan.snapshots.join(", "));
     }
