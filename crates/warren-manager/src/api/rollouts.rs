@@ -341,7 +341,15 @@ fn rolled_back(written: &Written) -> Result<v1::RollbackServiceResponse, ApiErro
         Applied::Rollout { dropped: Some(of), .. } => of.to_string(),
         _ => String::new(),
     };
-    Ok(v1::RollbackServiceResponse { rollout: Some(written.rollout()?), dropped })
+    let queued_rollout_id = match &written.applied {
+        Applied::Queued { rollout, .. } => rollout.to_string(),
+        _ => String::new(),
+    };
+    Ok(v1::RollbackServiceResponse {
+        rollout: Some(written.rollout()?),
+        dropped,
+        queued_rollout_id,
+    })
 }
 
 fn promotion(request: &v1::PromoteRolloutRequest) -> Result<Promotion, ApiError> {

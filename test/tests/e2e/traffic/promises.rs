@@ -225,3 +225,26 @@ async fn constrain_a_global_service(fleet: &Fleet) -> anyhow::Result<()> {
     resolve(node, "web.warren.", 1).await?;
     Ok(())
 }
+
+#[tokio::test]
+async fn rollback_to_an_untried_version_follows_its_queued_update() {
+    let test = "rollback_to_an_untried_version_follows_its_queued_update";
+    let Some(fleet) = build(test, 1).await else { return };
+    return_to_a_canary(&fleet).await.unwrap();
+}
+
+async fn return_to_a_canary(fleet: &Fleet) -> anyhow::Result<()> {
+    let node = fleet.node(0);
+    create(fleet, "web", &format!("--port=http=8080 --publish={PORT}:http")).await?;
+    let canary = "--strategy=canary --canary-steps=50,100 --canary-window=1s --advance=preview";
+    let kept = "--set=update.scale_down_delay=20s";
+    run(node, &format!("service update web --env=VERSION=v2 {canary} {kept}")).await?;
+    run(node, "service rollback web").await?;
+    run(node, "service update web --advance=finished --detach").await?;
+
+    // The first rollback still keeps the canary's task, so this one has to wait.
+    run(node, "service rollback web --to=v2").await?;
+    let status = node.json(&["rollout", "status", "web"]).await?;
+    ensure!(status["weight_per_mille"] == 1000, "{status}");
+    await_version(fleet, "v2").await
+}

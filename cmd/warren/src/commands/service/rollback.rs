@@ -86,10 +86,21 @@ async fn start_and_follow(
         let author = &response.dropped;
         output::say(format_args!("{service}: the queued update by {author} is dropped"));
     }
+
+    if !response.queued_rollout_id.is_empty() {
+        let awaited =
+            AwaitedRollout { id: response.queued_rollout_id, version: to_version, step: None };
+        output::say(format_args!(
+            "{name}: v{to_version} was never accepted, so this is an update; it's queued as {} until the current rollout ends",
+            awaited.id
+        ));
+        return rollout::follow(client, &name, &awaited, Show::Stderr, wait).await;
+    }
+
     if wait.detach {
         let brief = rollout::brief(&rollout);
         let is_update =
-            rollout.kind() == v1::RolloutKind::Update && rollout.to_version == to_version;
+            rollout.kind() != v1::RolloutKind::Rollback && rollout.to_version == to_version;
         let what = if is_update {
             "updating, because that version was never accepted"
         } else {
