@@ -261,8 +261,14 @@ fn concurrent_updates(service: &Service, settings: &UpdateSettings) -> Vec<Strin
     let which = format!("rollout {id} ({from} to {to}, {phase}, started by {by})");
 
     notes.push(match settings.on_update {
+        // An update takes back the acceptance of a revision that's down.
+        _ if service.accepted_but_down().is_some() => {
+            format!("{which} ends, superseded: this one starts from {from}")
+        }
         _ if phase.is_accepted() => format!("{which} ends, completed: this one starts from {to}"),
-        _ if rollout.from.is_none() => format!("{which} ends, superseded"),
+        _ if rollout.from.is_none() || rollout.yields_to_updates() => {
+            format!("{which} ends, superseded")
+        }
         OnUpdate::Reject => format!("refused now: {which} is in progress, and on_update is reject"),
         OnUpdate::Replace if !phase.is_back() => {
             format!("{which} ends, superseded: this one starts from {from}")
