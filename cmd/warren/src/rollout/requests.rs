@@ -45,13 +45,19 @@ fn counts(analysis: &v1::RequestAnalysis) -> String {
     counts
 }
 
-/// The evidence against the new version. Absent after the end of the rollout, if nothing was found.
+/// The evidence against the new version. Absent after the end of the rollout, if nothing was found, or if it would
+/// contradict a flag.
 fn evidence(analysis: &v1::RequestAnalysis, is_verbose: bool) -> Option<String> {
     if !analysis.finding.is_empty() {
         return Some(format!("against the new version: {}", analysis.finding));
     }
     let evidence = analysis.evidence?.min(EVIDENCE_SHOWN);
     let signs = Signs::of(evidence);
+
+    // Without a control group, the evidence can stay low although a flag reports an outage.
+    if signs == Signs::None && !analysis.flags.is_empty() {
+        return None;
+    }
     if !is_verbose {
         return Some(signs.to_string());
     }
@@ -109,6 +115,12 @@ pub mod tests {
     #[test]
     fn failed_version_is_not_called_faultless() {
         assert!(requests(&v1::Rollout { paused_by_failure: true, ..failing(1.2) }).is_empty());
+
+        let flagged = with(|seen| {
+            seen.evidence = Some(1.2);
+            seen.flags = vec!["25% of requests failed".into()];
+        });
+        assert_eq!(flagged[1..], ["flagged: 25% of requests failed"]);
     }
 
     #[test]
