@@ -2,7 +2,7 @@
 
 use super::task_view::TaskView;
 use crate::id::Slot;
-use crate::objects::task::Desired;
+use crate::objects::task::{Desired, StopReason};
 use crate::rollout::Rollout;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,13 @@ pub(super) fn taken_slots(rollout: &Rollout, tasks: &[TaskView<'_>]) -> BTreeSet
             return false;
         }
         if prefers_old && !newest.is_wanted() {
+            return false;
+        }
+
+        // A slot that was scaled in and is wanted again counts as an added one.
+        if let Desired::Drain { reason, .. } | Desired::Stop { reason } = newest.desired
+            && reason == StopReason::ScaledIn
+        {
             return false;
         }
 
