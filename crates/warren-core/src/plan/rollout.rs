@@ -162,7 +162,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
                 .iter()
                 .filter(|task| task.is_live() && failed_before_retry(self.rollout, task)),
         );
-        let dead_ends = way_back::dead_ends(self.planner, self.service, self.rollout, self.tasks);
+        let dead_ends =
+            way_back::dead_ends(self.planner, self.service, self.rollout, self.tasks, &report);
         self.drain(dead_ends.iter());
 
         match goal {

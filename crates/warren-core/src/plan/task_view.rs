@@ -53,7 +53,7 @@ impl TaskView<'_> {
         self.is_routable() && !self.is_ready() && self.status.is_some_and(is_past_start)
     }
 
-    /// From when a task that runs without being ready is no longer worth a rollback's wait.
+    /// From when a task that runs without being ready is no longer worth waiting for on a way back.
     pub(super) fn sick_at(&self) -> Option<ClusterTime> {
         let unready_since = self.status?.unready_since?;
         self.is_routable().then(|| unready_since.after(RECOVERY))
