@@ -30,7 +30,7 @@ pub(crate) struct PauseGuard<'p> {
 }
 
 impl Pauses {
-    /// Waits for any other pause, and for containers that are starting.
+    /// Waits for any other pause, and for containers and exec probes that are starting.
     pub(crate) async fn begin(&self) -> PauseGuard<'_> {
         PauseGuard { pauses: self, _lock: self.lock.write().await }
     }

@@ -25,6 +25,8 @@ const CONCURRENT_MAX: usize = 64;
 /// A probe that takes this long gives up its permit: by then it's only waiting for its task, and must not hold up other
 /// probes.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
+/// How long a snapshot's pause waits for an exec probe. A command that has run for this long is past its start.
+const COMMAND_START_MAX: Duration = Duration::from_secs(10);
 /// Capacity of the result queue: two per task on a node.
 pub(crate) const PROBE_RESULTS_QUEUED: usize = 512;
 /// Probes of tasks that started together are staggered over one part in this many of their interval.
@@ -193,14 +195,24 @@ impl ProbeLoop {
         }
     }
 
-    fn probe_once(&self) -> impl Future<Output = ProbeOutcome> {
+    async fn probe_once(&self) -> ProbeOutcome {
         let check = &self.target.check;
         let target = Target {
             address: self.target.address,
             container: &self.target.container,
             runtime: &*self.runtime,
         };
-        probe(&check.probe, check.timeout.max(Duration::from_millis(1)), target)
+        let mut attempt =
+            pin!(probe(&check.probe, check.timeout.max(Duration::from_millis(1)), target));
+
+        // If Docker pauses a container while `runc exec` is entering it, the two deadlock and it stays frozen.
+        if matches!(check.probe, Probe::Exec { .. }) {
+            let _no_pause = self.pauses.exclude().await;
+            if let Ok(outcome) = timeout(COMMAND_START_MAX, &mut attempt).await {
+                return outcome;
+            }
+        }
+        attempt.await
     }
 
     async fn report(&self, status: Option<HealthStatus>, detail: String) -> bool {
@@ -236,6 +248,24 @@ mod tests {
         let mut prober = Prober::new(result_sender, Pauses::default());
         prober.set_targets(targets, &runtime);
         assert_eq!(results.recv().await.unwrap().task, TaskId(last));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_command_starts_during_a_pause() {
+        let check = HealthCheck::new(Probe::Exec { command: vec!["true".to_owned()] });
+        let container = ContainerKey("db".to_owned());
+        let target = ProbeTarget { check, run: 1, address: Ipv4Addr::LOCALHOST, container };
+        let runtime: Arc<dyn ContainerRuntime> = Arc::new(Sim::new());
+        let (result_sender, mut results) = mpsc::channel(PROBE_RESULTS_QUEUED);
+        let pauses = Pauses::default();
+        let mut prober = Prober::new(result_sender, pauses.clone());
+
+        let pause = pauses.begin().await;
+        prober.set_targets([((TaskId(1), Check::Health), target)].into(), &runtime);
+        assert!(timeout(Duration::from_secs(60), results.recv()).await.is_err());
+
+        drop(pause);
+        assert_eq!(results.recv().await.unwrap().task, TaskId(1));
     }
 
     #[tokio::test(start_paused = true)]
