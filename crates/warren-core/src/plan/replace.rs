@@ -2,6 +2,7 @@
 
 use super::slots::{SlotPlanner, to_u32};
 use super::task_view::TaskView;
+use crate::id::TaskId;
 use crate::report::WaitReason;
 use crate::rollout::RECOVERY;
 use crate::rollout::rolling::{self, ReplacementCounts};
@@ -12,39 +13,36 @@ use std::time::Duration;
 impl<'a> SlotPlanner<'_, 'a> {
     /// Removes old tasks whose replacement has been ready for `min_ready`.
     pub(super) fn finish_replacements(&mut self) {
+        // A rollback does without its last sick task, whichever slot that's in. Exceed `max_unavailable` by one for it,
+        // or `drain_task` would keep a task of the revision that's being rolled back.
+        let sick = self.last_sick_task_of_rollback();
+        self.spare += u32::from(sick.is_some());
+
         for index in 0..self.slots.len() {
             let filled = self.slots[index];
             let (Some(new), Some(old)) = (filled.new, filled.old) else { continue };
-            if self.is_available(&new) {
-                self.drain_task(&old, self.why_replaced(&old));
-            } else if self.is_last_sick_task_of_rollback(&new) {
-                // Exceed `max_unavailable` by one, or `drain_task` would keep the old task.
-                self.spare += 1;
+            if self.is_available(&new) || Some(new.id) == sick {
                 self.drain_task(&old, self.why_replaced(&old));
             }
         }
     }
 
-    /// Whether `task` is the only one that a rollback still waits for, and is sick. The revision that's being rolled
-    /// back would otherwise keep serving in its slot.
-    fn is_last_sick_task_of_rollback(&mut self, task: &TaskView<'_>) -> bool {
-        let Some(rollout) = self.service.active_rollout().filter(|rollout| rollout.is_rollback())
-        else {
-            return false;
-        };
-
-        let new = self.slots.iter().filter_map(|slot| slot.new);
-        let serving_count = new.filter(|other| other.is_serving()).count();
+    /// The only task that a rollback still waits for, if it's sick.
+    fn last_sick_task_of_rollback(&mut self) -> Option<TaskId> {
+        let rollout = self.service.active_rollout().filter(|rollout| rollout.is_rollback())?;
+        let new = || self.slots.iter().filter_map(|slot| slot.new);
+        let serving_count = new().filter(TaskView::is_serving).count();
         if self.goal.revision != self.service.current
             || serving_count == 0
-            || serving_count + 1 < self.slots.len()
+            || serving_count + 1 != self.slots.len()
         {
-            return false;
+            return None;
         }
 
-        let Some(sick_at) = task.sick_at() else { return false };
+        let task = new().find(|task| !task.is_serving())?;
+        let sick_at = task.sick_at()?;
         self.planner.wake(sick_at);
-        task.is_sick(rollout.started) || sick_at <= self.planner.now
+        (task.is_sick(rollout.started) || sick_at <= self.planner.now).then_some(task.id)
     }
 
     /// Begins the next replacements: starts their new tasks or drains their old ones, whichever comes first.
