@@ -8,7 +8,7 @@ use std::time::Duration;
 use warren_core::command::Command::*;
 use warren_core::command::request::{Request, RequestKey};
 use warren_core::command::{
-    Applied, Command, Entry, Guard, ObservedRollout, Placing, Rejection, RolloutAction, TaskEdge,
+    Applied, Command, Entry, Guard, Placing, Rejection, RolloutAction, TaskEdge, Witnessed,
 };
 use warren_core::feature_level::FeatureLevel;
 use warren_core::id::{
@@ -190,7 +190,7 @@ impl Log {
         let incident = Incident::Recovered { after: Duration::from_secs(3) };
         self.ok(NoteIncidents { incidents: vec![(task, incident)] });
         let (target, detail) = ("web.1".to_owned(), "sh".to_owned());
-        self.ok(Witness { by: ann(), action: ObservedRollout::Exec, target, detail });
+        self.ok(Witness { by: ann(), action: Witnessed::Exec, target, detail });
         (service, task)
     }
 

@@ -1,7 +1,7 @@
 //! Every action is recorded, and tampering with the chain is detected.
 
 use super::*;
-use crate::command::{Command, Entry, ObservedRollout};
+use crate::command::{Command, Entry, Witnessed};
 use crate::id::{Generation, NodeId, ServiceId};
 use crate::objects::node::Role;
 use crate::state::State;
@@ -29,7 +29,7 @@ fn command() -> impl Strategy<Value = (Command, bool)> {
         Just((Command::RevokeJoinTokens { role: Role::Worker, by: by("ann") }, true)),
         Just((Command::RemoveNode { node: NodeId(9), force: true, by: by("eve") }, true)),
         "[ -~]{0,2000}".prop_map(|detail| {
-            let (action, target) = (ObservedRollout::Exec, "web.1".to_owned());
+            let (action, target) = (Witnessed::Exec, "web.1".to_owned());
             (Command::Witness { by: by("ann"), action, target, detail }, true)
         }),
         Just((Command::Checkpoint, false)),

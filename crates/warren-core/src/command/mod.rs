@@ -15,7 +15,7 @@ pub use guard::Guard;
 pub use rejection::Rejection;
 pub use rollout_action::RolloutAction;
 pub use tasks::{Placing, TaskEdge};
-pub use witnessed::ObservedRollout;
+pub use witnessed::Witnessed;
 
 use crate::feature_level::FeatureLevel;
 use crate::id::{
@@ -445,7 +445,7 @@ pub enum Command {
         /// Who sent the command.
         by: Actor,
         /// The action.
-        action: ObservedRollout,
+        action: Witnessed,
         /// The name of the target.
         target: String,
         /// Details.

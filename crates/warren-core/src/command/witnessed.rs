@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// An action that leaves no other trace in the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ObservedRollout {
+pub enum Witnessed {
     /// Somebody ran a command inside a task.
     Exec,
     /// Somebody made a backup of the whole state.
@@ -17,7 +17,7 @@ pub enum ObservedRollout {
     DashboardShare,
 }
 
-impl ObservedRollout {
+impl Witnessed {
     /// The name of the action in the audit log.
     #[must_use]
     pub const fn action_name(self) -> &'static str {

@@ -117,7 +117,7 @@ impl State {
 
     /// Continues the match of `apply_command`, and is exhaustive so that no command is forgotten.
     ///
-    /// ObservedRollout actions change nothing here. They are only in the audit log. `apply_and_audit` unpacks requests.
+    /// Witnessed actions change nothing here. They are only in the audit log. `apply_and_audit` unpacks requests.
     fn apply_the_rest(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {
             Checkpoint | Witness { .. } | Once { .. }

@@ -5,7 +5,7 @@ use crate::state_backup::StateBackup;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tonic::Status;
-use warren_core::command::ObservedRollout;
+use warren_core::command::Witnessed;
 use warren_core::objects::service::Actor;
 use warren_wire::status::ApiError;
 use warren_wire::v1;
@@ -28,7 +28,7 @@ impl Api {
         let target = format!("entry {}", head.index);
         tracing::info!(by = %by.name, index = head.index, bytes = encoded.len(), "backup was read");
         let detail = String::new();
-        self.audit(by, ObservedRollout::Backup, target, detail).await?;
+        self.audit(by, Witnessed::Backup, target, detail).await?;
 
         let first = v1::BackupPart { head: Some(head), state: Vec::new() };
         let rest = stream::unfold((encoded, 0), |(encoded, offset)| async move {

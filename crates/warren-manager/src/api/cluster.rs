@@ -7,7 +7,7 @@ use crate::managers;
 use crate::wall_clock::wall_now;
 use tonic::{Code, Request};
 use v1::clusters_server::Clusters;
-use warren_core::command::{Applied, Command, ObservedRollout};
+use warren_core::command::{Applied, Command, Witnessed};
 use warren_core::id::NodeId;
 use warren_core::objects::credentials::JoinToken;
 use warren_core::spec::ClusterProxies;
@@ -54,8 +54,7 @@ impl Clusters for Api {
     ) -> RpcResult<v1::RecordShareResponse> {
         let detail = format!("read-only link for {}m", request.get_ref().minutes);
         let work = async {
-            self.audit(actor(&request), ObservedRollout::DashboardShare, String::new(), detail)
-                .await?;
+            self.audit(actor(&request), Witnessed::DashboardShare, String::new(), detail).await?;
             Ok(v1::RecordShareResponse {})
         };
         self.call("RecordShare", CALL_TIMEOUT, Box::pin(work)).await

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 use v1::exec_request::Message;
 use warren_core::State;
-use warren_core::command::ObservedRollout;
+use warren_core::command::Witnessed;
 use warren_core::objects::task::Task;
 use warren_core::spec::COMMAND_BYTES_MAX;
 use warren_wire::internal::relay_reply::Reply;
@@ -96,7 +96,7 @@ impl Api {
         };
         let service = snapshot.state.service(task.service);
         let service = service.map(|service| service.spec.name.to_string()).unwrap_or_default();
-        self.audit(principal.actor(), ObservedRollout::Exec, task.slot.task_name(service), detail)
+        self.audit(principal.actor(), Witnessed::Exec, task.slot.task_name(service), detail)
             .await?;
         Ok(task)
     }

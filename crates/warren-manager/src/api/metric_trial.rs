@@ -13,7 +13,7 @@ use warren_core::analysis::checks::{
     Track, Window, assess, check_names, rules,
 };
 use warren_core::autoscale::NO_ROLLOUT;
-use warren_core::command::ObservedRollout;
+use warren_core::command::Witnessed;
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::objects::service::Service;
 use warren_core::objects::task::Task;
@@ -114,8 +114,7 @@ impl Api {
             let source = check.source.to_string();
             let origin: Vec<_> = source.split(['/', '?']).take(3).collect();
             let detail = format!("sent to {}", origin.join("/"));
-            self.audit(principal.actor(), ObservedRollout::SecretUse, secret.to_string(), detail)
-                .await?;
+            self.audit(principal.actor(), Witnessed::SecretUse, secret.to_string(), detail).await?;
         }
         Ok(())
     }

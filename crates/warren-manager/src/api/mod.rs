@@ -84,7 +84,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 use warren_core::State;
-use warren_core::command::{Command, ObservedRollout};
+use warren_core::command::{Command, Witnessed};
 use warren_core::host_access::OpenPath;
 use warren_core::id::{NodeId, ServiceId};
 use warren_core::lease::Suspect;
@@ -389,7 +389,7 @@ impl Api {
     async fn audit(
         &self,
         by: Actor,
-        action: ObservedRollout,
+        action: Witnessed,
         target: String,
         detail: String,
     ) -> Result<(), ApiError> {

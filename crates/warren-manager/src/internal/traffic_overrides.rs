@@ -3,7 +3,7 @@
 use crate::access::Principal;
 use crate::api::propose_error;
 use std::time::Duration;
-use warren_core::command::{Command, ObservedRollout};
+use warren_core::command::{Command, Witnessed};
 use warren_core::objects::service::Actor;
 use warren_core::spec::ServiceName;
 use warren_raft::Raft;
@@ -54,7 +54,7 @@ pub(crate) async fn record(
     let seconds = duration.as_secs();
     let detail = format!("{shares} for {seconds}s, by {user}, while no leader responded");
 
-    let action = ObservedRollout::TrafficSet;
+    let action = Witnessed::TrafficSet;
     let target = service.to_string();
     let command = Command::Witness { by, action, target, detail };
     raft.write(Command::Once { request, command: Box::new(command) })
