@@ -157,9 +157,13 @@ impl Sources<'_> {
         let template = revision.map(|revision| &revision.template);
         let node = self.state.node(task.node);
 
+        // Show progress ahead of the log, but not an exit. Until that's committed, the task still holds its volumes, so
+        // a client that waits for it would be refused its next command.
         let reported_status = self.observed.tasks.get(&task.id);
         let phase = match reported_status {
-            Some(status) if task.is_live() => task.phase.max(status.phase),
+            Some(status) if task.is_live() && !status.phase.is_final() => {
+                task.phase.max(status.phase)
+            }
             Some(_) | None => task.phase,
         };
         let run = if task.is_live() { self.observed.runs.get(&task.id) } else { None };

@@ -341,3 +341,15 @@ fn remaining_hold_counts_down_between_plans() {
     assert_eq!(waits[0].reason, "rollout: monitoring for another 59s");
     assert_eq!(live.waits, ["monitoring for another 59s"]);
 }
+
+#[test]
+fn task_has_only_ended_once_that_is_committed() {
+    let mut scene = Scene::new();
+    scene.reach(TaskPhase::Running, None);
+
+    let observed = scene.heard(TaskPhase::Failed, false, "");
+    assert_eq!(scene.task(&observed).phase(), v1::TaskPhase::Running);
+
+    scene.reach(TaskPhase::Failed, Some(TaskEnd::default()));
+    assert!(scene.task(&observed).has_ended());
+}
