@@ -177,7 +177,19 @@ impl Sources<'_> {
                     | RolloutWait::Paused { pause: Pause::ChangedData | Pause::Migration, .. }
             )
         };
-        Some(self.describe_wait(service, self.live_waits(service).find(is_cause)?))
+        if let Some(wait) = self.live_waits(service).find(is_cause) {
+            return Some(self.describe_wait(service, wait));
+        }
+
+        // The plan may be older than the pause. Without a hold, clients would take that for `failure_action: pause`.
+        if rollout.phase.is_back() {
+            return None;
+        }
+        let pause = Pause::ChangedData;
+        let paused = rollout.pauses.get(&pause)?;
+        let wait =
+            RolloutWait::Paused { pause, by: paused.by.clone(), reason: paused.reason.clone() };
+        Some(self.describe_wait(service, &wait))
     }
 
     fn smoke_problem(&self, service: &Service, rollout: &Rollout) -> Option<String> {

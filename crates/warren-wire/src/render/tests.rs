@@ -8,6 +8,7 @@ use warren_core::objects::service::Actor;
 use warren_core::objects::task::{StopReason, TaskEnd};
 use warren_core::observed::{Run, TaskObserved};
 use warren_core::report::{ServiceStatus, WaitReason};
+use warren_core::rollout::{Pause, Paused, Rollout};
 use warren_core::time::{ClusterTime, WallTime};
 use warren_core::timings::Timings;
 
@@ -352,4 +353,19 @@ fn task_has_only_ended_once_that_is_committed() {
 
     scene.reach(TaskPhase::Failed, Some(TaskEnd::default()));
     assert!(scene.task(&observed).has_ended());
+}
+
+#[test]
+fn pause_for_changed_data_is_a_hold_before_the_next_plan() {
+    let scene = Scene::new();
+    let service = scene.state.service(scene.service).unwrap();
+    let mut rollout = Rollout::clone(service.rollout.as_ref().unwrap());
+    let paused =
+        Paused { by: Actor::warren(), reason: "it crashed".to_owned(), since: ClusterTime::START };
+    rollout.pauses.insert(Pause::ChangedData, paused);
+
+    let shown = scene.show(&Observed::default(), &Report::default(), |sources| {
+        sources.rollout(service, &rollout)
+    });
+    assert!(shown.data_hold.contains("it crashed"), "{shown:?}");
 }
