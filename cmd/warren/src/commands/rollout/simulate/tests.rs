@@ -16,9 +16,13 @@ analysis:
 ";
 
 fn simulate_with(faults: &[&str]) -> (SimulationReport, Trace) {
+    simulate(MANIFEST, faults)
+}
+
+fn simulate(text: &str, faults: &[&str]) -> (SimulationReport, Trace) {
     let spec = |notes: &mut Vec<String>| {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), MANIFEST).unwrap();
+        std::fs::write(file.path(), text).unwrap();
         simplify_spec(manifest::services(file.path()).unwrap().services.remove(0).1, &[], notes)
     };
     let mut notes = Vec::new();
@@ -102,4 +106,10 @@ fn simulation_mirrors_the_outcome_and_reports_ineffective_faults() {
     assert_eq!(exit(Finish::Waits(vec![])), Exit::Unfinished as u8);
     assert_eq!(exit(Finish::TimeUp(vec![])), Exit::Unfinished as u8);
     assert_eq!(exit(Finish::Broken("I4".into())), Exit::Failed as u8);
+}
+
+#[test]
+fn visitors_follow_a_virtual_address() {
+    let (_, trace) = simulate(&format!("{MANIFEST}address: virtual\n"), &[]);
+    assert!(verdict("web", &trace).is_ok());
 }

@@ -3,12 +3,13 @@
 use crate::world::World;
 use crate::world::state::Node;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use warren_core::id::{NodeId, RevisionNumber, ServiceId};
 use warren_core::objects::service::Service;
 use warren_core::traffic::dns::{Answer, Data, QueryType, Question};
 use warren_core::traffic::route::{Backend, Caller, Draw};
+use warren_core::traffic::{TrafficView, forwarded};
 
 impl World {
     /// The revisions with a ready task in the answers of a node, if possible of one that the leader keeps informed.
@@ -56,16 +57,18 @@ impl World {
         None
     }
 
-    /// Whether the first address of the service's name is that of a ready task.
+    /// Whether the first address of the service's name leads to a ready task.
     fn resolves(&self, node: &Node, service: &Service) -> bool {
         let answers = &node.resolver.answers;
         let name = format!("{}.{}", service.spec.name, answers.view.zone);
         let answer = answers.index().answer(&Question::new(&name, QueryType::A), self.now);
         let Answer::Records { data, .. } = answer else { return false };
+        let Some(&Data::A(resolved)) = data.first() else { return false };
+        let Some(address) = translate(&answers.view, service, resolved) else { return false };
 
         let mut tasks = self.state.tasks_of(service.id);
         tasks.any(|task| {
-            data.first() == Some(&Data::A(task.address))
+            task.address == address
                 && self.containers.get(&task.id).is_some_and(|container| container.ready)
         })
     }
@@ -84,4 +87,16 @@ impl World {
         let caller = Caller::at(IpAddr::from([192, 0, 2, user]));
         route.choose(Draw { turn, random: turn }, &caller, |_| true, |_| 0).copied()
     }
+}
+
+/// Where a connection to `address` ends up. With `address: virtual`, the node's kernel forwards it to a task.
+fn translate(view: &TrafficView, service: &Service, address: Ipv4Addr) -> Option<Ipv4Addr> {
+    let traffic = view.services.get(&service.spec.name)?;
+    if traffic.virtual_address != Some(address) {
+        return Some(address);
+    }
+
+    let endpoints: Vec<_> = traffic.endpoints.iter().collect();
+    let targets = forwarded(traffic, &endpoints, |endpoint| endpoint.ready);
+    targets.first().map(|target| target.address)
 }
