@@ -78,7 +78,6 @@ update:
   probation: 5m
   scale_down_delay: 30s
   drain: 5s
-  rollback_window: 3
   match: {header: {x-employee: "true"}, cookie: {beta: "1"}}
   sticky: cookie
   mirror: 10%

@@ -224,7 +224,7 @@ impl Log {
         let steer = RolloutAction::Resume { reason: String::new() };
         self.ok(SteerRollout { service, steer, by: ann() });
         let (back, reason) = (Back::Immediate, "slow checkout".to_owned());
-        self.ok(RollbackService { service, to: None, careful: false, back, by: ann(), reason });
+        self.ok(RollbackService { service, to: None, back, by: ann(), reason });
         let tasks = vec![self.state.tasks().last().unwrap().id];
         let (expect, reason) = (self.generation(service), StopReason::Replaced);
         self.ok(DrainTasks { service, expect, tasks: tasks.clone(), reason });

@@ -109,10 +109,7 @@ fn flag_that_does_not_apply_to_the_strategy_is_rejected() {
             &["--progress-deadline", "1m"],
             "--progress-deadline and --healthy-deadline: a rollout fails after 60s",
         ),
-        (
-            &["--set", "update.rollback_window=1000"],
-            "--set update.rollback_window: 1000 is more than 10",
-        ),
+        (&["--set", "update.progress_deadline=1m"], "--set update.progress_deadline"),
         (&["--approve-min", "2"], "--approve-min needs the roles"),
         (&["--approve-min", "0"], "--approve-min 0: this rollout needs no approval anyway"),
     ] {

@@ -298,8 +298,6 @@ pub enum Command {
         service: ServiceId,
         /// The revision to return to. If absent, the previous stable revision.
         to: Option<RevisionNumber>,
-        /// Whether to take every step of the strategy, if the rollout was already accepted.
-        careful: bool,
         /// How traffic returns, if a rollout is in progress.
         back: Back,
         /// Who sent the command.

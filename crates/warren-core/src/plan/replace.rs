@@ -261,8 +261,8 @@ mod tests {
         world.settle();
         world.change(web, |spec| spec.update.drain = Duration::from_secs(3_600));
         let (by, reason) = (Actor::named("test"), String::new());
-        let (to, careful, back) = (None, false, Back::Immediate);
-        world.apply(Command::RollbackService { service: web, to, careful, back, by, reason });
+        let back = Back::Immediate;
+        world.apply(Command::RollbackService { service: web, to: None, back, by, reason });
         for _ in 0..60 {
             world.round();
         }

@@ -114,9 +114,7 @@ pub use template::{PULL_TIMEOUT, PullPolicy, Signal, Stop, Template};
 pub use text::check_text;
 pub(crate) use traffic_rule::compile_pattern;
 pub use traffic_rule::{RuleSource, RuleValue, STICKY_COOKIE, Sticky, TrafficRule};
-pub use update::{
-    OnChangedData, OnUpdate, Order, ROLLBACK_WINDOW_MAX, SafetyChecks, Strategy, UpdateSettings,
-};
+pub use update::{OnChangedData, OnUpdate, Order, SafetyChecks, Strategy, UpdateSettings};
 pub use volume_settings::{
     BackupSettings, BeforeRelease, Keep, PAUSE_DEFAULT, PAUSE_MAX, VolumeSettings,
 };

@@ -176,9 +176,6 @@ fn conflicting_settings_error_names_both() {
     let short = refused(|update| update.progress_deadline = std::time::Duration::from_secs(60));
     assert_eq!(short.field, "update.progress_deadline and update.healthy_deadline");
     assert!(short.problem.contains("60s without progress, and a task has 300s"), "{short}");
-    assert_eq!(usize::try_from(ROLLBACK_WINDOW_MAX), Ok(crate::objects::service::REVISIONS_KEPT));
-    let far = refused(|update| update.rollback_window = ROLLBACK_WINDOW_MAX + 1);
-    assert_eq!(far.field, "update.rollback_window");
 }
 
 // req: B55

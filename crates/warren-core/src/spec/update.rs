@@ -14,9 +14,6 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use strum::{Display, EnumIter, EnumString, VariantNames};
 
-/// The maximum rollback window. It is the number of revisions that a service keeps, because older ones no longer exist.
-pub const ROLLBACK_WINDOW_MAX: u32 = 10;
-
 /// The strategy of a rollout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[derive(Display, EnumIter, EnumString, VariantNames)]
@@ -137,8 +134,6 @@ pub struct UpdateSettings {
     /// How long a task keeps running after it has left DNS.
     #[serde(with = "As::<Span>")]
     pub drain: Duration,
-    /// The number of earlier versions that a rollback returns to at once, without steps. At most 10.
-    pub rollback_window: u32,
     /// Who must approve a rollout before anything changes.
     #[serde(skip_serializing_if = "is_unset")]
     pub approve: Option<ApprovalRule>,
@@ -200,7 +195,6 @@ impl Default for UpdateSettings {
             standby: Duration::from_secs(300),
             scale_down_delay: Duration::from_secs(30),
             drain: Duration::ZERO,
-            rollback_window: 3,
             approve: None,
             hooks: Vec::new(),
             analysis: AnalysisSettings::default(),

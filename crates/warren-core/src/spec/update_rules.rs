@@ -1,8 +1,6 @@
 //! Validation of the update settings as a whole.
 
-use crate::spec::{
-    FieldError, HOOKS_MAX, ROLLBACK_WINDOW_MAX, UpdateSettings, profile, step, traffic_rule,
-};
+use crate::spec::{FieldError, HOOKS_MAX, UpdateSettings, profile, step, traffic_rule};
 
 /// The names of two fields of which at least one must be above 0.
 const BOTH_LIMITS: &str = "update.max_surge and update.max_unavailable";
@@ -23,13 +21,6 @@ impl UpdateSettings {
             ));
         }
         self.check_deadlines()?;
-        if self.rollback_window > ROLLBACK_WINDOW_MAX {
-            let problem = format!(
-                "{} is more than {ROLLBACK_WINDOW_MAX}, the versions that are kept: write 0 to {ROLLBACK_WINDOW_MAX}",
-                self.rollback_window
-            );
-            return Err(FieldError::new("update.rollback_window", problem));
-        }
 
         self.analysis.metrics.check().map_err(|error| error.within("analysis"))?;
         // Check a profile's unchanged steps against its own metrics. Their thresholds name those, and the service may

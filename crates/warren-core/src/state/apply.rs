@@ -70,9 +70,9 @@ impl State {
                 self.move_rollout(now, service, rollout, guard, to)
             }
             SteerRollout { service, steer, by } => self.steer(now, service, steer, by),
-            RollbackService { service, to, careful, back, by, reason } => {
+            RollbackService { service, to, back, by, reason } => {
                 let why = format!("{by} asked for it");
-                let applied = self.rollback_service(now, service, to, careful, back, by, reason)?;
+                let applied = self.rollback_service(now, service, to, back, by, reason)?;
                 self.hold_service(service, &why);
                 Ok(applied)
             }

@@ -508,8 +508,9 @@ mod tests {
     }
 
     fn rollback(service: ServiceId) -> Command {
-        let (to, careful, back, reason) = (None, false, Back::Immediate, String::new());
-        Command::RollbackService { service, to, careful, back, by: by(), reason }
+        let back = Back::Immediate;
+        let reason = String::new();
+        Command::RollbackService { service, to: None, back, by: by(), reason }
     }
 
     #[test]

@@ -12,13 +12,11 @@ use crate::scheduler::wanted_tasks;
 use crate::spec::{Analysis, Strategy};
 
 impl State {
-    #[expect(clippy::too_many_arguments, reason = "they are the fields of one command")]
     pub(super) fn rollback_service(
         &mut self,
         now: Now,
         id: ServiceId,
         to: Option<RevisionNumber>,
-        careful: bool,
         back: Back,
         by: Actor,
         reason: String,
@@ -52,7 +50,7 @@ impl State {
         }
 
         let mut applied = match rollout {
-            None => self.rollback_accepted(now, id, to, careful, by.clone(), reason)?,
+            None => self.rollback_accepted(now, id, to, by.clone(), reason)?,
             Some(rollout) => {
                 self.rollback_unaccepted(now, id, &rollout, to, back, by.clone(), reason)?
             }
@@ -146,7 +144,6 @@ impl State {
         now: Now,
         id: ServiceId,
         to: Option<RevisionNumber>,
-        careful: bool,
         by: Actor,
         reason: String,
     ) -> Result<Applied, Rejection> {
@@ -173,17 +170,8 @@ impl State {
         }
         self.check_ports_of(id, to)?;
 
-        // A recently accepted revision, within `rollback_window`, skips the steps of the strategy. So does one that a
-        // rollback has left, and so removed from the list.
         let service = self.service_mut(id)?;
-        let distance = service.accepted.iter().rev().position(|number| *number == to);
-        let window = service.spec.update.rollback_window as usize;
-        let is_fast = !careful && distance.is_none_or(|distance| distance <= window);
-        let mut begin = without_steps(service, to, by.clone(), reason);
-        if !is_fast {
-            begin.settings = service.spec.update.clone();
-        }
-
+        let begin = without_steps(service, to, by.clone(), reason);
         touch(service, now, &by);
         self.begin_rollout(now, id, begin);
         self.rollout_applied(id)
@@ -214,8 +202,7 @@ fn check_gradual(rollout: Option<&Rollout>, to: Option<RevisionNumber>) -> Resul
     let hint = "leave --gradual out";
     let Some(rollout) = rollout else {
         return Err(Rejection::NotNow(format!(
-            "no rollout is in progress, so there is no traffic to move back gradually: {hint} to switch at once, or \
-             use the steps of the strategy with --careful"
+            "no rollout is in progress, so there is no traffic to move back gradually: {hint} to switch at once"
         )));
     };
 

@@ -241,7 +241,6 @@ impl Api {
         let command = Command::RollbackService {
             service: service.id,
             to,
-            careful: request.careful,
             back: if request.gradual { Back::Gradual } else { Back::Immediate },
             by: author.by.clone(),
             reason: request.reason,

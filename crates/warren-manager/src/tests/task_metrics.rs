@@ -29,8 +29,8 @@ async fn a_node_reads_its_tasks_as_long_as_a_rollout_measures_them() {
     node.until("a new session is asked as well", |agent| agent.measured == ["web"]).await;
 
     let (by, reason) = (Actor::named("ann"), String::new());
-    let (to, careful, back) = (None, false, Back::Immediate);
-    let rollback = Command::RollbackService { service: web, to, careful, back, by, reason };
+    let back = Back::Immediate;
+    let rollback = Command::RollbackService { service: web, to: None, back, by, reason };
     site.apply(rollback).await.unwrap();
     node.until("nobody needs them", |agent| agent.measured.is_empty()).await;
     site.stop().await;

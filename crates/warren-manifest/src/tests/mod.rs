@@ -70,7 +70,6 @@ update:
   monitor: 1m
   scale_down_delay: 5s
   drain: 3s
-  rollback_window: 5
   match: {header: {x-employee: true}, cookie: {beta: staff-*}}
   sticky: header:x-user
   mirror: 10
@@ -324,7 +323,6 @@ fn settings_unused_by_the_strategy_are_rejected_and_not_printed() {
             "update: {progress_deadline: 1m}\n",
             "update.progress_deadline and update.healthy_deadline",
         ),
-        ("update: {rollback_window: 1000}\n", "update.rollback_window: 1000 is more than 10"),
         ("update: {max_surge: 0%}\n", "update.max_surge and update.max_unavailable: both are 0"),
     ] {
         let refused = of(text).expect_err(text);

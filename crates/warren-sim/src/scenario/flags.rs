@@ -9,7 +9,7 @@ use warren_core::spec::{
 use super::span;
 
 /// The flags without a value.
-const SWITCHES: [&str; 4] = ["analyze", "careful", "gradual", "full"];
+const SWITCHES: [&str; 3] = ["analyze", "gradual", "full"];
 
 /// The arguments and flags after the command's name.
 pub(super) struct Flags<'a> {
@@ -132,7 +132,6 @@ fn apply_update_flag(update: &mut UpdateSettings, flag: &str, value: &str) -> Re
         "max-failure-percent" => {
             update.max_failure_percent = number(value)?;
         }
-        "rollback-window" => update.rollback_window = number(value)?,
         "delay" => update.delay = span(value)?,
         "min-ready" => update.min_ready = span(value)?,
         "healthy-deadline" => update.healthy_deadline = span(value)?,

@@ -288,7 +288,6 @@ impl Scenario {
             "rollback" => Ok(Command::RollbackService {
                 service: id,
                 to: flags.parsed::<RevisionNumber>("to")?,
-                careful: flags.has("careful"),
                 back: if flags.has("gradual") { Back::Gradual } else { Back::Immediate },
                 by,
                 reason: flags.value("reason").unwrap_or_default().to_owned(),

@@ -34,7 +34,6 @@ pub(crate) enum Op {
     },
     Rollback {
         to: Option<u32>,
-        careful: bool,
         gradual: bool,
     },
     Declare(Advance),
@@ -122,7 +121,6 @@ pub(crate) fn op(rng: &mut SplitMix) -> Op {
         }
         24..34 => Op::Rollback {
             to: rng.one_in(4).then(|| u32::try_from(rng.between(1, 4)).unwrap()),
-            careful: rng.one_in(4),
             gradual: rng.one_in(3),
         },
         34..37 => Op::Pause,
@@ -388,10 +386,9 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
         Op::Declare(advance) => {
             update_to(ServiceSpec { advance: *advance, ..service.spec.clone() })?
         }
-        Op::Rollback { to, careful, gradual } => Command::RollbackService {
+        Op::Rollback { to, gradual } => Command::RollbackService {
             service: id,
             to: to.map(RevisionNumber),
-            careful: *careful,
             back: if *gradual { Back::Gradual } else { Back::Immediate },
             by: by(),
             reason: String::new(),
@@ -468,7 +465,6 @@ pub(crate) fn user_action(live: &Rollout, service: &Service, round: u32) -> Opti
         return Some(Command::RollbackService {
             service,
             to: None,
-            careful: false,
             back,
             by: by(),
             reason: String::new(),

@@ -441,7 +441,6 @@ fn users_rollback_clears_the_alert_of_a_failed_probation() {
     let rollback = Command::RollbackService {
         service: app.service("web").id,
         to: None,
-        careful: false,
         back: Back::Immediate,
         by: Actor::named("ann".to_owned()),
         reason: String::new(),

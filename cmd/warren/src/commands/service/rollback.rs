@@ -13,11 +13,11 @@ use warren_wire::v1;
 /// Roll a service back to an earlier version, and wait until the rollback is finished
 ///
 /// During a rollout, this aborts it: traffic returns to the version before it first, then the new tasks stop.
-/// Otherwise, the service returns to the accepted version before the current one. If that is one of the last few
-/// (update.rollback_window), this happens immediately, without steps. A rollback works in every state, even during a
-/// freeze. If the earlier version fails before it has taken over, the current one stays; if it fails later, the
-/// rollback pauses. To reverse a rollback, name the version with --to. A version that was never accepted is released
-/// like any update instead: with its steps and approvals, and only by those who may deploy.
+/// Otherwise, the service returns to the accepted version before the current one, without the strategy's steps and
+/// gates. A rollback works in every state, even during a freeze. If the earlier version fails before it has taken over,
+/// the current one stays; if it fails later, the rollback pauses. To reverse a rollback, name the version with --to. A
+/// version that was never accepted is released like any update instead: with its steps and approvals, and only by those
+/// who may deploy.
 ///
 /// The exit code is 0 once the earlier version has all traffic. In a script, use --to: if Warren has just rolled back
 /// by itself, the service would otherwise go back one version further.
@@ -32,12 +32,8 @@ pub struct Rollback {
     /// Version to return to, as in 3 or v3; see `warren service history`
     #[arg(long, value_name = "VERSION", value_parser = version)]
     to: Option<u32>,
-    /// Use all steps of the strategy, even though the version has run before; a rollout in progress still rolls back
-    /// immediately
-    #[arg(long)]
-    careful: bool,
     /// Move all traffic back immediately, even if a gradual rollback is running
-    #[arg(long, conflicts_with_all = ["gradual", "careful"])]
+    #[arg(long, conflicts_with = "gradual")]
     now: bool,
     /// Move traffic back by 20 percentage points per minute
     #[arg(long)]
@@ -59,7 +55,6 @@ impl Run for Rollback {
         let request = v1::RollbackServiceRequest {
             service_id: self.name,
             to_version: self.to.unwrap_or_default(),
-            careful: self.careful,
             now: self.now,
             reason: self.reason.unwrap_or_default(),
             gradual: self.gradual,

@@ -15,7 +15,7 @@ use crate::analysis::request_counts::{Counts, RequestOutcome, TaskCounts};
 use crate::id::TaskId;
 use crate::objects::baseline::ErrorCount;
 use crate::observed::Judgement;
-use crate::rollout::{Comparison, Evidence, Figures, Kind, Pending, REQUESTS_MIN, Trigger};
+use crate::rollout::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN, Trigger};
 use crate::time::{ClusterTime, millis};
 use crate::units::{counted, percent};
 use std::collections::BTreeMap;
@@ -368,7 +368,7 @@ impl RolloutAnalysis {
             Metric::Stalls | Metric::Latency => (Trigger::Latency, "slow"),
         };
 
-        let Context { service, rollout, now, .. } = *context;
+        let Context { service, now, .. } = *context;
         let seconds = now.since(self.began.unwrap_or(now).max(service.split.since)).as_secs();
         let mut reason = format!("after {seconds}s at {}, ", context.traffic().new_share);
         if let Some((endpoint, _)) = culprit {
@@ -379,10 +379,6 @@ impl RolloutAnalysis {
             2 * compared.new.of(RequestOutcome::Timeout) > compared.new.errors();
         if are_mostly_timeouts {
             reason = reason.replace("version failed", "version timed out");
-        }
-        if rollout.kind == Kind::Rollback {
-            // Name the version, because "new" would mislead in a rollback.
-            reason = reason.replace("the new version", &rollout.to.to_string());
         }
 
         if context.has_selection_bias() {

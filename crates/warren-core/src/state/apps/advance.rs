@@ -388,8 +388,7 @@ impl State {
         self.release_mounts(now, id, &by);
         if old_revision.number != service.current {
             let to = Some(old_revision.number);
-            let careful = false;
-            self.rollback_service(now, id, to, careful, Back::Immediate, by, reason)?;
+            self.rollback_service(now, id, to, Back::Immediate, by, reason)?;
         }
         Ok(())
     }

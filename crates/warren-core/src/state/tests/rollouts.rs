@@ -44,9 +44,9 @@ fn canary(change: impl FnOnce(&mut UpdateSettings)) -> (Feed, ServiceId) {
 }
 
 fn rollback(feed: &mut Feed, service: ServiceId) {
-    let (to, careful, back, by) = (None, false, Back::Immediate, by());
+    let (to, back, by) = (None, Back::Immediate, by());
     let reason = "too slow".to_owned();
-    feed.apply(Command::RollbackService { service, to, careful, back, by, reason }).unwrap();
+    feed.apply(Command::RollbackService { service, to, back, by, reason }).unwrap();
 }
 
 #[test]
@@ -313,10 +313,9 @@ fn rollback_is_reversed_by_naming_the_revision_it_leaves() {
     moved(&mut feed, web, Transition::Accept);
     moved(&mut feed, web, Transition::Finish);
     rollback(&mut feed, web);
-    let (to, careful, back, by) =
-        (Some(crate::id::RevisionNumber(2)), false, Back::Immediate, by());
+    let (to, back, by) = (Some(crate::id::RevisionNumber(2)), Back::Immediate, by());
     let reason = String::new();
-    feed.apply(Command::RollbackService { service: web, to, careful, back, by, reason }).unwrap();
+    feed.apply(Command::RollbackService { service: web, to, back, by, reason }).unwrap();
     let service = feed.state.service(web).unwrap();
     let turned = service.rollout.as_ref().or_else(|| service.past.last()).unwrap();
     assert!(turned.abort.is_some() || turned.end.is_some(), "{turned:?}");

@@ -32,12 +32,11 @@ pub(super) fn with_rollout(
     let named = of(proptest::sample::select(&ProfileName::ALL[..]));
     let words = (named, on_update, of(rule()), hooks(), steps(), analysis());
     let split = (vec(match_rule(), 0..3), sticky(), 0..=100_u8);
-    let window = 0..=warren_core::spec::ROLLBACK_WINDOW_MAX;
-    let spans = (of(span()), span(), span(), span(), window);
+    let spans = (of(span()), span(), span(), span());
     (settings, words, spans, split).prop_map(|(settings, words, spans, split)| {
         let (named, on_update, approve, hooks, steps, analysis) = words;
         let (match_rules, sticky, mirror) = split;
-        let (monitor, standby, scale_down_delay, drain, rollback_window) = spans;
+        let (monitor, standby, scale_down_delay, drain) = spans;
         let mut steps = steps;
         let check = analysis.metrics.checks.first();
         if let (Some(step), Some(check)) = (steps.first_mut(), check) {
@@ -56,7 +55,6 @@ pub(super) fn with_rollout(
             standby,
             scale_down_delay,
             drain,
-            rollback_window,
             analysis,
             match_rules,
             sticky,
