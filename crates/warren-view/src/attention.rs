@@ -36,7 +36,7 @@ pub struct AttentionItem {
     pub about: About,
     /// What is wrong or wanted, and what to do.
     pub text: String,
-    /// The cause, if it may name private hosts, which guests of the dashboard shouldn't see. Otherwise empty.
+    /// The cause, such as a remote server's error. Empty if the text says it all.
     pub detail: String,
     /// When it's worth a notification.
     pub notify: Notify,

@@ -14,7 +14,6 @@ use tower::util::BoxCloneSyncService;
 use warren_wire::channel::RESPONSE_BYTES_MAX;
 use warren_wire::pki::TokenSecret;
 use warren_wire::request::{REQUEST_ID, RequestId};
-use warren_wire::status::READ_ONLY;
 use warren_wire::v1;
 
 /// Timeout for reads: long enough to ride out an election, and as long as anyone will wait for a page.
@@ -40,17 +39,12 @@ pub struct Api {
 pub(crate) struct Credentials {
     /// The `authorization` header. `None` if the connection itself authenticates the caller.
     authorization: Option<MetadataValue<Ascii>>,
-    /// Whether the caller drops every permission except read access.
-    is_read_only: bool,
 }
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
         if let Some(value) = &self.authorization {
             request.metadata_mut().insert("authorization", value.clone());
-        }
-        if self.is_read_only {
-            request.metadata_mut().insert(READ_ONLY, MetadataValue::from_static("1"));
         }
         Ok(request)
     }
@@ -76,7 +70,7 @@ impl Api {
     /// authenticates the caller.
     #[must_use]
     pub fn new(transport: Transport, authorization: Option<MetadataValue<Ascii>>) -> Self {
-        let credentials = Credentials { authorization, is_read_only: false };
+        let credentials = Credentials { authorization };
         Self { transport: limited(transport), credentials }
     }
 
@@ -87,19 +81,7 @@ impl Api {
             value.set_sensitive(true);
             value
         });
-        Self { transport, credentials: Credentials { authorization, is_read_only: false } }
-    }
-
-    /// Restricts the client to read-only access.
-    #[must_use]
-    pub(crate) fn read_only(mut self) -> Self {
-        self.credentials.is_read_only = true;
-        self
-    }
-
-    /// Whether its calls can only read.
-    pub(crate) fn is_read_only(&self) -> bool {
-        self.credentials.is_read_only
+        Self { transport, credentials: Credentials { authorization } }
     }
 
     clients! {

@@ -70,7 +70,7 @@ pub(crate) enum AuthMode {
 /// The middleware in front of the pages.
 pub(crate) struct Auth {
     mode: AuthMode,
-    sessions: Arc<Sessions>,
+    sessions: Sessions,
     /// Caps the login forms being read concurrently.
     logins: Arc<ConnectionLimiter>,
     pages: Router,
@@ -80,7 +80,7 @@ impl Auth {
     /// Guards `pages`.
     pub(crate) fn new(mode: AuthMode, pages: Router) -> Self {
         let is_shared = matches!(mode, AuthMode::Tokens(_));
-        let sessions = Arc::new(Sessions::new(is_shared));
+        let sessions = Sessions::new(is_shared);
         let logins = ConnectionLimiter::new(LOGINS_MAX);
         Self { mode, sessions, logins, pages }
     }
@@ -126,8 +126,8 @@ impl Auth {
             let fields = self.login_form(body).await?;
             return self.log_in(transport.clone(), &fields).await;
         }
-        if let Some(link) = path.strip_prefix("/open/") {
-            return self.open_link(&parts, link);
+        if let (AuthMode::Links, Some(code)) = (&self.mode, path.strip_prefix("/open/")) {
+            return self.open_link(&parts, code);
         }
 
         // Check the session before reading the body, so that unauthenticated clients can't make us buffer one.
@@ -189,10 +189,6 @@ impl Auth {
             if here == LOGOUT {
                 return Ok(self.log_out(&session));
             }
-            if session.visitor.api.is_read_only() {
-                let why = "a shared link does not allow changes";
-                return Err(Failure::new(StatusCode::FORBIDDEN, why));
-            }
         }
 
         // The router's paths are relative to the session's base.
@@ -203,10 +199,7 @@ impl Auth {
         let last_event_id = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok());
         let seen_index = last_event_id.unwrap_or_else(|| fields.get(SEEN)).parse().ok();
         let is_event_stream = accepts_events(&parts.headers);
-        let sessions = Arc::clone(&self.sessions);
-        let origin = self.origin(&parts.headers);
-        let visit =
-            Visit { session, sessions, origin, here, query, fields, is_event_stream, seen_index };
+        let visit = Visit { session, here, query, fields, is_event_stream, seen_index };
         parts.extensions.insert(visit.clone());
 
         let request = Request::from_parts(parts, Body::empty());
@@ -254,33 +247,17 @@ impl Auth {
         }
     }
 
-    /// Starts a session from a link, which consists of a code and the landing page.
-    fn open_link(&self, parts: &Parts, link: &str) -> Result<Response, Failure> {
+    /// Starts a session from the code in a link.
+    fn open_link(&self, parts: &Parts, code: &str) -> Result<Response, Failure> {
         // Don't let a browser prefetch or a link checker consume a single-use link.
         if parts.method != Method::GET || parts.headers.contains_key("sec-purpose") {
             return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, "open the link yourself"));
-        }
-        // The cookie is `SameSite=Strict`, so a cross-site navigation arrives without it. Reload from our own origin.
-        if is_external_navigation(&parts.headers) {
-            return Ok(frame::reload());
-        }
-
-        let (code, page) = link.split_once('/').unwrap_or((link, ""));
-        let query = parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        // Prevent an open redirect through a protocol-relative URL (`//host`).
-        let page = format!("{}{query}", strip_leading_slashes(page));
-
-        // Don't downgrade a logged-in user to a guest session.
-        if let Some(session) = self.session(&parts.headers)
-            && !session.visitor.api.is_read_only()
-        {
-            return Ok(Redirect::to(&format!("{}{page}", session.base)).into_response());
         }
 
         let no_code = || Failure::new(StatusCode::NOT_FOUND, "this link is not complete");
         let code = TokenSecret::parse(code).ok_or_else(no_code)?;
         let started = self.sessions.open(&code, Instant::now())?;
-        Ok(self.redirect_with_cookie(&started, &format!("{}{page}", started.session.base)))
+        Ok(self.redirect_with_cookie(&started, &started.session.base))
     }
 
     /// Starts a session with the submitted access token, or shows the login form again with the error.
@@ -301,8 +278,7 @@ impl Auth {
         };
 
         let until = Instant::now() + SESSION_LIFETIME;
-        let inviter = CancellationToken::new();
-        let visitor = Visitor { api, caller, until, inviter };
+        let visitor = Visitor { api, caller, until };
         let started = self.sessions.start(visitor, Instant::now())?;
         Ok(self.redirect_with_cookie(&started, &local_redirect_target(to)))
     }
@@ -341,15 +317,6 @@ impl Auth {
         if let Ok(cookie) = HeaderValue::try_from(cookie) {
             response.headers_mut().insert(header::SET_COOKIE, cookie);
         }
-    }
-
-    /// This server's origin, as the browser sees it.
-    fn origin(&self, headers: &HeaderMap) -> String {
-        let scheme = match self.mode {
-            AuthMode::Links => "http",
-            AuthMode::Tokens(_) => "https",
-        };
-        format!("{scheme}://{}", host(headers).unwrap_or_default())
     }
 
     /// The cookie's name. The `__Host-` prefix makes browsers reject a cookie set by another host or over plain HTTP.
@@ -462,7 +429,6 @@ fn is_https(headers: &HeaderMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sessions::LinkUse;
     use crate::sessions::tests::{silent_transport, visitor};
     use axum::Extension;
     use axum::routing::get;
@@ -495,7 +461,7 @@ mod tests {
 
     /// Opens a link for `visitor`. Returns the cookie and the redirect target.
     async fn enter(auth: &Auth, visitor: Visitor) -> (String, String) {
-        let link = auth.sessions.link(visitor, LinkUse::Once).unwrap();
+        let link = auth.sessions.link(visitor).unwrap();
         let opened = auth.respond(request("GET", &link, "", "", &[])).await;
         assert_eq!(opened.status(), StatusCode::SEE_OTHER);
         let value = |name: &str| opened.headers()[name].to_str().unwrap().to_owned();
@@ -560,7 +526,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn forged_and_read_only_posts_are_rejected() {
+    async fn forged_posts_are_rejected() {
         let auth = auth();
         let (cookie, base) = enter(&auth, visitor(&["deploy"], HOUR)).await;
         let path = format!("{base}web");
@@ -583,15 +549,6 @@ mod tests {
         }
         let large = post(&"x".repeat(FORM_BYTES_MAX + 1), &[]);
         assert_eq!(status(&auth, large).await, StatusCode::PAYLOAD_TOO_LARGE);
-
-        let mut guest = visitor(&["view"], HOUR);
-        guest.api = guest.api.read_only();
-        let (cookie, base) = enter(&auth, guest).await;
-        let path = format!("{base}web");
-        let look = request("GET", &path, &cookie, "", &[]);
-        assert_eq!(status(&auth, look).await, StatusCode::OK);
-        let change = request("POST", &path, &cookie, &proof(&auth, &cookie), &[]);
-        assert_eq!(status(&auth, change).await, StatusCode::FORBIDDEN);
     }
 
     #[tokio::test]
@@ -611,7 +568,7 @@ mod tests {
     #[tokio::test]
     async fn prefetch_and_head_do_not_consume_a_link() {
         let auth = auth();
-        let link = auth.sessions.link(visitor(&["deploy"], HOUR), LinkUse::Once).unwrap();
+        let link = auth.sessions.link(visitor(&["deploy"], HOUR)).unwrap();
         let prefetch = request("GET", &link, "", "", &[("sec-purpose", "prefetch")]);
         for check in [request("HEAD", &link, "", "", &[]), prefetch] {
             assert_eq!(status(&auth, check).await, StatusCode::SERVICE_UNAVAILABLE);
@@ -688,6 +645,14 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn link_starts_no_session_on_a_shared_dashboard() {
+        let auth = shared_auth();
+        let link = auth.sessions.link(visitor(&["deploy"], HOUR)).unwrap();
+        let opened = auth.respond(request("GET", &link, "", "", &[HTTPS])).await;
+        assert!(!opened.headers().contains_key("set-cookie"));
+    }
+
+    #[tokio::test]
     async fn ended_session_shows_login_with_a_return_url() {
         let auth = shared_auth();
         let (session, cookie) = member(&auth);
@@ -701,26 +666,5 @@ mod tests {
         let late = text(&auth, request("POST", "/web", &cookie, &proof, &[HTTPS])).await;
         assert!(late.contains(r#"name="to" value="/web""#), "{late}");
         assert!(late.contains("nothing was changed"), "{late}");
-    }
-
-    #[tokio::test]
-    async fn shared_link_redirects_to_its_page_and_never_replaces_a_login() {
-        let auth = shared_auth();
-        let mut guest = visitor(&["view"], HOUR);
-        guest.api = guest.api.read_only();
-        let link = auth.sessions.link(guest, LinkUse::Shared).unwrap() + "//web?tail=7";
-        let open = |cookie: &str| request("GET", &link, cookie, "", &[HTTPS]);
-        let opened = auth.respond(open("")).await;
-        assert_eq!(opened.headers()["location"], "/web?tail=7");
-        let cookie = opened.headers()["set-cookie"].to_str().unwrap().split(';').next().unwrap();
-        let web = request("GET", "/web", cookie, "", &[HTTPS]);
-        assert_eq!(text(&auth, web).await, "ann at web");
-
-        let (_, cookie) = member(&auth);
-        let opened = auth.respond(open(&cookie)).await;
-        assert_eq!(opened.headers()["location"], "/web?tail=7");
-        assert!(!opened.headers().contains_key("set-cookie"));
-        let elsewhere = request("GET", &link, "", "", &[HTTPS, ("sec-fetch-site", "cross-site")]);
-        assert!(text(&auth, elsewhere).await.contains(r#"http-equiv="refresh""#));
     }
 }

@@ -178,26 +178,14 @@ fn menu(visit: &Visit) -> Markup {
 
 /// The visitor's name and the logout button.
 fn account_menu(visit: &Visit) -> Markup {
-    let is_guest = visit.is_guest();
     html! {
         form method="post" action="logout" {
             input type="hidden" name=(CSRF_FIELD) value=(visit.session.csrf_token);
-            span { (visit.caller().name()) @if is_guest { " (read-only)" } }
+            span { (visit.caller().name()) }
             " "
-            @if !is_guest && visit.here != "share" {
-                a href=(share_url(visit)) { "Share" }
-                " "
-            }
             button type="submit" { "Log out" }
         }
     }
-}
-
-/// The URL of the form that creates a read-only link to this page.
-fn share_url(visit: &Visit) -> String {
-    let page = format!("{}{}", visit.here, visit.query);
-    let query = form_urlencoded::Serializer::new(String::new()).append_pair("page", &page).finish();
-    format!("share?{query}")
 }
 
 fn help() -> Markup {

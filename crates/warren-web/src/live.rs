@@ -75,10 +75,7 @@ struct Live<P> {
 
 impl<P: Page> Live<P> {
     fn new(visit: Visit, page: P) -> Self {
-        // Guests count against their inviter's limits, so they don't open watches: the inviter still needs some, for
-        // example to follow a rollout from the CLI.
-        let wanted = if visit.is_guest() { Vec::new() } else { page.signals() };
-        let signals = signals::follow(visit.api(), wanted, visit.seen_index);
+        let signals = signals::follow(visit.api(), page.signals(), visit.seen_index);
         Self {
             page,
             signals,
@@ -277,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn burst_of_changes_causes_one_reload_and_guests_only_poll() {
+    async fn burst_of_changes_causes_one_reload() {
         let api = fake_cluster::api(|call, request| {
             assert_eq!(call, "WatchEvents");
             let asked = v1::WatchEventsRequest::decode(request).unwrap();
@@ -285,18 +282,15 @@ mod tests {
             let messages = new.map(|index| v1::WatchEventsResponse { index, events: vec![] });
             Ok(messages.map(|message| message.encode_to_vec()).collect())
         });
-        for (api, third_look) in [
-            (api.clone(), RELOAD_INTERVAL_MIN + RELOAD_INTERVAL_MAX),
-            (api.read_only(), RELOAD_INTERVAL_MAX * 2),
-        ] {
-            let ann = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
-            let visit = Visit { seen_index: Some(0), ..visit_of(ann, "") };
-            let (begun, mut live) = (Instant::now(), Live::new(visit, Counted::default()));
-            while live.page.0.load(Ordering::Relaxed) < 3 {
-                let _ = live.next().await.unwrap();
-            }
-            assert_eq!(begun.elapsed(), third_look);
+        let ann = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
+        let visit = Visit { seen_index: Some(0), ..visit_of(ann, "") };
+
+        let begun = Instant::now();
+        let mut live = Live::new(visit, Counted::default());
+        while live.page.0.load(Ordering::Relaxed) < 3 {
+            let _ = live.next().await.unwrap();
         }
+        assert_eq!(begun.elapsed(), RELOAD_INTERVAL_MIN + RELOAD_INTERVAL_MAX);
     }
 
     /// A page that never finishes loading.

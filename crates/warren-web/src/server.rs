@@ -5,7 +5,7 @@ use crate::auth::{Auth, AuthMode};
 use crate::connection_limiter::ConnectionLimiter;
 use crate::failure::Failure;
 use crate::pages;
-use crate::sessions::{LinkUse, SESSION_LIFETIME, Visitor};
+use crate::sessions::{SESSION_LIFETIME, Visitor};
 use axum::body::Body;
 use axum::http::Request;
 use hyper::body::Incoming;
@@ -86,28 +86,9 @@ impl Dashboard {
     /// # Errors
     /// The cluster is unavailable or doesn't recognize the caller.
     pub async fn link(&self, api: Api) -> Result<String, StartError> {
-        self.link_for(api, SESSION_LIFETIME, LinkUse::Once).await
-    }
-
-    /// Creates a read-only link that anyone can use for `lifetime`, and returns its path.
-    ///
-    /// # Errors
-    /// The cluster is unavailable or doesn't recognize the caller.
-    pub async fn read_only_link(&self, api: Api, lifetime: Duration) -> Result<String, StartError> {
-        self.link_for(api.read_only(), lifetime, LinkUse::Shared).await
-    }
-
-    async fn link_for(
-        &self,
-        api: Api,
-        lifetime: Duration,
-        allows: LinkUse,
-    ) -> Result<String, StartError> {
         let caller = api.caller().await?;
-        let until = Instant::now() + lifetime;
-        let inviter = CancellationToken::new();
-        let visitor = Visitor { api, caller, until, inviter };
-        Ok(self.auth.sessions().link(visitor, allows)?)
+        let visitor = Visitor { api, caller, until: Instant::now() + SESSION_LIFETIME };
+        Ok(self.auth.sessions().link(visitor)?)
     }
 
     /// Serves until it is dropped, which closes all connections.

@@ -15,8 +15,6 @@ use warren_wire::pki::{TokenSecret, TrustError, hex, random, sha256};
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 /// Maximum sessions, about 2 MB in total. Beyond that, the visitor who has the most loses their oldest.
 const SESSIONS_MAX: usize = 1_000;
-/// Maximum outstanding links. Beyond that, the visitor who has the most loses their oldest.
-const LINKS_MAX: usize = 100;
 
 /// A user who may access the dashboard.
 #[derive(Clone, Debug)]
@@ -27,15 +25,6 @@ pub(crate) struct Visitor {
     pub(crate) caller: Caller,
     /// When the visitor's access expires.
     pub(crate) until: Instant,
-    /// Cancelled when the inviter's session ends. Never cancelled for a visitor who wasn't invited.
-    pub(crate) inviter: CancellationToken,
-}
-
-impl Visitor {
-    /// Whether the visit may begin or continue.
-    fn has_access(&self, now: Instant) -> bool {
-        now < self.until && !self.inviter.is_cancelled()
-    }
 }
 
 /// An open session.
@@ -56,15 +45,6 @@ pub(crate) struct Session {
 pub(crate) struct NewSession {
     pub(crate) session: Arc<Session>,
     pub(crate) secret: TokenSecret,
-}
-
-/// How many times a link can be used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum LinkUse {
-    /// Once, by the person it was issued to.
-    Once,
-    /// By anyone who has it, until it expires.
-    Shared,
 }
 
 /// All sessions and links.
@@ -88,8 +68,7 @@ struct Table {
 #[derive(Debug)]
 struct Link {
     visitor: Visitor,
-    allows: LinkUse,
-    /// The session that a single-use link started.
+    /// The session that the link has started. A link works only once.
     opened: Option<Key>,
 }
 
@@ -131,7 +110,7 @@ impl Sessions {
         };
         let session = Arc::new(Session {
             base,
-            ended: visitor.inviter.child_token(),
+            ended: CancellationToken::new(),
             visitor,
             csrf_token: hex(&random::<16>().map_err(rng_failure)?),
             key: secret.hash(),
@@ -150,45 +129,34 @@ impl Sessions {
         self.table().end(&session.key);
     }
 
-    /// Creates a link for `visitor`. The result is the path of the link.
+    /// Creates a single-use link for `visitor`. The result is the path of the link.
     ///
     /// # Errors
     /// The OS random number generator failed.
-    pub(crate) fn link(&self, visitor: Visitor, allows: LinkUse) -> Result<String, Failure> {
+    pub(crate) fn link(&self, visitor: Visitor) -> Result<String, Failure> {
         let code = TokenSecret::generate().map_err(rng_failure)?;
-        let mut table = self.table();
-        if table.links.len() >= LINKS_MAX
-            && let Some(oldest) = oldest_of_busiest(&table.links, |link| &link.visitor)
-        {
-            table.links.remove(&oldest);
-        }
-        table.links.insert(code.hash(), Link { visitor, allows, opened: None });
+        self.table().links.insert(code.hash(), Link { visitor, opened: None });
         Ok(format!("/open/{}", *code.to_text()))
     }
 
-    /// Starts a session from a link's code. Reusing a single-use link also ends the first session, because one of the
-    /// two users is an intruder.
+    /// Starts a session from a link's code. Reusing a link also ends the first session, because one of the two users is
+    /// an intruder.
     ///
     /// # Errors
     /// The link is unknown, has expired, or was used before.
     pub(crate) fn open(&self, code: &TokenSecret, now: Instant) -> Result<NewSession, Failure> {
         // Hold the lock throughout, so that concurrent uses of a link are serialized.
         let mut table = self.table();
-        let found = table.links.get(&code.hash()).filter(|link| link.visitor.has_access(now));
+        let found = table.links.get(&code.hash()).filter(|link| now < link.visitor.until);
         let link = found.ok_or_else(unknown_link)?;
         if let Some(opened) = link.opened {
             table.end(&opened);
             return Err(used_link());
         }
 
-        let visitor = link.visitor.clone();
-        let allows = link.allows;
-        let until = visitor.until.min(now + SESSION_LIFETIME);
-        let started = self.create(Visitor { until, ..visitor })?;
+        let started = self.create(link.visitor.clone())?;
         table.add(&started.session, now);
-        if allows == LinkUse::Once
-            && let Some(link) = table.links.get_mut(&code.hash())
-        {
+        if let Some(link) = table.links.get_mut(&code.hash()) {
             link.opened = Some(started.session.key);
         }
         Ok(started)
@@ -217,31 +185,22 @@ impl Table {
         if self.sessions.len() < SESSIONS_MAX {
             return;
         }
-        if let Some(oldest) = oldest_of_busiest(&self.sessions, |session| &session.visitor) {
+        if let Some(oldest) = oldest_of_busiest(&self.sessions) {
             self.end(&oldest);
         }
     }
 }
 
-/// Picks the entry to evict: the soonest to expire of the visitor who has the most. Guests are counted separately from
-/// their inviter, so they can't evict the inviter.
-fn oldest_of_busiest<T>(
-    entries: &BTreeMap<Key, T>,
-    visitor_of: impl Fn(&T) -> &Visitor,
-) -> Option<Key> {
-    let owner = |entry: &T| {
-        let visitor = visitor_of(entry);
-        (visitor.caller.name().to_owned(), visitor.api.is_read_only())
-    };
-
-    let mut counts: BTreeMap<(String, bool), usize> = BTreeMap::new();
-    for entry in entries.values() {
-        *counts.entry(owner(entry)).or_default() += 1;
+/// Picks the session to evict: the soonest to expire of the visitor who has the most.
+fn oldest_of_busiest(sessions: &BTreeMap<Key, Arc<Session>>) -> Option<Key> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for session in sessions.values() {
+        *counts.entry(session.visitor.caller.name()).or_default() += 1;
     }
-    let busiest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(owner, _)| owner);
+    let (busiest, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
 
-    let of_busiest = entries.iter().filter(|(_, entry)| Some(owner(entry)) == busiest);
-    of_busiest.min_by_key(|(_, entry)| visitor_of(entry).until).map(|(key, _)| *key)
+    let of_busiest = sessions.values().filter(|session| session.visitor.caller.name() == busiest);
+    of_busiest.min_by_key(|session| session.visitor.until).map(|session| session.key)
 }
 
 fn rng_failure(error: TrustError) -> Failure {
@@ -250,7 +209,7 @@ fn rng_failure(error: TrustError) -> Failure {
 
 fn unknown_link() -> Failure {
     Failure::new(StatusCode::FORBIDDEN, "this link has expired, or is not complete")
-        .hint("ask for another one, or open a dashboard of your own with `warren dashboard`")
+        .hint("run `warren dashboard` for a new one")
 }
 
 fn used_link() -> Failure {
@@ -282,8 +241,7 @@ pub(crate) mod tests {
     /// A visitor with these permissions, valid for `life`.
     pub(crate) fn visitor(granted: &[&str], life: Duration) -> Visitor {
         let api = Api::new(silent_transport(), None);
-        let (caller, inviter) = (caller(granted), CancellationToken::new());
-        Visitor { api, caller, until: Instant::now() + life, inviter }
+        Visitor { api, caller: caller(granted), until: Instant::now() + life }
     }
 
     const HOUR: Duration = Duration::from_secs(3_600);
@@ -308,26 +266,28 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn reusing_a_single_use_link_ends_the_first_session() {
         let sessions = Sessions::new(false);
-        let link = sessions.link(visitor(&["deploy"], HOUR * 24), LinkUse::Once).unwrap();
+        let link = sessions.link(visitor(&["deploy"], HOUR)).unwrap();
         let first = sessions.open(&code(&link), Instant::now()).unwrap();
-        assert_eq!(first.session.visitor.until, Instant::now() + SESSION_LIFETIME);
         assert!(sessions.find(&first.secret, Instant::now()).is_some());
         assert!(sessions.open(&code(&link), Instant::now()).is_err());
         assert!(sessions.find(&first.secret, Instant::now()).is_none());
+    }
 
-        let shared = sessions.link(visitor(&["view"], HOUR), LinkUse::Shared).unwrap();
-        let open = |after| sessions.open(&code(&shared), Instant::now() + after);
-        let (one, two) = (open(Duration::ZERO).unwrap(), open(HOUR / 2).unwrap());
-        assert_ne!(one.session.base, two.session.base);
-        assert_eq!(two.session.visitor.until, Instant::now() + HOUR, "it ends with the link");
-        assert!(open(HOUR).is_err());
+    #[tokio::test(start_paused = true)]
+    async fn link_expires_with_the_visitors_access() {
+        let sessions = Sessions::new(false);
+        let link = sessions.link(visitor(&["view"], HOUR)).unwrap();
+        assert!(sessions.open(&code(&link), Instant::now() + HOUR).is_err());
+
+        let started = sessions.open(&code(&link), Instant::now() + HOUR / 2).unwrap();
+        assert!(sessions.find(&started.secret, Instant::now() + HOUR).is_none());
     }
 
     #[test]
     fn concurrent_use_of_a_single_use_link_leaves_no_session() {
         let (sessions, now) = (Sessions::new(false), Instant::now());
         for _ in 0..100 {
-            let link = sessions.link(visitor(&["deploy"], HOUR), LinkUse::Once).unwrap();
+            let link = sessions.link(visitor(&["deploy"], HOUR)).unwrap();
             let code = code(&link);
             let enter = || sessions.open(&code, now).ok();
             let started = std::thread::scope(|scope| {
@@ -337,34 +297,6 @@ pub(crate) mod tests {
             let open = started.filter(|one| sessions.find(&one.secret, now).is_some());
             assert_eq!(open.count(), 0);
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn guest_sessions_end_with_the_inviters() {
-        let sessions = Sessions::new(true);
-        let ann = sessions.start(visitor(&["deploy"], HOUR), Instant::now()).unwrap();
-        let guest = Visitor { inviter: ann.session.ended.clone(), ..visitor(&["view"], HOUR) };
-        let link = sessions.link(guest, LinkUse::Shared).unwrap();
-        let guest = sessions.open(&code(&link), Instant::now()).unwrap();
-        sessions.end(&guest.session);
-        assert!(sessions.find(&ann.secret, Instant::now()).is_some(), "only the guest has left");
-        let guest = sessions.open(&code(&link), Instant::now()).unwrap();
-        sessions.end(&ann.session);
-        assert!(guest.session.ended.is_cancelled());
-        assert!(sessions.find(&guest.secret, Instant::now()).is_none());
-        assert!(sessions.open(&code(&link), Instant::now()).is_err());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn guests_cannot_evict_their_inviter() {
-        let sessions = Sessions::new(true);
-        let ann = sessions.start(visitor(&["deploy"], HOUR), Instant::now()).unwrap();
-        let mut guest = visitor(&["view"], HOUR * 2);
-        guest.api = guest.api.read_only();
-        for _ in 0..SESSIONS_MAX {
-            sessions.start(guest.clone(), Instant::now()).unwrap();
-        }
-        assert!(sessions.find(&ann.secret, Instant::now()).is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use crate::api::{self, Api};
 use crate::caller::Caller;
 use crate::failure::Failure;
-use crate::sessions::{Session, Sessions};
+use crate::sessions::Session;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use std::collections::BTreeMap;
@@ -47,10 +47,6 @@ impl Fields {
 pub(crate) struct Visit {
     /// The visitor's session.
     pub(crate) session: Arc<Session>,
-    /// All sessions, for visitors who invite others.
-    pub(crate) sessions: Arc<Sessions>,
-    /// The server's origin as the browser sees it, such as `https://warren.example`.
-    pub(crate) origin: String,
     /// The page's path relative to the dashboard, such as `rollouts/web`, without the query.
     pub(crate) here: String,
     /// The query string, including the `?`. Empty if there is none.
@@ -72,24 +68,6 @@ impl Visit {
     /// The visitor's identity in the cluster.
     pub(crate) fn caller(&self) -> &Caller {
         &self.session.visitor.caller
-    }
-
-    /// Whether the visitor came through a shared link. Guests are read-only, and could be anyone.
-    pub(crate) fn is_guest(&self) -> bool {
-        self.api().is_read_only()
-    }
-
-    /// Refuses to show `what` to guests. Settings can contain passwords, and the audit log has names and addresses.
-    ///
-    /// # Errors
-    /// The visitor is a guest.
-    pub(crate) fn hide_from_guests(&self, what: &str) -> Result<(), Failure> {
-        if !self.is_guest() {
-            return Ok(());
-        }
-        let why = format!("with a shared link, you cannot see {what}");
-        let hint = "ask the person who has sent you the link, or use Warren with an access token of your own";
-        Err(Failure::new(StatusCode::FORBIDDEN, why).hint(hint))
     }
 
     /// Builds the API request for the submitted form. If the browser submits it twice, the cluster applies it only
@@ -120,8 +98,8 @@ impl Visit {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::sessions::Visitor;
     use crate::sessions::tests::visitor;
+    use crate::sessions::{Sessions, Visitor};
     use std::time::Duration;
     use tokio::time::Instant;
 
@@ -132,11 +110,9 @@ pub(crate) mod tests {
 
     /// A visit of this visitor.
     pub(crate) fn visit_of(visitor: Visitor, here: &str) -> Visit {
-        let sessions = Arc::new(Sessions::new(true));
+        let sessions = Sessions::new(true);
         Visit {
             session: sessions.start(visitor, Instant::now()).unwrap().session,
-            sessions,
-            origin: "https://warren.example".to_owned(),
             here: here.to_owned(),
             query: String::new(),
             fields: Fields::default(),

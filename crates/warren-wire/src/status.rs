@@ -29,9 +29,6 @@ pub const EPOCH: &str = "warren-epoch";
 /// The request metadata key that opts into a stale read from the receiving manager. Its value is ignored, and only
 /// reads support it.
 pub const STALE: &str = "warren-stale";
-/// The request metadata key that drops all of the caller's permissions except read access. Its value is ignored. The
-/// dashboard sends it for guests.
-pub const READ_ONLY: &str = "warren-read-only";
 /// The response metadata key for the last log entry that a stale read includes.
 pub const APPLIED: &str = "warren-applied";
 /// The response metadata key for a stale read's age in milliseconds. Changes acknowledged within that time may be

@@ -19,23 +19,22 @@ pub struct Dashboard {
 }
 
 impl Node {
-    /// Starts `warren dashboard` for the user of this test, with additional arguments.
+    /// Starts `warren dashboard` for the user of this test.
     ///
     /// # Errors
     /// The program cannot be started.
-    pub fn dashboard(&self, arguments: &[&str]) -> anyhow::Result<Dashboard> {
-        let words = [&["dashboard", "--no-browser"][..], arguments].concat();
-        let mut child = self.spawn(&words)?;
+    pub fn dashboard(&self) -> anyhow::Result<Dashboard> {
+        let mut child = self.spawn(&["dashboard", "--no-browser"])?;
         let printed = child.stdout.take().context("it has an output")?;
         Ok(Dashboard { child, printed: BufReader::new(printed).lines() })
     }
 }
 
 impl Dashboard {
-    /// The next link that the command prints. The first one opens the dashboard, and it works only once.
+    /// The link that the command prints. It works only once.
     ///
     /// # Errors
-    /// The command prints no further link.
+    /// The command prints no link.
     pub async fn link(&mut self) -> anyhow::Result<String> {
         let line = timeout(LINK_TIME_MAX, self.printed.next_line()).await;
         let line = line.context("`warren dashboard` prints no link in time")??;

@@ -7,7 +7,6 @@ use crate::output;
 use clap::Args;
 use std::net::Ipv4Addr;
 use std::process::Stdio;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::process::Command;
 use warren_web::StartError;
@@ -19,11 +18,8 @@ use warren_web::StartError;
 ///
 /// To serve a dashboard to your team, see the setting `dashboard` of `warren up`.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren dashboard", "warren dashboard --no-browser --share 2h"))]
+#[command(after_help = examples!("warren dashboard", "warren dashboard --no-browser"))]
 pub struct Dashboard {
-    /// Also print a read-only link for other users of this machine, valid for this long
-    #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration)]
-    share: Option<Duration>,
     /// Print the link without opening it
     #[arg(long)]
     no_browser: bool,
@@ -36,14 +32,9 @@ impl Run for Dashboard {
         let address = listener.local_addr()?;
         let dashboard = warren_web::Dashboard::personal();
 
-        let link = dashboard.link(api.clone()).await.map_err(failed)?;
+        let link = dashboard.link(api).await.map_err(failed)?;
         let link = format!("http://{address}{link}");
         output::line(&link)?;
-        if let Some(lifetime) = self.share {
-            let shared = dashboard.read_only_link(api, lifetime).await.map_err(failed)?;
-            output::say(format_args!("for others, for {}:", output::duration(lifetime)));
-            output::line(format_args!("http://{address}{shared}"))?;
-        }
 
         let is_open = !self.no_browser && open(&link);
         output::say(if is_open { "Ctrl-C closes it" } else { "open the link; Ctrl-C closes it" });

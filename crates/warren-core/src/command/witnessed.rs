@@ -13,8 +13,6 @@ pub enum Witnessed {
     TrafficSet,
     /// Somebody caused a secret to be sent to a metrics server.
     SecretUse,
-    /// Somebody created a read-only link to the dashboard.
-    DashboardShare,
 }
 
 impl Witnessed {
@@ -26,7 +24,6 @@ impl Witnessed {
             Self::Backup => "cluster backup",
             Self::TrafficSet => "traffic set",
             Self::SecretUse => "secret use",
-            Self::DashboardShare => "dashboard share",
         }
     }
 }

@@ -27,7 +27,7 @@ use warren_core::State;
 use warren_core::id::NodeId;
 use warren_raft::{Leadership, Raft};
 use warren_wire::pki::{AccessToken, TokenSecret};
-use warren_wire::status::{ApiError, Code, EPOCH, READ_ONLY, STALE, api_status};
+use warren_wire::status::{ApiError, Code, EPOCH, STALE, api_status};
 
 /// Limits on draining the body of a rejected request, in bytes and in time.
 const REFUSED_BYTES_MAX: usize = 64 * 1024;
@@ -118,11 +118,7 @@ impl AuthLayer {
             request.extensions().get::<Remote>().map(|remote| remote.connection.clone());
         let call_guard = connection.as_ref().map(Connection::call);
 
-        let Authenticated { mut principal, forwarded } =
-            self.authenticate(request, &state, need)?;
-        if request.headers().contains_key(READ_ONLY) {
-            principal = principal.read_only();
-        }
+        let Authenticated { principal, forwarded } = self.authenticate(request, &state, need)?;
         self.authorize(&principal, path, need, &state)?;
         let destination = self.destination(request, &principal, need, served_by);
 

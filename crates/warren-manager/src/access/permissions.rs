@@ -110,7 +110,6 @@ const TABLE: &[(&str, Permission, ServedBy)] = &[
     ("/warren.v1.Clusters/ListAccessTokens", View, Leader),
     ("/warren.v1.Clusters/ListAudit", View, Read),
     ("/warren.v1.Clusters/RaiseFeatureLevel", Admin, Leader),
-    ("/warren.v1.Clusters/RecordShare", View, Leader),
     ("/warren.v1.Clusters/RevokeAccessToken", Admin, Leader),
     ("/warren.v1.Clusters/RevokeJoinTokens", Admin, Leader),
     ("/warren.v1.Clusters/RotateCa", Admin, Leader),
@@ -253,7 +252,7 @@ mod tests {
         for (path, need, place) in TABLE.iter().filter(|(path, _, _)| path.starts_with("/warren."))
         {
             let call = path.rsplit('/').next().unwrap();
-            let looks = ["Get", "List", "Watch", "Explain", "Plan", "Logs", "RecordShare"];
+            let looks = ["Get", "List", "Watch", "Explain", "Plan", "Logs"];
             // Previewing an update requires permission to update.
             let looks = looks.iter().any(|start| call.starts_with(start))
                 && !["PlanUpdate", "PlanRelease", "PlanRollback", "PlanSource"].contains(&call);

@@ -74,10 +74,8 @@ const ROLES: &[(&str, &[Permission])] = &[
     ("deployer", &[Permission::View, Permission::Deploy, Permission::Rollback]),
     ("host", &[Permission::Host]),
     ("operator", &[Permission::View, Permission::Rollback]),
-    (VIEWER, &[Permission::View]),
+    ("viewer", &[Permission::View]),
 ];
-/// The read-only role.
-const VIEWER: &str = "viewer";
 
 /// Whether a role alone allows any calls. `host` only adds a permission for deployers. Any other role is a name that
 /// approvals can ask for.
@@ -175,22 +173,6 @@ impl Principal {
         }
     }
 
-    /// Drops all of the caller's permissions except read access.
-    #[must_use]
-    pub(super) fn read_only(self) -> Self {
-        match self {
-            Self::Local { .. } | Self::Person { .. } if self.may(Permission::View) => {
-                let Actor { name, from } = self.actor();
-                Self::Person { name, roles: [VIEWER.to_owned()].into(), from, scope: self.scope() }
-            }
-            Self::Local { .. }
-            | Self::Person { .. }
-            | Self::Node { .. }
-            | Self::Removed { .. }
-            | Self::Anonymous { .. } => self,
-        }
-    }
-
     /// Returns which of the roles `wanted` the caller has. Root on a manager could write the state itself, so it has
     /// all of them.
     #[must_use]
@@ -279,19 +261,6 @@ mod tests {
         let (node, key) = ("n2".to_owned(), worker.fingerprint());
         assert_eq!(known, Principal::Node { node, manager: false, key });
         assert!(!known.may(Permission::Manager));
-    }
-
-    #[test]
-    fn read_only_drops_all_other_permissions() {
-        let root = Principal::Local { uid: 0 }.read_only();
-        assert!(
-            root.may(Permission::View)
-                && !root.may(Permission::Rollback)
-                && !root.may(Permission::Admin)
-        );
-        assert_eq!(root.actor(), Principal::Local { uid: 0 }.actor());
-        let stranger = Principal::Anonymous { address: None };
-        assert_eq!(stranger.clone().read_only(), stranger, "it never grants a permission");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::managers;
 use crate::wall_clock::wall_now;
 use tonic::{Code, Request};
 use v1::clusters_server::Clusters;
-use warren_core::command::{Applied, Command, Witnessed};
+use warren_core::command::{Applied, Command};
 use warren_core::id::NodeId;
 use warren_core::objects::credentials::JoinToken;
 use warren_core::spec::ClusterProxies;
@@ -46,18 +46,6 @@ impl Clusters for Api {
         let caller = v1::GetCallerResponse { cluster, ..caller::describe(&principal(&request)) };
         let response = std::future::ready(Ok(caller));
         self.call("GetCaller", CALL_TIMEOUT, response).await
-    }
-
-    async fn record_share(
-        &self,
-        request: Request<v1::RecordShareRequest>,
-    ) -> RpcResult<v1::RecordShareResponse> {
-        let detail = format!("read-only link for {}m", request.get_ref().minutes);
-        let work = async {
-            self.audit(actor(&request), Witnessed::DashboardShare, String::new(), detail).await?;
-            Ok(v1::RecordShareResponse {})
-        };
-        self.call("RecordShare", CALL_TIMEOUT, Box::pin(work)).await
     }
 
     async fn create_join_token(

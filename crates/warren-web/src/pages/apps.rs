@@ -61,7 +61,7 @@ async fn list_view(visit: &Visit, sources: &[v1::Source]) -> Result<View, Failur
         releases("Latest releases", &apps, usize::MAX)
     };
 
-    let parts = vec![Part::new("releases", latest), Part::new("sources", table(visit, sources))];
+    let parts = vec![Part::new("releases", latest), Part::new("sources", table(sources))];
     Ok(View { title: "Apps".to_owned(), parts, ..View::default() })
 }
 
@@ -90,7 +90,7 @@ async fn app_view(
         Part::new("services", html! { (urls) (services::table(&members)) }),
         Part::new("volumes", volumes),
         Part::new("logs", logs),
-        Part::new("sources", table(visit, &sources)),
+        Part::new("sources", table(&sources)),
         Part::new("releases", releases("Releases", std::slice::from_ref(&app), usize::MAX)),
     ];
     Ok(View { title: app.name, parts, ..View::default() })
@@ -198,9 +198,8 @@ fn changes(release: &v1::Release) -> Markup {
     }
 }
 
-/// The Git sources. Guests don't see URLs or Git's errors, which can name private hosts.
-fn table(visit: &Visit, sources: &[v1::Source]) -> Markup {
-    let is_guest = visit.is_guest();
+/// The Git sources.
+fn table(sources: &[v1::Source]) -> Markup {
     html! {
         @if !sources.is_empty() {
             h2 { "Git sources" }
@@ -212,12 +211,12 @@ fn table(visit: &Visit, sources: &[v1::Source]) -> Markup {
                             td { (source.name) }
                             td {
                                 (source_badge(source.state()))
-                                @if !is_guest { small { (source.detail) } }
+                                small { (source.detail) }
                             }
                             td {
                                 @let short_hash = source.applied.get(..7).unwrap_or("none");
                                 code { (source.branch) "@" (short_hash) }
-                                @if !is_guest { small { (source.url) " " (source.path) } }
+                                small { (source.url) " " (source.path) }
                             }
                         }
                     }

@@ -43,7 +43,6 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Audit {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        visit.hide_from_guests("the audit log")?;
         let filter = Filter::of(&visit.fields);
         let newest = fetch_new(visit.api(), filter, self.cache.take()).await?;
         let list = table(&newest);

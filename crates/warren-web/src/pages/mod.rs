@@ -24,7 +24,6 @@ mod search;
 mod service;
 mod service_actions;
 mod services;
-mod share;
 mod version_diff;
 mod volumes;
 
@@ -66,7 +65,6 @@ pub(crate) fn all() -> Router {
         .route("/events", get(events::show))
         .route("/audit", get(audit::show))
         .route("/logs/{service}", get(logs::show))
-        .route("/share", get(share::show).post(share::create))
         .fallback(not_found)
 }
 

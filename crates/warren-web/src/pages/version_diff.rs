@@ -48,12 +48,11 @@ async fn content(visit: &Visit, service: &str) -> Result<Markup, Failure> {
 }
 
 async fn versions(visit: &Visit, service: &str) -> Result<Vec<v1::Version>, Failure> {
-    visit.hide_from_guests("the settings of versions")?;
     let request = read(v1::ListVersionsRequest { service_id: service.to_owned() });
     Ok(visit.api().services().list_versions(request).await?.into_inner().versions)
 }
 
-/// The settings that a rollout changes. `None` for guests, and if either version can't be read.
+/// The settings that a rollout changes. `None` if either version can't be read.
 pub(super) async fn of_rollout(visit: &Visit, rollout: &v1::Rollout) -> Option<Vec<DiffLine>> {
     let versions = versions(visit, &rollout.service).await.ok()?;
     let settings_of =

@@ -3,10 +3,9 @@
 pub(crate) mod fake_cluster;
 mod shop;
 
-use crate::api::Api;
 use crate::auth::{Auth, AuthMode};
 use crate::pages;
-use crate::sessions::{LinkUse, SESSION_LIFETIME, Visitor};
+use crate::sessions::{SESSION_LIFETIME, Visitor};
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use expect_test::expect_file;
@@ -14,12 +13,11 @@ use fake_cluster::Answer;
 use shop::Shop;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// The pages with golden files in `tests/golden`, so that every change gets reviewed. `UPDATE_EXPECT=1` regenerates
 /// them.
-const PAGES: [(&str, &str); 24] = [
+const PAGES: [(&str, &str); 23] = [
     ("attention", ""),
     ("apps", "apps"),
     ("app", "apps/shop"),
@@ -43,7 +41,6 @@ const PAGES: [(&str, &str); 24] = [
     ("routes", "routes?address=https://shop.example/"),
     ("events", "events"),
     ("audit", "audit"),
-    ("share", "share"),
 ];
 /// Where the page-specific content starts.
 const MAIN: &str = r#"<main id="main" tabindex="-1">"#;
@@ -51,29 +48,26 @@ const MAIN: &str = r#"<main id="main" tabindex="-1">"#;
 const PAGE_BYTES_MAX: usize = 100_000;
 
 /// A test client with a session.
-struct Guest {
+struct Browser {
     auth: Auth,
     cookie: String,
     /// The session's base path.
     base: String,
 }
 
-impl Guest {
+impl Browser {
     async fn of(shop: Shop) -> Self {
         Self::enter(move |call| shop.handle(call)).await
     }
 
     /// Opens the dashboard of a cluster that returns these responses.
     async fn enter(handle: impl Fn(&str) -> Answer + Clone + Send + Sync + 'static) -> Self {
-        Self::with(fake_cluster::api(move |call, _| handle(call))).await
-    }
+        let api = fake_cluster::api(move |call, _| handle(call));
+        let caller = api.caller().await.unwrap();
+        let visitor = Visitor { api, caller, until: Instant::now() + SESSION_LIFETIME };
 
-    /// Opens the dashboard with this API.
-    async fn with(api: Api) -> Self {
-        let (caller, inviter) = (api.caller().await.unwrap(), CancellationToken::new());
-        let visitor = Visitor { api, caller, until: Instant::now() + SESSION_LIFETIME, inviter };
         let auth = Auth::new(AuthMode::Links, pages::all());
-        let link = auth.sessions().link(visitor, LinkUse::Once).unwrap();
+        let link = auth.sessions().link(visitor).unwrap();
         let opened = auth.respond(Request::get(link).body(Body::empty()).unwrap()).await;
         let header = |name: &str| opened.headers()[name].to_str().unwrap().to_owned();
         let cookie = header("set-cookie").split(';').next().unwrap().to_owned();
@@ -133,16 +127,16 @@ fn between<'a>(text: &'a str, begin: &str, end: &str) -> &'a str {
 async fn pages_match_their_golden_files() {
     let viewer = Shop { granted: &["view"], ..Shop::OPEN };
     let closed = Shop { is_open: false, ..Shop::OPEN };
-    let guests = [
-        ("an administrator", Guest::of(Shop::OPEN).await),
-        ("a viewer", Guest::of(viewer).await),
-        ("an empty cluster", Guest::of(closed).await),
+    let browsers = [
+        ("an administrator", Browser::of(Shop::OPEN).await),
+        ("a viewer", Browser::of(viewer).await),
+        ("an empty cluster", Browser::of(closed).await),
     ];
     for (name, page) in PAGES {
         let (mut written, mut known) = (String::new(), BTreeSet::new());
-        for (who, guest) in &guests {
-            let (status, text) = guest.get(page).await;
-            let content = guest.steady(between(&text, MAIN, "</main>"));
+        for (who, browser) in &browsers {
+            let (status, text) = browser.get(page).await;
+            let content = browser.steady(between(&text, MAIN, "</main>"));
             let is_known = known.contains(&content);
             let shown = if is_known { "The same as above." } else { content.as_str() };
             written.push_str(&format!("<!-- {who}: {status} -->\n{shown}\n\n"));
@@ -158,14 +152,14 @@ async fn cluster_errors_use_the_normal_layout() {
     let silent = Status::unavailable("there is no leader, and 2 of 3 managers are down");
     let mut written = String::new();
     for status in [refused, silent] {
-        let guest = Guest::enter(move |call| match call {
+        let browser = Browser::enter(move |call| match call {
             "GetCaller" => Shop::OPEN.handle(call),
             _ => Err(status.clone()),
         });
-        let guest = guest.await;
-        let (status, text) = guest.get("rollouts/web").await;
+        let browser = browser.await;
+        let (status, text) = browser.get("rollouts/web").await;
         let time = between(&text, "<p id=\"fresh\">", "</p>");
-        let page = guest.steady(&text.replace(time, "As of …"));
+        let page = browser.steady(&text.replace(time, "As of …"));
         written.push_str(&format!("<!-- {status} -->\n{page}\n\n"));
     }
     expect_file!["../../tests/golden/failures.html"].assert_eq(&written);
@@ -173,15 +167,15 @@ async fn cluster_errors_use_the_normal_layout() {
 
 #[tokio::test(start_paused = true)]
 async fn token_for_some_apps_sees_the_overview() {
-    let guest = Guest::enter(|call| match call {
+    let browser = Browser::enter(|call| match call {
         "ListNodes" | "ListCertificates" | "ListSources" => {
             Err(Status::permission_denied("the token is limited to shop"))
         }
         _ => Shop::OPEN.handle(call),
     });
-    let guest = guest.await;
+    let browser = browser.await;
     for page in ["", "apps"] {
-        let (status, text) = guest.get(page).await;
+        let (status, text) = browser.get(page).await;
         assert!(status == StatusCode::OK && text.contains("shop"), "{page}: {text}");
         assert!(!text.contains("Nodes up"), "{page}: {text}");
     }
@@ -189,13 +183,13 @@ async fn token_for_some_apps_sees_the_overview() {
 
 #[tokio::test(start_paused = true)]
 async fn no_link_is_broken() {
-    let guest = Guest::of(Shop::OPEN).await;
+    let browser = Browser::of(Shop::OPEN).await;
     let mut known = BTreeSet::from([String::new()]);
     let mut next = vec![String::new()];
     while let Some(page) = next.pop() {
-        let (status, text) = guest.get(&page).await;
+        let (status, text) = browser.get(&page).await;
         assert_eq!(status, StatusCode::OK, "{page}: {text}");
-        next.extend(guest.links(&text).into_iter().filter(|link| known.insert(link.clone())));
+        next.extend(browser.links(&text).into_iter().filter(|link| known.insert(link.clone())));
     }
     let places: BTreeSet<&str> = known.iter().filter_map(|page| page.split('?').next()).collect();
     for (_, page) in PAGES {
@@ -207,9 +201,9 @@ async fn no_link_is_broken() {
 #[tokio::test(start_paused = true)]
 async fn text_from_the_cluster_is_escaped() {
     let mark = "\u{202e}\"'><img src=x onerror=alert(1)>\u{1b}[2J";
-    let guest = Guest::of(Shop { mark, ..Shop::OPEN }).await;
+    let browser = Browser::of(Shop { mark, ..Shop::OPEN }).await;
     for (name, page) in PAGES {
-        let (_, text) = guest.get(page).await;
+        let (_, text) = browser.get(page).await;
         assert!(text.contains("\\u{202e}&quot;'&gt;&lt;img src=x"), "{name}: {text}");
         assert!(!text.contains("<img"), "{name}: {text}");
         assert!(!text.contains(['\u{202e}', '\u{1b}']), "{name}: {text}");
@@ -217,29 +211,13 @@ async fn text_from_the_cluster_is_escaped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shared_link_shows_no_settings_and_no_audit_log() {
-    let api = fake_cluster::api(|call, _| Shop::OPEN.handle(call)).read_only();
-    let guest = Guest::with(api).await;
-    for (name, page) in PAGES {
-        let (status, text) = guest.get(page).await;
-        let is_hidden = ["audit", "version-diff", "share"].contains(&name);
-        let expected = if is_hidden { StatusCode::FORBIDDEN } else { StatusCode::OK };
-        assert_eq!(status, expected, "{name}: {text}");
-        // An environment variable, the IP address of a change's author, and a repository.
-        for private in ["CART_SIZE", "10.0.0.9", "git.example"] {
-            assert!(!text.contains(private), "{name}: {text}");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn the_largest_page_is_small() {
     // The half hour that the cluster remembers.
-    let guest = Guest::of(Shop { samples: 180, ..Shop::OPEN }).await;
-    let (_, text) = guest.get("rollouts/web").await;
+    let browser = Browser::of(Shop { samples: 180, ..Shop::OPEN }).await;
+    let (_, text) = browser.get("rollouts/web").await;
     let mut bytes = text.len();
     for file in text.split('"').filter(|part| part.starts_with("/assets/")) {
-        bytes += guest.load(file).await.1.len();
+        bytes += browser.load(file).await.1.len();
     }
     assert!(bytes < PAGE_BYTES_MAX, "{bytes} bytes");
 }

@@ -47,7 +47,7 @@ impl Shop {
                 let caller = caller(self.granted).0;
                 v1::GetCallerResponse { name: self.text("ann"), ..caller }.encode_to_vec()
             }
-            "RecordShare" | "GetBackups" | "ListChannels" => Vec::new(),
+            "GetBackups" | "ListChannels" => Vec::new(),
             "WatchEvents" => return Ok(self.if_open(self.events())),
             "Logs" => return Ok(self.if_open(self.logs())),
             // An empty protobuf message encodes to zero bytes.

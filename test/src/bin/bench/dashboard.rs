@@ -45,7 +45,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     web.update(&Change { version: "v2", strategy, config, ..Change::default() }).await?;
     web.reach(RolloutPhase::Holding).await?;
 
-    let mut dashboard = node.dashboard(&[])?;
+    let mut dashboard = node.dashboard()?;
     let visitor = Visitor::enter(&dashboard.link().await?).await?;
     for (name, page) in PAGES {
         let (mut bytes, mut times) = (0, Vec::new());

@@ -107,7 +107,7 @@ async fn show(stays: bool) -> anyhow::Result<()> {
     addresses(&node, 5).await?;
     say("   Active again; nothing was lost.");
 
-    let mut dashboard = node.dashboard(&[])?;
+    let mut dashboard = node.dashboard()?;
     say("\n   You can watch the rollouts in your browser. This link works once:");
     say(&format!("   {}", dashboard.link().await?));
     rollouts::show(&node, runtime).await?;
@@ -124,7 +124,7 @@ async fn show(stays: bool) -> anyhow::Result<()> {
 
 /// Opens the dashboard, and gives people some time for it.
 async fn look_around(node: &Node, stays: bool) -> anyhow::Result<()> {
-    let mut dashboard = node.dashboard(&[])?;
+    let mut dashboard = node.dashboard()?;
     say("   $ warren dashboard");
     say(&format!("     {}", dashboard.link().await?));
     if stays {

@@ -36,7 +36,7 @@ pub(super) struct Person {
 impl Person {
     /// Opens a dashboard for this browser.
     pub(super) async fn arrive(browser: Browser, way: Way, node: &Node) -> anyhow::Result<Self> {
-        let mut dashboard = node.dashboard(&[])?;
+        let mut dashboard = node.dashboard()?;
         let link = dashboard.link().await?;
         browser.look(LOOKS[0]).await?;
         browser.open(&link).await?;

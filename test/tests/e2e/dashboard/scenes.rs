@@ -193,7 +193,7 @@ async fn lose_the_cluster(stage: &mut Stage) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reusing a link closes the dashboard that it opened. Guests have read-only access.
+/// Reusing a link closes the dashboard that it opened, and so does logging out.
 async fn leave(stage: &Stage) -> anyhow::Result<()> {
     let Person { browser, link, .. } = &stage.mouse;
     browser.open(link).await?;
@@ -202,13 +202,8 @@ async fn leave(stage: &Stage) -> anyhow::Result<()> {
     stage.visit("rollouts/web").await?;
     browser.sees("this dashboard belongs to the person who has started it").await?;
 
-    let mut dashboard = stage.node.dashboard(&["--share", "1h"])?;
-    let (own, shared) = (dashboard.link().await?, dashboard.link().await?);
-    browser.open(&shared).await?;
-    browser.click("Services").await?;
-    browser.click("web").await?;
-    browser.sees("needs the role").await?;
-    browser.open(&own).await?;
+    let mut dashboard = stage.node.dashboard()?;
+    browser.open(&dashboard.link().await?).await?;
     browser.click("Log out").await?;
     browser.sees("You have logged out").await?;
     Ok(())

@@ -315,7 +315,7 @@ async fn dashboard_guide_works() {
     let Some(acme) = acme("dashboard_guide_works").await.unwrap() else { return };
     let mut tour = Tour::with_https(&acme).await.unwrap();
     tour.follow(&page("docs/guides/dashboard.md").unwrap()).await.unwrap();
-    assert_eq!(tour.followed, 4, "the guide has lost its commands");
+    assert_eq!(tour.followed, 3, "the guide has lost its commands");
 }
 
 // req: B47

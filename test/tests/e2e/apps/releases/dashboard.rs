@@ -25,7 +25,7 @@ async fn run() -> anyhow::Result<()> {
 
     site.prepare("v1", "converts 500")?;
     site.project.expect(0, "warren deploy --analysis off").await?;
-    let mut dashboard = site.fleet.node(0).dashboard(&[])?;
+    let mut dashboard = site.fleet.node(0).dashboard()?;
     browser.look(LOOKS[0]).await?;
     browser.open(&dashboard.link().await?).await?;
     site.with_visits("/", Duration::from_secs(1), see_failure(&site, &browser)).await?;
