@@ -47,6 +47,7 @@ use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use tokio::sync::watch;
+use warren_core::node_problem::NodeProblem;
 use warren_core::objects::node::{Encryption, NodeFacts};
 use warren_core::paths::Paths;
 use warren_wire::channel::{Dialer, Target};
@@ -82,7 +83,7 @@ pub struct Options {
     /// The MTU of the containers' network. If absent, the runtime chooses it.
     pub mtu: Option<u16>,
     /// Node problems that don't prevent it from running tasks. Every heartbeat reports them.
-    pub problems: watch::Receiver<BTreeSet<String>>,
+    pub problems: watch::Receiver<BTreeSet<NodeProblem>>,
     /// The results of the node's network probes, once there are any.
     pub paths: watch::Receiver<Option<Paths>>,
 }

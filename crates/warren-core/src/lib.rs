@@ -52,6 +52,7 @@
 //! - [`converge`]: the containers to start, stop and probe for that.
 //! - [`traffic`]: the traffic view, and the DNS answers and proxy routes that follow from it.
 //! - [`paths`]: the results of probing the container network.
+//! - [`node_problem`]: what it reports to be wrong.
 //! - [`closed_ports`]: the published ports that it can't open.
 //!
 //! ## Basic types
@@ -86,6 +87,7 @@ pub mod leader;
 mod leader_view;
 pub mod lease;
 pub mod metrics;
+pub mod node_problem;
 pub mod objects;
 pub mod observed;
 pub mod paths;

@@ -3,6 +3,7 @@
 
 use crate::analysis::checks::Measurements;
 use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
+use crate::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
@@ -72,13 +73,6 @@ pub(crate) struct ScalingInput {
     is_blind: bool,
 }
 
-/// The problem that a node reports while it has no space left.
-pub const DISK_FULL: &str = "its disk has no space left, so tasks can't write or start there";
-
-/// The problem that a node reports after something has flushed its firewall.
-pub const NO_MASQUERADING: &str = "containers can't reach the internet, because Docker's firewall rules are gone, \
-    as after `nft flush ruleset`. Run `sudo systemctl restart docker` on that node, which restarts its containers";
-
 /// What the leader has heard from one node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeObserved {
@@ -90,8 +84,8 @@ pub struct NodeObserved {
     pub acks: TrafficAcks,
     /// The draining tasks that no client of this node uses any longer.
     pub drained: OrdSet<TaskId>,
-    /// The problems that it reports. All but [`DISK_FULL`] and [`NO_MASQUERADING`] are for display only.
-    pub problems: Vec<String>,
+    /// The problems that it reports.
+    pub problems: Vec<NodeProblem>,
     /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be running.
     pub runtime_down: bool,
     /// When this leader heard `runtime_down` change.
@@ -111,8 +105,12 @@ pub struct NodeObserved {
 }
 
 impl NodeObserved {
+    fn has_problem(&self, kind: NodeProblemKind) -> bool {
+        self.problems.iter().any(|problem| problem.kind == kind)
+    }
+
     pub(crate) fn has_full_disk(&self) -> bool {
-        self.problems.iter().any(|problem| problem == DISK_FULL)
+        self.has_problem(NodeProblemKind::DiskFull)
     }
 }
 
@@ -291,10 +289,18 @@ impl Probes {
 impl Observed {
     /// What's wrong with a node's paths. A peer that's offline or still starting says nothing about the network.
     #[must_use]
-    pub fn path_problems(&self, node: NodeId) -> Vec<String> {
-        let Some(paths) = self.paths_of(node) else { return Vec::new() };
-        let broken = paths.broken.iter().filter(|(peer, _)| self.paths_of(**peer).is_some());
-        paths.local.iter().chain(broken.map(|(_, why)| why)).cloned().collect()
+    pub fn path_problems(&self, node: NodeId) -> Vec<NodeProblem> {
+        let mut problems = Vec::new();
+        let Some(paths) = self.paths_of(node) else { return problems };
+
+        if let Some(why) = &paths.local {
+            problems.push(NodeProblem::new(NodeProblemKind::BrokenLocalPath, why));
+        }
+        for (peer, why) in paths.broken.iter().filter(|(peer, _)| self.paths_of(**peer).is_some()) {
+            let problem = NodeProblem::new(NodeProblemKind::BrokenPath, why);
+            problems.push(NodeProblem { subject: Subject::Peer(*peer), ..problem });
+        }
+        problems
     }
 
     /// Whether a node's containers can't reach DNS, another node or the internet.
@@ -302,8 +308,7 @@ impl Observed {
         let Some(heard) = self.nodes.get(&node).filter(|heard| heard.connected) else {
             return false;
         };
-        heard.problems.iter().any(|problem| problem == NO_MASQUERADING)
-            || !self.path_problems(node).is_empty()
+        heard.has_problem(NodeProblemKind::NoMasquerading) || !self.path_problems(node).is_empty()
     }
 
     /// Whether a task on this node would be without DNS, or apart from the rest of the cluster.

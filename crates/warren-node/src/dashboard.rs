@@ -22,6 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt, service_fn};
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::spec::ServiceName;
 use warren_core::traffic::TrafficView;
 use warren_wire::channel::{Dialer, Target};
@@ -103,7 +104,8 @@ async fn follow_routes(
 ) {
     let mut reported = Problems::new();
     loop {
-        let found = missing_route(&traffic.borrow_and_update());
+        let found = missing_route(&traffic.borrow_and_update())
+            .map(|text| NodeProblem::new(NodeProblemKind::DashboardUnreachable, text));
         for problem in conditions::report(problems, &mut reported, found.into_iter().collect()) {
             tracing::warn!(problem, "nobody can reach the dashboard");
         }

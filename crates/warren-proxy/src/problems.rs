@@ -1,13 +1,13 @@
 //! Detects traffic problems that an operator should know about: failing services, ejected tasks and overload. They're
 //! reported as node problems, which appear in `warren status`, `warren why` and the dashboard.
 
-use crate::threads::{OUTCOMES, Report};
+use crate::threads::{NO_READY_TASK, OUTCOMES, Report};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use warren_core::analysis::request_counts::RequestOutcome;
 use warren_core::id::TaskId;
-use warren_core::objects::notification::MORE_SERVICES_FAIL;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use warren_core::spec::ServiceName;
 
 /// Maximum number of problems per report. A node has room for 16, including its own.
@@ -76,9 +76,8 @@ struct Overload {
 }
 
 impl Problems {
-    /// Adds a report and returns the current problems. Those about a service start with `service NAME: `. The messages
-    /// avoid exact figures so that they rarely change.
-    pub(crate) fn update(&mut self, report: &Report, now: Instant) -> Vec<String> {
+    /// Adds a report and returns the current problems. Their texts avoid exact figures so that they rarely change.
+    pub(crate) fn update(&mut self, report: &Report, now: Instant) -> Vec<NodeProblem> {
         self.count(report, now);
         if report.shed > self.shed {
             self.overloaded = report.shed_client.map(|client| Overload { at: now, client });
@@ -87,16 +86,17 @@ impl Problems {
 
         let overload = self.overloaded.filter(|overload| now - overload.at < WINDOW);
         let overloaded = overload.map(|Overload { client, .. }| {
-            format!(
+            let text = format!(
                 "the proxy is overloaded, and closes connections of its heaviest client, {client}"
-            )
+            );
+            NodeProblem::new(NodeProblemKind::ProxyOverloaded, text)
         });
         let failing = self.failing_services(now);
         let ejected = report.services.iter().flat_map(|(service, tasks)| {
-            tasks.iter().filter(|(_, task)| task.is_ejected).map(move |(task, _)| {
-                format!(
-                    "service {service}: task {task} isn't responding, so the proxy has ejected it"
-                )
+            tasks.iter().filter(|(_, task)| task.is_ejected).map(move |(task, _)| NodeProblem {
+                kind: NodeProblemKind::TaskEjected,
+                subject: Subject::Service(service.clone()),
+                text: format!("task {task} isn't responding, so the proxy has ejected it"),
             })
         });
 
@@ -104,7 +104,7 @@ impl Problems {
     }
 
     /// Describes the failing services that fit beside an overload. The others are named, so that none can be hidden.
-    fn failing_services(&self, now: Instant) -> Vec<String> {
+    fn failing_services(&self, now: Instant) -> Vec<NodeProblem> {
         let mut problems = Vec::new();
         let mut others = Vec::new();
         for (service, recent) in &self.recent {
@@ -117,7 +117,9 @@ impl Problems {
         }
 
         if !others.is_empty() {
-            problems.push(format!("{MORE_SERVICES_FAIL}, including {}", others.join(", ")));
+            let names = others.join(", ");
+            let text = format!("requests to further services fail too, including {names}");
+            problems.push(NodeProblem::new(NodeProblemKind::MoreFailingServices, text));
         }
         problems
     }
@@ -196,7 +198,7 @@ fn class(label: &'static str) -> Option<&'static str> {
     }
 }
 
-fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Option<String> {
+fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Option<NodeProblem> {
     let clean = recent.iter().rev().take_while(|sample| !sample.has_failures());
     let since_failure: u64 = clean.map(|sample| sample.outcomes[OK]).sum();
 
@@ -222,10 +224,15 @@ fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Op
         return None;
     }
 
-    Some(format!(
-        "service {service}: about {percent}% of its requests failed {when}, \
-         mostly with `{mostly}`; see `warren service logs {service}`"
-    ))
+    let kind = if mostly == NO_READY_TASK {
+        NodeProblemKind::NoReadyTask
+    } else {
+        NodeProblemKind::FailingRequests
+    };
+    let text = format!(
+        "about {percent}% of its requests failed {when}, mostly with `{mostly}`; see `warren service logs {service}`"
+    );
+    Some(NodeProblem { kind, subject: Subject::Service(service.clone()), text })
 }
 
 /// Whether the failures were one short interruption that's over. Waiting for [`RECOVERED_AFTER`] successes instead
@@ -253,12 +260,26 @@ mod tests {
         Report { services, ..Report::default() }
     }
 
+    fn texts(problems: &[NodeProblem]) -> String {
+        problems.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn requests_without_a_ready_task_have_their_own_kind() {
+        let kind = |report: &Report| Problems::default().update(report, Instant::now())[0].kind;
+        assert_eq!(kind(&report(0, 10)), NodeProblemKind::FailingRequests);
+
+        let mut refused = Report::default();
+        refused.refused.insert((ServiceName::parse("web").unwrap(), NO_READY_TASK), 10);
+        assert_eq!(kind(&refused), NodeProblemKind::NoReadyTask);
+    }
+
     #[test]
     fn a_failing_service_is_reported_until_it_recovers() {
         let mut problems = Problems::default();
         let start = Instant::now();
         let mut at = |seconds, ok, connect| {
-            problems.update(&report(ok, connect), start + Duration::from_secs(seconds)).concat()
+            texts(&problems.update(&report(ok, connect), start + Duration::from_secs(seconds)))
         };
         assert_eq!(at(0, 1000, 10), "", "1% is not an outage");
         let outage = at(100, 1000, 110);
@@ -306,7 +327,7 @@ mod tests {
         let mut problems = Problems::default();
         let start = Instant::now();
         let mut at = |minutes: u64, report: &Report| {
-            problems.update(report, start + Duration::from_secs(60 * minutes)).concat()
+            texts(&problems.update(report, start + Duration::from_secs(60 * minutes)))
         };
         at(0, &report(50, 0));
         for failures in 1..FAILURES_MIN {
@@ -327,7 +348,8 @@ mod tests {
 
         let found = Problems::default().update(&all, Instant::now());
         let last = found.last().unwrap();
-        assert!(last.starts_with(MORE_SERVICES_FAIL) && last.ends_with("web"), "{found:?}");
+        assert_eq!(last.kind, NodeProblemKind::MoreFailingServices);
+        assert!(last.text.ends_with("web"), "{found:?}");
     }
 
     #[test]
@@ -335,6 +357,7 @@ mod tests {
         let overloaded =
             Report { shed: 1, shed_client: Some([192, 0, 2, 7].into()), ..Report::default() };
         let found = Problems::default().update(&overloaded, Instant::now());
-        assert!(found[0].contains("overloaded") && found[0].ends_with("192.0.2.7"), "{found:?}");
+        assert_eq!(found[0].kind, NodeProblemKind::ProxyOverloaded);
+        assert!(found[0].text.ends_with("192.0.2.7"), "{found:?}");
     }
 }

@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use warren_core::id::TaskId;
+use warren_core::node_problem::NodeProblem;
 use warren_core::spec::{FieldError, ServiceName};
 use warren_core::time::millis;
 use warren_core::traffic::TrafficView;
 use warren_wire::convert::request_counts::SERVICES_MAX;
-use warren_wire::convert::{request_counts, text, traffic};
+use warren_wire::convert::{node_problem, request_counts, text, traffic};
 use warren_wire::internal;
 use warren_wire::internal::from_data_plane::Message;
 
@@ -33,7 +34,7 @@ pub(crate) struct Reports {
     counted_at: Instant,
     problems: Problems,
     /// The problems last reported to the node process, or `None` if it hasn't been told yet.
-    record_problems: Option<Vec<String>>,
+    reported_problems: Option<Vec<NodeProblem>>,
 }
 
 impl Reports {
@@ -49,7 +50,7 @@ impl Reports {
             wanted: BTreeMap::new(),
             counted_at: now,
             problems: Problems::default(),
-            record_problems: Some(Vec::new()),
+            reported_problems: Some(Vec::new()),
         }
     }
 
@@ -68,8 +69,8 @@ impl Reports {
     pub(crate) fn reconnected(&mut self) {
         self.wanted.clear();
         // It knows of no problems yet, so any current ones must be reported again.
-        if self.record_problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
-            self.record_problems = None;
+        if self.reported_problems.as_ref().is_some_and(|problems| !problems.is_empty()) {
+            self.reported_problems = None;
         }
     }
 
@@ -128,13 +129,14 @@ impl Reports {
 
     /// Reports the current problems, if they have changed.
     pub(crate) fn problems(&mut self, report: &Report, now: Instant) -> Option<Message> {
-        let texts = self.problems.update(report, now);
-        if self.record_problems.as_ref() == Some(&texts) {
+        let current = self.problems.update(report, now);
+        if self.reported_problems.as_ref() == Some(&current) {
             return None;
         }
 
-        self.record_problems = Some(texts.clone());
-        Some(Message::Problems(internal::DataPlaneProblems { texts }))
+        let problems = current.iter().map(node_problem::render).collect();
+        self.reported_problems = Some(current);
+        Some(Message::Problems(internal::DataPlaneProblems { problems }))
     }
 
     /// Reports the requests since the last call, for each wanted service that had some. If none had, there's an empty

@@ -4,7 +4,7 @@
 use crate::format::{counted, version_change};
 use crate::summary::{RolloutState, Summary};
 use std::collections::BTreeSet;
-use warren_wire::v1::{self, NodeStatus, RunStatus, ServiceStatus, SourceState};
+use warren_wire::v1::{self, NodeProblemKind, NodeStatus, RunStatus, ServiceStatus, SourceState};
 
 /// The cluster data that the list is derived from.
 #[derive(Clone, Debug, Default)]
@@ -64,8 +64,15 @@ pub enum About {
     Requests(String),
     /// The job with this name.
     Job(String),
-    /// The node with this ID.
+    /// The node with this ID, which is silent or down.
     Node(String),
+    /// A problem that a node reports about itself.
+    NodeProblem {
+        /// The node's ID.
+        id: String,
+        /// What it reports.
+        problem: v1::NodeProblem,
+    },
     /// The certificate of this hostname.
     Certificate(String),
     /// The backups of the volume with this name, or else of the cluster's state.
@@ -113,7 +120,7 @@ impl AttentionItem {
             }
             About::Source(_) => "warren source ls".to_owned(),
             About::Job(name) => format!("warren job runs {name}"),
-            About::Node(id) => format!("warren node inspect {id}"),
+            About::Node(id) | About::NodeProblem { id, .. } => format!("warren node inspect {id}"),
             About::Certificate(_) => "warren certificate ls".to_owned(),
             About::Backup(_) => "warren backup ls".to_owned(),
             About::Channel(name) => format!("warren notify test {name}"),
@@ -161,13 +168,13 @@ impl ClusterData {
         let mut items = Vec::new();
         let mut seen = BTreeSet::new();
         for node in self.nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
-            for (name, text) in node.problems.iter().filter_map(|problem| service_problem(problem))
-            {
+            for problem in node.problems.iter().filter(|problem| problem.is_of_service()) {
+                let name = problem.service.as_str();
                 if let Some(service) = self.serving(name)
                     && seen.insert(name)
                 {
-                    let notify = self.urgency_of_failures(service, text);
-                    let text = format!("On {}, {text}.", node.hostname);
+                    let notify = self.urgency_of_failures(service, problem.kind());
+                    let text = format!("On {}, {}.", node.hostname, problem.text);
                     let item = AttentionItem::new(name, About::Requests(name.to_owned()), text);
                     items.push(item.notifying(notify));
                 }
@@ -178,14 +185,13 @@ impl ClusterData {
 
     /// Requests may fail briefly during any release of the app, or while a service has no ready task, as in a move.
     /// Those failures can wait, because a bad release and a service that stays down have messages of their own.
-    fn urgency_of_failures(&self, service: &v1::Service, problem: &str) -> Notify {
+    fn urgency_of_failures(&self, service: &v1::Service, kind: NodeProblemKind) -> Notify {
         let is_sibling = |other: &&v1::Service| !service.app.is_empty() && other.app == service.app;
         let mut siblings = self.services.iter().filter(is_sibling);
         let is_releasing =
             service.rollout.is_some() || siblings.any(|sibling| sibling.rollout.is_some());
 
-        // The text comes from `failing` in warren-proxy's problems.rs.
-        if is_releasing || problem.contains("`no-ready-task`") {
+        if is_releasing || kind == NodeProblemKind::NoReadyTask {
             Notify::IfItLasts
         } else {
             Notify::Soon
@@ -280,16 +286,11 @@ fn of_job(job: &v1::Job) -> Option<AttentionItem> {
     Some(AttentionItem::new(&job.name, About::Job(job.name.clone()), text))
 }
 
-/// Splits a node problem of the form `service NAME: TEXT` into name and text.
-fn service_problem(problem: &str) -> Option<(&str, &str)> {
-    problem.strip_prefix("service ")?.split_once(": ")
-}
-
 fn of_node(node: &v1::Node) -> Vec<AttentionItem> {
     let item = |text| AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text);
     match node.status() {
         NodeStatus::Up => {
-            let own = node.problems.iter().filter(|problem| service_problem(problem).is_none());
+            let own = node.problems.iter().filter(|problem| !problem.is_of_service());
             own.map(|problem| of_node_problem(node, problem)).collect()
         }
         NodeStatus::Down => {
@@ -306,9 +307,10 @@ fn of_node(node: &v1::Node) -> Vec<AttentionItem> {
 }
 
 /// Flags something that a node reports about itself, such as a full disk.
-fn of_node_problem(node: &v1::Node, problem: &str) -> AttentionItem {
+fn of_node_problem(node: &v1::Node, problem: &v1::NodeProblem) -> AttentionItem {
     let text = format!("The node is up, but {problem}.");
-    AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text)
+    let about = About::NodeProblem { id: node.id.clone(), problem: problem.clone() };
+    AttentionItem::new(&node.hostname, about, text)
 }
 
 fn of_certificate(certificate: &v1::HostCertificate) -> Option<AttentionItem> {
@@ -362,6 +364,10 @@ mod tests {
     use crate::tests::{canary, node, service};
     use warren_wire::v1::ActionNeeded;
 
+    fn failing(service: &str, kind: NodeProblemKind) -> v1::NodeProblem {
+        v1::NodeProblem { service: service.into(), ..v1::NodeProblem::new(kind, "requests fail") }
+    }
+
     #[test]
     fn failures_during_a_release_or_a_restart_are_only_announced_if_they_last() {
         let in_app = |app: &str, name: &str, rollout| v1::Service {
@@ -370,12 +376,12 @@ mod tests {
             ..service(rollout, ServiceStatus::Running)
         };
 
-        for (app_of_rollout, reason, expected) in [
-            ("shop", "5xx", Notify::IfItLasts),
-            ("blog", "no-ready-task", Notify::IfItLasts),
-            ("blog", "5xx", Notify::Soon),
+        for (app_of_rollout, kind, expected) in [
+            ("shop", NodeProblemKind::FailingRequests, Notify::IfItLasts),
+            ("blog", NodeProblemKind::NoReadyTask, Notify::IfItLasts),
+            ("blog", NodeProblemKind::FailingRequests, Notify::Soon),
         ] {
-            let problems = vec![format!("service web: requests failed, mostly with `{reason}`")];
+            let problems = vec![failing("web", kind)];
             let data = ClusterData {
                 services: vec![
                     in_app("shop", "web", None),
@@ -384,7 +390,7 @@ mod tests {
                 nodes: vec![v1::Node { problems, ..node("m1", NodeStatus::Up) }],
                 ..ClusterData::default()
             };
-            assert_eq!(data.failing()[0].notify, expected, "{app_of_rollout} {reason}");
+            assert_eq!(data.failing()[0].notify, expected, "{app_of_rollout} {kind}");
         }
     }
 
@@ -402,7 +408,7 @@ mod tests {
             problem: "it expires in 3 days".into(),
             ..Default::default()
         };
-        let disk = vec!["the disk is nearly full".into()];
+        let disk = vec![v1::NodeProblem::new(NodeProblemKind::DiskLow, "the disk is nearly full")];
         let overdue = v1::BackupStatus { problem: "it is overdue".into(), ..Default::default() };
         let data = ClusterData {
             volumes: vec![
@@ -458,8 +464,8 @@ mod tests {
     #[test]
     fn a_service_whose_requests_fail_is_listed_once() {
         let problems = vec![
-            "service web: about 100% of its requests failed".to_owned(),
-            "service web; rm -rf ~: down".to_owned(),
+            failing("web", NodeProblemKind::FailingRequests),
+            failing("web; rm -rf ~", NodeProblemKind::FailingRequests),
         ];
         let node = v1::Node {
             status: NodeStatus::Up.into(),

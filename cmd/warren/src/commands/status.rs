@@ -183,9 +183,9 @@ fn drains(nodes: &[v1::Node]) -> String {
 
 /// One line for each node that reports problems. `node inspect` shows all of them.
 fn problems(nodes: &[v1::Node]) -> String {
-    let all = nodes
-        .iter()
-        .flat_map(|node| node.problems.iter().map(|problem| problem_line(&node.hostname, problem)));
+    let all = nodes.iter().flat_map(|node| {
+        node.problems.iter().map(|problem| problem_line(&node.hostname, &problem.to_string()))
+    });
     all.take(PROBLEMS_MAX).collect()
 }
 
@@ -277,9 +277,10 @@ mod tests {
 
     #[test]
     fn node_problems_are_shown() {
+        let problem = |text: &str| v1::NodeProblem::new(v1::NodeProblemKind::Other, text);
         let node = |hostname: &str, problems: &[&str]| v1::Node {
             hostname: hostname.into(),
-            problems: problems.iter().map(|problem| (*problem).to_owned()).collect(),
+            problems: problems.iter().copied().map(problem).collect(),
             ..v1::Node::default()
         };
         let nodes = [node("a", &[]), node("b", &["no vxlan", "no iptables"])];

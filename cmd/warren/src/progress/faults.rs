@@ -6,7 +6,6 @@ use crate::client::Client;
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use std::time::{Duration, Instant};
-use warren_core::closed_ports::FIREWALLED;
 use warren_wire::v1::{self, ServiceStatus, TaskPhase};
 
 /// How long a node may take to report that its firewall has changed.
@@ -109,7 +108,8 @@ fn fault(service: &v1::Service) -> Option<String> {
         ServiceStatus::CrashLooping => Some("keeps crashing".to_owned()),
         ServiceStatus::Failed => Some("has failed".to_owned()),
         _ if is_firewalled(service) => {
-            let shown: Vec<_> = service.closed_ports.iter().take(NODES_SHOWN).cloned().collect();
+            let shown: Vec<_> =
+                service.closed_ports.iter().take(NODES_SHOWN).map(ToString::to_string).collect();
             Some(format!("can't be reached from outside:\n  {}", shown.join("\n  ")))
         }
         _ => service.closed_ports.first().map(|problem| format!("lacks a port: {problem}")),
@@ -117,7 +117,8 @@ fn fault(service: &v1::Service) -> Option<String> {
 }
 
 fn is_firewalled(service: &v1::Service) -> bool {
-    service.closed_ports.first().is_some_and(|problem| problem.contains(FIREWALLED))
+    let first = service.closed_ports.first();
+    first.is_some_and(|problem| problem.kind() == v1::NodeProblemKind::PortFirewalled)
 }
 
 /// What to do about a [`fault`].

@@ -57,7 +57,7 @@ pub async fn warn_of_nodes(client: &Client) {
     let mut warnings = Vec::new();
     for node in nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
         // Closed ports are reported with their services.
-        for problem in node.problems.iter().filter(|problem| !problem.starts_with("port ")) {
+        for problem in node.problems.iter().filter(|problem| !problem.is_of_port()) {
             warnings.push(format!("warning: {}: {problem}", node.hostname));
         }
     }

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use warren_core::id::TaskId;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::time::Tick;
-use warren_wire::convert::agent_report::{DRAINED_MAX, sanitize_problems};
+use warren_wire::convert::agent_report::{DRAINED_MAX, render_problems};
 use warren_wire::convert::{request_counts, traffic};
 use warren_wire::internal;
 use warren_wire::internal::AgentMessage;
@@ -72,10 +73,11 @@ impl LeaderSession {
         let samples = Arc::clone(&self.publish.usage.borrow());
         let runtime_problem = self.publish.runtime_problem.borrow().clone();
         let runtime_down = !runtime_problem.is_empty() && runtime_problem != NOT_ASKED;
-        let runtime_problem = runtime_down.then_some(&runtime_problem);
+        let runtime_problem =
+            runtime_down.then(|| NodeProblem::new(NodeProblemKind::RuntimeDown, runtime_problem));
         // Cap the list: there could be a problem for each of thousands of ports, which wouldn't fit in a message.
         let problems =
-            sanitize_problems(runtime_problem.into_iter().chain(&*self.options.problems.borrow()));
+            render_problems(runtime_problem.iter().chain(&*self.options.problems.borrow()));
 
         let heartbeat = internal::Heartbeat {
             digest: self.assigned.digest().to_vec(),

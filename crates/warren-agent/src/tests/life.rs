@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use warren_core::assignment::Want;
 use warren_core::id::TaskId;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::objects::node::{Encryption, WireGuard, WireGuardKey};
 use warren_core::spec::{Image, Mount, MountKind, ServiceName, VolumeName};
 use warren_drivers::runtime::RuntimeError;
@@ -236,13 +237,18 @@ async fn runtime_outage_is_reported_and_loses_no_tasks() {
     let problem =
         agent.published.runtime_problem.wait_for(|why| why.contains("sim is not available"));
     within("the node knows why", problem).await.unwrap();
-    let reported = |beat: &Option<internal::Heartbeat>| Some(beat.as_ref()?.problems.concat());
-    let is_named = |problems: String| problems.contains("sim is not available");
-    session.until("the leader knows why", |s| reported(&s.beat).is_some_and(is_named)).await;
+    let is_reported = |beat: &internal::Heartbeat| {
+        beat.problems.iter().any(|problem| problem.text.contains("sim is not available"))
+    };
+    session.until("the leader knows why", |s| s.beat.as_ref().is_some_and(is_reported)).await;
     let networks = machine.sim.world().networks;
     machine.sim.change(|world| world.down = false);
     session.until_ready(2).await;
-    session.until("the problem is gone", |s| reported(&s.beat) == Some(String::new())).await;
+    session
+        .until("the problem is gone", |s| {
+            s.beat.as_ref().is_some_and(|beat| beat.problems.is_empty())
+        })
+        .await;
     let problem = agent.published.runtime_problem.wait_for(String::is_empty);
     within("the node knows that it is back", problem).await.unwrap();
     assert_eq!(machine.sim.world().starts[&TaskId(1)], 1, "the running task wasn't restarted");
@@ -373,14 +379,18 @@ async fn a_node_with_thousands_of_problems_keeps_its_session() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;
     // Together, they are larger than the largest message.
-    let problems = (0..30_000).map(|port| format!("port {port} of service web is not open: busy"));
-    let long = "a".repeat(AGENT_BYTES_MAX);
-    let (_problems, problems) = watch::channel(problems.chain([long]).collect());
+    let ports = (0..30_000).map(|port| format!("port {port} of service web is not open: busy"));
+    let ports = ports.map(|text| NodeProblem::new(NodeProblemKind::PortUnavailable, text));
+    let disk = NodeProblem::new(NodeProblemKind::DiskFull, "z".repeat(AGENT_BYTES_MAX));
+    let (_problems, problems) = watch::channel(ports.chain([disk]).collect());
     let options = Options { problems, ..options(&machine.data(), machine.socket()) };
     let _agent = machine.agent_of(options, |agent| agent);
     let mut session = manager.welcome().await;
     session.until("a heartbeat arrives", |s| s.beat.is_some()).await;
-    assert_eq!(session.beat.unwrap().problems.len(), PROBLEMS_MAX);
+
+    let reported = session.beat.unwrap().problems;
+    assert_eq!(reported.len(), PROBLEMS_MAX);
+    assert_eq!(reported[0].kind(), NodeProblemKind::DiskFull.into(), "ports don't hide it");
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,6 +12,7 @@ use crate::leader::check_runner::Measurer;
 use crate::leader::judge_runner::Judges;
 use crate::leader::past_requests::PastRequests;
 use crate::leader_view::LeaderView;
+use crate::node_problem::NodeProblem;
 use crate::objects::task::{Desired, Incident, TaskPhase};
 use crate::observed::{Observed, Run, TaskObserved, Usage};
 use crate::paths::Paths;
@@ -294,10 +295,15 @@ impl Observer {
         node.paths = paths;
     }
 
-    /// Records the problems that a node reports. The messages are only for display, so long ones are truncated.
-    pub fn record_problems(&mut self, node: NodeId, problems: Vec<String>, runtime_down: bool) {
+    /// Records the problems that a node reports. Their texts are only for display, so long ones are truncated.
+    pub fn record_problems(
+        &mut self,
+        node: NodeId,
+        problems: Vec<NodeProblem>,
+        runtime_down: bool,
+    ) {
         let problems = problems.into_iter().take(PROBLEMS_MAX);
-        let problems: Vec<String> = problems.map(truncate).collect();
+        let problems: Vec<NodeProblem> = problems.map(truncate).collect();
         let node = self.observed.nodes.entry(node).or_default();
         self.changed |= node.problems != problems || node.runtime_down != runtime_down;
         if node.runtime_down != runtime_down {
@@ -428,8 +434,8 @@ impl Observer {
     }
 }
 
-fn truncate(mut problem: String) -> String {
-    problem.truncate(problem.floor_char_boundary(PROBLEM_BYTES_MAX));
+fn truncate(mut problem: NodeProblem) -> NodeProblem {
+    problem.text.truncate(problem.text.floor_char_boundary(PROBLEM_BYTES_MAX));
     problem
 }
 
@@ -438,6 +444,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, Placing};
     use crate::id::{Generation, RevisionNumber, Slot};
+    use crate::node_problem::NodeProblemKind;
     use crate::objects::task::StopReason;
     use crate::state::tests::Feed;
 
@@ -497,12 +504,13 @@ mod tests {
     #[test]
     fn node_problems_are_bounded_and_signalled_once() {
         let mut observer = Observer::new(ClusterTime::START, ClusterTime::START);
-        let said = vec!["ü".repeat(PROBLEM_BYTES_MAX); PROBLEMS_MAX + 1];
+        let long = NodeProblem::new(NodeProblemKind::Other, "ü".repeat(PROBLEM_BYTES_MAX));
+        let said = vec![long; PROBLEMS_MAX + 1];
         observer.record_problems(NodeId(1), said.clone(), false);
         assert!(observer.take_changed());
         let kept = &observer.observed().nodes[&NodeId(1)].problems;
         assert_eq!(kept.len(), PROBLEMS_MAX);
-        assert!(kept.iter().all(|problem| problem.len() == PROBLEM_BYTES_MAX));
+        assert!(kept.iter().all(|problem| problem.text.len() == PROBLEM_BYTES_MAX));
         observer.record_problems(NodeId(1), said, false);
         assert!(!observer.take_changed());
         observer.record_problems(NodeId(1), Vec::new(), false);

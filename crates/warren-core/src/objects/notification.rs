@@ -19,9 +19,6 @@ pub const PROBLEMS_LISTED: usize = 20;
 /// The maximum length of a problem's description, which is enough for a cause and a firewall command.
 const TEXT_BYTES_MAX: usize = 700;
 
-/// How a node's problem begins if it stands for failing services that the node has no room to describe.
-pub const MORE_SERVICES_FAIL: &str = "requests to further services fail too";
-
 /// The protocol of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[derive(Display)]

@@ -1,7 +1,8 @@
 //! The last stage of a release: once all its steps are done, the app as a whole has to work.
 
 use super::{Planner, baseline};
-use crate::closed_ports::{FIREWALLED, closed_ports};
+use crate::closed_ports::closed_ports;
+use crate::node_problem::NodeProblemKind;
 use crate::objects::app::{App, Outcome, Progress, Release, Step, Transition};
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
@@ -82,14 +83,14 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
 
     // Nothing is wrong with a release behind a firewall: it works as soon as the operator opens the port.
     let mut port_problems = closed_ports(planner.state, planner.observed, &added_spec);
-    port_problems.retain(|problem| !problem.contains(FIREWALLED));
+    port_problems.retain(|problem| problem.kind != NodeProblemKind::PortFirewalled);
 
     let entry_points =
         planner.observed.nodes.values().filter(|node| node.connected && node.ingress);
     if port_problems.len() < entry_points.count() {
         return None;
     }
-    let why = port_problems.into_iter().next()?;
+    let why = port_problems.into_iter().next()?.text;
     Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: true })
 }
 

@@ -49,7 +49,8 @@ impl Api {
 
         // Include every node's network faults, because any node may forward a service's requests or run its clients.
         for node in state.nodes() {
-            let mut reasons = sources.observed.path_problems(node.id);
+            let faults = sources.observed.path_problems(node.id);
+            let mut reasons: Vec<_> = faults.into_iter().map(|fault| fault.text).collect();
             if !reasons.is_empty() && crate::access::scope::current().is_some() {
                 // A scoped token may not see the nodes' addresses.
                 reasons = vec!["its network has a fault: ask an administrator".to_owned()];

@@ -88,6 +88,7 @@ use warren_core::command::{Command, Witnessed};
 use warren_core::host_access::OpenPath;
 use warren_core::id::{NodeId, ServiceId};
 use warren_core::lease::Suspect;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::objects::node::Node;
 use warren_core::objects::service::Actor;
 use warren_core::observed::Observed;
@@ -190,20 +191,25 @@ impl Snapshot {
         let of = of.and_then(|id| self.state.service(id)).map(|service| &service.spec);
         let has_routes = of.is_some_and(|spec| !spec.routes.is_empty());
         let is_virtual = of.is_some_and(|spec| spec.address != AddressMode::Tasks);
-        let is_visible =
-            |name: &str| self.state.services().any(|service| service.spec.name.as_str() == name);
-        let is_own = |problem: &&String| match port_owner(problem) {
+        let is_own = |problem: &&NodeProblem| match problem.service() {
             // The caller may not see every service.
-            Some(owner) if !is_visible(owner) => false,
-            Some(owner) => of.is_none_or(|spec| spec.name.as_str() == owner),
-            None => (has_routes && is_of_routes(problem)) || (is_virtual && is_of_virtual(problem)),
+            Some(owner) if !self.state.services().any(|service| service.spec.name == *owner) => {
+                false
+            }
+            Some(owner) => of.is_none_or(|spec| spec.name == *owner),
+            None if problem.kind == NodeProblemKind::VirtualAddresses => is_virtual,
+            None => has_routes && problem.is_of_routes(),
         };
 
         let mut waits = Vec::new();
         for (id, node) in self.sources().observed.nodes.iter().filter(|(_, node)| node.connected) {
             for problem in node.problems.iter().filter(is_own) {
                 let subject = self.state.host(*id);
-                waits.push(v1::Wait { subject, reason: problem.clone(), ..v1::Wait::default() });
+                waits.push(v1::Wait {
+                    subject,
+                    reason: problem.to_string(),
+                    ..v1::Wait::default()
+                });
             }
         }
         waits
@@ -274,7 +280,7 @@ impl Snapshot {
         shown.traffic = self.watched.recent().nodes.get(&node.id, self.now);
         if let Some(silence) = self.silence(node) {
             shown.set_status(NodeStatus::Suspect);
-            shown.problems.insert(0, silence);
+            shown.problems.insert(0, v1::NodeProblem::new(v1::NodeProblemKind::Silent, &silence));
         }
         shown
     }
@@ -287,23 +293,6 @@ fn abbreviate_names(names: &[String]) -> String {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
-}
-
-/// The service that a node's problem refers to, if it starts with `service NAME` or `port PORT of service NAME`.
-fn port_owner(problem: &str) -> Option<&str> {
-    let of_port = || Some(problem.strip_prefix("port ")?.split_once(" of service ")?.1);
-    let owner = problem.strip_prefix("service ").or_else(of_port)?;
-    owner.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').next()
-}
-
-/// Whether a problem of a node is about a port that all routes share.
-fn is_of_routes(problem: &str) -> bool {
-    problem.starts_with("port ") && problem.contains(" for the routes of services ")
-}
-
-/// Whether a problem of a node is about the network that all virtual addresses share.
-fn is_of_virtual(problem: &str) -> bool {
-    problem.starts_with("the virtual addresses of services ")
 }
 
 impl Api {

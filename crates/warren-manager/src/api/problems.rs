@@ -10,20 +10,18 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use warren_core::command::Command;
 use warren_core::leader::damping::{Damper, Observation, Present, Urgency};
-use warren_core::objects::notification::{MORE_SERVICES_FAIL, OpenProblems, Problem};
+use warren_core::objects::notification::{OpenProblems, Problem};
 use warren_core::objects::service::Actor;
 use warren_core::report::WaitReason;
 use warren_core::rollout::RolloutWait;
 use warren_core::spec::Mode;
 use warren_view::attention::{About, AttentionItem, ClusterData, Notify};
-use warren_wire::v1::{self, NodeStatus};
+use warren_wire::v1::{self, NodeProblemKind, NodeStatus};
 
 /// How many rounds there are in the time that a problem must last.
 const ROUNDS_PER_DELAY: u32 = 10;
 /// A round renders the whole cluster. In a huge one, the pauses grow to this many times its duration.
 const PAUSE_PER_WORK: u32 = 20;
-/// How much of a node's problem goes into its key.
-const CLAUSE_CHARS_MAX: usize = 160;
 
 // Prefixes of keys. A message only has room for its first problems, and the digits sort these before all others.
 const NODE: &str = "1 node/";
@@ -136,8 +134,7 @@ fn observe(
 
         // A key can have several items. The first describes it, and the most urgent one times its message.
         let problem = Problem::new(&item.subject, &item.full_text(), item.command());
-        let entry =
-            seen.present.entry(key(&item, &data.nodes)).or_insert(Present { problem, urgency });
+        let entry = seen.present.entry(key(&item)).or_insert(Present { problem, urgency });
         if urgency == Urgency::High {
             entry.urgency = urgency;
         }
@@ -152,10 +149,11 @@ fn observe(
     seen.present.retain(|key, _| !seen.unknown.contains(key));
 
     for node in &data.nodes {
+        let mut kinds = node.problems.iter().map(v1::NodeProblem::kind);
         if node.status() != NodeStatus::Up {
             // A silent node no longer reports its full disk, which doesn't mean that there's room.
             seen.unknown.extend(keys_under(&format!("{NODE}{}/", node.id), open));
-        } else if node.problems.iter().any(|problem| problem.starts_with(MORE_SERVICES_FAIL)) {
+        } else if kinds.any(|kind| kind == NodeProblemKind::MoreFailingServices) {
             seen.unknown.extend(keys_under(DEGRADED, open));
         }
     }
@@ -168,7 +166,7 @@ fn keys_under(prefix: &str, open: &OpenProblems) -> impl Iterator<Item = String>
 }
 
 /// What identifies an item for as long as it lasts.
-fn key(item: &AttentionItem, nodes: &[v1::Node]) -> String {
+fn key(item: &AttentionItem) -> String {
     match &item.about {
         About::Service(name) if item.notify == Notify::Soon => format!("{OUTAGE}{name}"),
         About::Service(name) | About::Requests(name) => format!("{DEGRADED}{name}"),
@@ -178,16 +176,10 @@ fn key(item: &AttentionItem, nodes: &[v1::Node]) -> String {
         About::Backup(volume) => format!("backup/{}", volume.as_deref().unwrap_or_default()),
         About::Source(name) => format!("source/{name}"),
         About::Channel(name) => format!("channel/{name}"),
-        About::Node(id) => {
-            let is_up = nodes.iter().any(|node| node.id == *id && node.status() == NodeStatus::Up);
-            if !is_up {
-                return format!("{NODE}{id}");
-            }
-
-            // A node's problems are only text. Their first clause says what's wrong, and the rest may change.
-            let problem = item.text.trim_start_matches("The node is up, but ");
-            let clause = problem.split([':', ',', ';']).next().unwrap_or_default();
-            format!("{NODE}{id}/{clause:.CLAUSE_CHARS_MAX$}")
+        About::Node(id) => format!("{NODE}{id}"),
+        About::NodeProblem { id, problem } => {
+            let v1::NodeProblem { service, port, protocol, .. } = problem;
+            format!("{NODE}{id}/{}/{service}/{port}/{protocol}", problem.kind())
         }
     }
 }
@@ -197,13 +189,16 @@ mod tests {
     use super::*;
     use warren_wire::v1::ServiceStatus;
 
-    const FAILING: &str = "service web: about 100% of its requests failed";
+    fn failing_requests() -> v1::NodeProblem {
+        let problem = v1::NodeProblem::new(NodeProblemKind::FailingRequests, "all requests fail");
+        v1::NodeProblem { service: "web".into(), ..problem }
+    }
 
     /// One service, and a node with one problem.
-    fn cluster(status: ServiceStatus, problem: &str) -> ClusterData {
+    fn cluster(status: ServiceStatus, problem: v1::NodeProblem) -> ClusterData {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
         let service = v1::Service { spec, status: status.into(), ..Default::default() };
-        let problems = vec![problem.to_owned()];
+        let problems = vec![problem];
         let node = v1::Node { status: NodeStatus::Up.into(), problems, ..Default::default() };
         ClusterData { services: vec![service], nodes: vec![node], ..ClusterData::default() }
     }
@@ -215,8 +210,8 @@ mod tests {
 
     #[test]
     fn outage_is_news_after_failing_requests_but_not_the_reverse() {
-        let failing = cluster(ServiceStatus::Running, FAILING);
-        let crashing = cluster(ServiceStatus::CrashLooping, FAILING);
+        let failing = cluster(ServiceStatus::Running, failing_requests());
+        let crashing = cluster(ServiceStatus::CrashLooping, failing_requests());
         assert_eq!(announced(&crashing).len(), 1);
 
         let open = announced(&failing);
@@ -228,9 +223,22 @@ mod tests {
     }
 
     #[test]
+    fn node_problem_is_identified_by_its_kind_and_not_by_its_wording() {
+        let keys = |kind, text| -> Vec<String> {
+            let data = cluster(ServiceStatus::Running, v1::NodeProblem::new(kind, text));
+            announced(&data).keys().cloned().collect()
+        };
+
+        let low = keys(NodeProblemKind::DiskLow, "the disk is nearly full");
+        assert_eq!(low, keys(NodeProblemKind::DiskLow, "only 3% of the disk is free"));
+        assert_ne!(low, keys(NodeProblemKind::DiskFull, "the disk is nearly full"));
+    }
+
+    #[test]
     fn service_that_a_node_has_no_room_to_describe_does_not_clear() {
-        let open = announced(&cluster(ServiceStatus::Running, FAILING));
-        let seen = observe(&cluster(ServiceStatus::Running, MORE_SERVICES_FAIL), &open, |_| None);
+        let open = announced(&cluster(ServiceStatus::Running, failing_requests()));
+        let more = v1::NodeProblem::new(NodeProblemKind::MoreFailingServices, "so do others");
+        let seen = observe(&cluster(ServiceStatus::Running, more), &open, |_| None);
         assert_eq!(seen.unknown, open.keys().cloned().collect());
     }
 }

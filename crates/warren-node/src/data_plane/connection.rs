@@ -12,12 +12,12 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use warren_agent::Acked;
-use warren_core::safe_text;
+use warren_core::node_problem::NodeProblemKind;
 use warren_proxy::PROBLEMS_MAX;
 use warren_wire::convert::agent_report::DRAINED_MAX;
-use warren_wire::convert::{request_counts, traffic};
-use warren_wire::internal;
+use warren_wire::convert::{node_problem, request_counts, traffic};
 use warren_wire::internal::{from_data_plane, to_data_plane};
+use warren_wire::{internal, v1};
 
 /// Timeout for sending a message to a data plane, whose read loop never blocks for long.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,8 +33,14 @@ const SILENCE_SUSPECT: Duration = Duration::from_secs(3);
 const IDLE_CHECKS: u32 = 5;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 
-/// Maximum length of a problem that the leader stores.
-const PROBLEM_CHARS_MAX: usize = 512;
+/// The problems that a data plane may report. It's unprivileged, and a kind such as a full disk excuses a release.
+const TRAFFIC_PROBLEMS: [NodeProblemKind; 5] = [
+    NodeProblemKind::ProxyOverloaded,
+    NodeProblemKind::FailingRequests,
+    NodeProblemKind::NoReadyTask,
+    NodeProblemKind::MoreFailingServices,
+    NodeProblemKind::TaskEjected,
+];
 
 /// Maximum length of a certificate digest.
 const DIGEST_BYTES_MAX: usize = 32;
@@ -220,21 +226,37 @@ impl Connection<'_> {
                 self.reports
                     .update(|instances| instances.set_certificates(self.number, applied.digest));
             }
-            from_data_plane::Message::Problems(problems) => self.handle_problems(&problems.texts),
+            from_data_plane::Message::Problems(report) => self.handle_problems(&report.problems),
             from_data_plane::Message::Hello(_) => {}
         }
         Ok(())
     }
 
-    fn handle_problems(&self, texts: &[String]) {
-        if !self.reports.instances.borrow().is_newest(self.number) {
-            return;
+    fn handle_problems(&self, messages: &[v1::NodeProblem]) {
+        if self.reports.instances.borrow().is_newest(self.number) {
+            self.reports.problems.send_replace(traffic_problems(messages));
         }
+    }
+}
 
-        let mut problems = Problems::new();
-        for text in texts.iter().take(PROBLEMS_MAX) {
-            problems.insert(safe_text::line(text).chars().take(PROBLEM_CHARS_MAX).collect());
-        }
-        self.reports.problems.send_replace(problems);
+/// The valid problems in a data plane's report.
+fn traffic_problems(messages: &[v1::NodeProblem]) -> Problems {
+    let first = messages.iter().take(PROBLEMS_MAX).filter(|message| !message.is_of_port());
+    let parsed = first.filter_map(|message| node_problem::parse(message).ok());
+    parsed.filter(|problem| TRAFFIC_PROBLEMS.contains(&problem.kind)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_plane_cannot_claim_a_fault_of_the_machine() {
+        let claimed = [v1::NodeProblemKind::DiskFull, v1::NodeProblemKind::ProxyOverloaded];
+        let messages = claimed.map(|kind| v1::NodeProblem::new(kind, "so it says"));
+
+        let problems = traffic_problems(&messages);
+        let kinds: Vec<_> = problems.iter().map(|problem| problem.kind).collect();
+        assert_eq!(kinds, [NodeProblemKind::ProxyOverloaded]);
     }
 }

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use warren_core::closed_ports::{FIREWALLED, PortUse, subject};
 use warren_core::id::NodeId;
+use warren_core::node_problem::{NodePort, NodeProblem, NodeProblemKind, PortUse, Subject};
 use warren_core::spec::Protocol;
 use warren_core::traffic::TrafficView;
 use warren_drivers::network::kernel::HostFirewall;
@@ -90,16 +90,18 @@ fn blocked_port_problems(firewall: &HostFirewall, wanted: &Wanted) -> Problems {
     let mut problems = Problems::new();
     for ((port_use, protocol), ports) in closed_ports {
         for range in ranges(&ports) {
-            let mut problem = format!(
-                "{}{FIREWALLED} ({firewall}). On that node, run `{}` to open it to everyone",
-                subject(*range.start(), protocol, port_use),
+            let port = NodePort { number: *range.start(), protocol, port_use: port_use.clone() };
+            let mut text = format!(
+                "{port} is not open in the firewall ({firewall}). On that node, run `{}` to open it to everyone",
                 firewall.command_to_open(&range, protocol),
             );
             if matches!(port_use, PortUse::Published(_)) {
                 let deny = firewall.command_to_deny(&range, protocol);
-                problem += &format!(", or `{deny}` to keep it private, as for a database");
+                text += &format!(", or `{deny}` to keep it private, as for a database");
             }
-            problems.insert(problem);
+
+            let kind = NodeProblemKind::PortFirewalled;
+            problems.insert(NodeProblem { kind, subject: Subject::Port(port), text });
         }
     }
     problems

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use warren_agent::{Membership, Published};
 use warren_core::id::{NodeId, TaskId};
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::spec::Protocol;
 use warren_core::traffic::{
@@ -69,7 +70,7 @@ struct KernelState {
     /// Whether conntrack may still pin UDP flows to tasks that shouldn't get them.
     has_stale_flows: bool,
     /// Why the rules don't see packets between this node's containers, if networks need that.
-    isolation_problem: Option<String>,
+    isolation_problem: Option<NodeProblem>,
 }
 
 struct LeavingTask {
@@ -202,8 +203,10 @@ impl Forwarder {
         let isolation = Isolation::new(&view, me.subnet, &self.agent.scoped.borrow_and_update());
         let has_members = !isolation.networks.is_empty() || !isolation.internal.is_empty();
         let filtered = if has_members { Nat::filter_bridges().await } else { Ok(()) };
-        kernel.isolation_problem =
-            filtered.err().map(|why| format!("tasks of apps can't start here: {why}"));
+        kernel.isolation_problem = filtered.err().map(|why| {
+            let text = format!("tasks of apps can't start here: {why}");
+            NodeProblem::new(NodeProblemKind::NoIsolation, text)
+        });
         kernel.nat.isolate(isolation);
 
         kernel.has_stale_flows |= kernel.nat.written().is_none_or(|old| loses_task(old, &services));
@@ -258,17 +261,18 @@ fn peer_addresses(view: &TrafficView, own: NodeId) -> BTreeSet<Ipv4Addr> {
     addresses
 }
 
-fn problem(written: Result<(), String>, checked: Result<(), NetworkError>) -> Option<String> {
-    match (written, checked) {
-        (Err(why), _) => Some(format!(
+fn problem(written: Result<(), String>, checked: Result<(), NetworkError>) -> Option<NodeProblem> {
+    let text = match (written, checked) {
+        (Err(why), _) => format!(
             "the virtual addresses of services don't work here, so short names resolve to tasks, and tasks don't \
              see their clients' addresses: {why}"
-        )),
-        (_, Err(why)) => Some(format!(
+        ),
+        (_, Err(why)) => format!(
             "the virtual addresses of services may keep sending UDP to tasks that have stopped: {why}"
-        )),
-        (Ok(()), Ok(())) => None,
-    }
+        ),
+        (Ok(()), Ok(())) => return None,
+    };
+    Some(NodeProblem::new(NodeProblemKind::VirtualAddresses, text))
 }
 
 impl KernelState {

@@ -13,6 +13,7 @@ use tokio::process::Child;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_wire::internal;
 
 /// The initial and maximum restart backoff. It doubles with each failure.
@@ -158,11 +159,12 @@ fn backoff(failures: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(BACKOFF_MAX)
 }
 
-fn problem(why: &str) -> String {
-    format!(
+fn problem(why: &str) -> NodeProblem {
+    let text = format!(
         "DNS and published ports of this node do not respond, because its data plane keeps failing: {why}; see the log \
          of the node"
-    )
+    );
+    NodeProblem::new(NodeProblemKind::DataPlaneDown, text)
 }
 
 #[cfg(test)]

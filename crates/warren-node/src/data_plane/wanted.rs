@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use warren_core::closed_ports::PortUse;
 use warren_core::id::NodeId;
+use warren_core::node_problem::PortUse;
 use warren_core::spec::{AddressMode, HTTP_PORT, HTTPS_PORT, Protocol};
 use warren_core::traffic::route;
 use warren_core::traffic::{Host, PublishedTraffic, ServiceTraffic, TrafficView};

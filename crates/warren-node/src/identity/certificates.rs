@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::objects::node::Role;
 use warren_manager::NodeCa;
 use warren_wire::channel::Target;
@@ -225,20 +226,21 @@ impl ManagerPort {
     /// Whether the port can be bound. If the node stopped to change roles and then failed to start, its tasks would be
     /// left without an agent, so it keeps its role and reports the problem until the port is available.
     fn can_open(&self) -> bool {
-        let prefix = "cannot become a manager: ";
+        let kind = NodeProblemKind::RoleChangeBlocked;
         let bind_error = if self.is_open { None } else { server::bind(self.listen).err() };
         let problem = bind_error.map(|Error { message, hint, .. }| {
-            format!("{prefix}{message}: {hint}, and restart Warren")
+            let text = format!("cannot become a manager: {message}: {hint}, and restart Warren");
+            NodeProblem::new(kind, text)
         });
 
         let is_new = self.problems.send_if_modified(|problems| {
             let before = problems.clone();
-            problems.retain(|known| !known.starts_with(prefix));
+            problems.retain(|known| known.kind != kind);
             problems.extend(problem.clone());
             *problems != before
         });
         if is_new && let Some(problem) = &problem {
-            tracing::warn!(problem, "this node cannot change its role");
+            tracing::warn!(%problem, "this node cannot change its role");
         }
         problem.is_none()
     }

@@ -20,13 +20,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use warren_agent::{Membership, Published};
+use warren_core::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use warren_core::objects::node::VIRTUAL_POOL;
-use warren_core::observed::NO_MASQUERADING;
 use warren_core::traffic::{Host, TrafficView};
 use warren_drivers::network::kernel::nat::Nat;
 use warren_drivers::network::kernel::{Kernel, SourceFilter, features};
 use warren_drivers::network::{
-    Backend, DesiredNetwork, NodeNetwork as _, Owner, Peer, check_pool, container_mtu, reconcile,
+    Backend, DesiredNetwork, NodeNetwork as _, Owner, Peer, Problem, check_pool, container_mtu,
+    reconcile,
 };
 
 /// How often the node checks the kernel's routes and rules if nothing has changed. An engine that restarts rewrites its
@@ -80,7 +81,7 @@ impl ContainerNetwork {
                 // Without a backend, the operator may route the containers' own addresses.
                 let needs_nat = self.backend != Backend::None && bridge.borrow().is_some();
                 if needs_nat && features::lacks_masquerading().await {
-                    current_problems.insert(NO_MASQUERADING.to_owned());
+                    current_problems.insert(no_masquerading());
                 }
 
                 for problem in conditions::report(&problems, &mut reported, current_problems) {
@@ -138,9 +139,11 @@ impl ContainerNetwork {
                 for change in &reconciled.changes {
                     tracing::info!(change = change.describe(), "network between nodes changed");
                 }
-                reconciled.problems.iter().map(ToString::to_string).collect()
+                reconciled.problems.iter().map(setup_problem).collect()
             }
-            Err(error) => [error.to_string()].into(),
+            Err(error) => {
+                [NodeProblem::new(NodeProblemKind::NetworkSetup, error.to_string())].into()
+            }
         }
     }
 }
@@ -178,11 +181,34 @@ pub(crate) async fn clear(data_dir: &Path, member: &Member, wireguard_sockets: &
     }
 }
 
-fn not_ipv4(address: IpAddr) -> String {
-    format!(
+fn setup_problem(problem: &Problem) -> NodeProblem {
+    let (kind, subject) = match problem {
+        Problem::AddressNotHere(_) | Problem::NoWireGuard { .. } | Problem::KeyNotAnnounced => {
+            (NodeProblemKind::NetworkSetup, Subject::Node)
+        }
+        Problem::VirtualTaken { .. } => (NodeProblemKind::VirtualAddresses, Subject::Node),
+        Problem::Failed { .. } => (NodeProblemKind::NetworkChangeFailed, Subject::Node),
+        Problem::NotOnLink { node, .. }
+        | Problem::Taken { node, .. }
+        | Problem::BadSubnet { node, .. }
+        | Problem::NotEncrypted { node, .. }
+        | Problem::SameKey { node } => (NodeProblemKind::PeerSetup, Subject::Peer(*node)),
+    };
+    NodeProblem { kind, subject, text: problem.to_string() }
+}
+
+fn no_masquerading() -> NodeProblem {
+    let text = "containers can't reach the internet, because Docker's firewall rules are gone, as after `nft flush \
+        ruleset`. Run `sudo systemctl restart docker` on that node, which restarts its containers";
+    NodeProblem::new(NodeProblemKind::NoMasquerading, text)
+}
+
+fn not_ipv4(address: IpAddr) -> NodeProblem {
+    let text = format!(
         "containers cannot reach those of other nodes, because the address of this node, {address}, is not an IPv4 \
          address: set one with --advertise"
-    )
+    );
+    NodeProblem::new(NodeProblemKind::NetworkSetup, text)
 }
 
 /// Refuses a pool that overlaps a network which this machine can already reach. If the machine's networks cannot be

@@ -79,7 +79,7 @@ impl Ready {
             problems.push(DRAINED.into());
         }
 
-        let warnings = self.warnings.borrow().iter().cloned().collect();
+        let warnings = self.warnings.borrow().iter().map(ToString::to_string).collect();
         let paths = self.paths.borrow().clone();
         let broken_paths =
             paths.map(|paths| paths.local.into_iter().chain(paths.broken.into_values()).collect());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use warren_core::observed::DISK_FULL;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 
 /// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes five minutes before it is full.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,11 +58,13 @@ async fn check(path: &Path) -> Problems {
 /// A full disk is a second problem, so that it gets a notification even if the warning has been open for weeks.
 fn problems(path: &Path, space: &Space) -> Problems {
     let Some(warning) = problem(path, space.free, space.total) else { return Problems::new() };
+
+    let mut problems = Problems::from([NodeProblem::new(NodeProblemKind::DiskLow, warning)]);
     if space.free < FULL_BELOW_BYTES {
-        Problems::from([warning, DISK_FULL.to_owned()])
-    } else {
-        Problems::from([warning])
+        let text = "its disk has no space left, so tasks can't write or start there";
+        problems.insert(NodeProblem::new(NodeProblemKind::DiskFull, text));
     }
+    problems
 }
 
 pub(crate) fn problem(path: &Path, free: u64, total: u64) -> Option<String> {
@@ -101,6 +103,7 @@ mod tests {
         let full = with_free(4_096);
 
         assert!(low.is_subset(&full));
-        assert_eq!(full.difference(&low).collect::<Vec<_>>(), [DISK_FULL]);
+        let added: Vec<_> = full.difference(&low).map(|problem| problem.kind).collect();
+        assert_eq!(added, [NodeProblemKind::DiskFull]);
     }
 }

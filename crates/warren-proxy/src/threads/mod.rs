@@ -65,6 +65,9 @@ use warren_wire::internal::SocketUse;
 /// milliseconds.
 const JOBS_MAX: usize = 1024;
 
+/// The key in [`Refusals`] of requests that found no ready task.
+pub(crate) const NO_READY_TASK: &str = reason::Reason::NoReadyTask.code();
+
 /// The proxy threads. Dropping this stops them and closes all connections.
 pub(crate) struct Threads {
     jobs: Arc<[mpsc::Sender<Job>]>,

@@ -42,6 +42,7 @@ use warren_core::command::{Applied, Command, Rejection};
 use warren_core::id::{NodeId, RevisionNumber, ServiceId, TaskId};
 use warren_core::invariant::Violation;
 use warren_core::leader::reconcile::decide;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::observed::Observed;
 use warren_core::paths::Paths;
 use warren_core::report::Report;
@@ -295,12 +296,15 @@ impl Cluster {
         self.world.serving_revisions(service)
     }
 
-    /// Tells the current leader that every node has these problems, and no others. Their tasks aren't affected.
-    pub fn report_node_problems(&mut self, problems: &[String]) {
+    /// Tells the current leader that every node has problems of these kinds, and no others. Tasks aren't affected.
+    pub fn report_node_problems(&mut self, kinds: &[NodeProblemKind]) {
+        let problem = |kind: &NodeProblemKind| NodeProblem::new(*kind, format!("{kind:?}"));
+        let problems: Vec<_> = kinds.iter().map(problem).collect();
+
         for manager in &mut self.managers {
             let Some((state, leader)) = manager.leading() else { continue };
             for node in state.nodes() {
-                leader.observer.record_problems(node.id, problems.to_vec(), false);
+                leader.observer.record_problems(node.id, problems.clone(), false);
             }
         }
     }

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
+use warren_core::node_problem::NodeProblemKind::{DiskFull, DiskLow, NoMasquerading};
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::service::{Actor, Service};
-use warren_core::observed::{DISK_FULL, NO_MASQUERADING};
 use warren_core::paths::Paths;
 use warren_core::rollout::Back;
 use warren_sim::{Behaviour, Cluster, Fault};
@@ -285,11 +285,11 @@ fn lost_node_is_not_blamed_on_the_release() {
 
 #[test]
 fn full_disk_excuses_crashes_but_other_problems_of_a_node_do_not() {
-    for (problem, is_excused) in [(DISK_FULL, true), ("the disk is nearly full", false)] {
+    for (problem, is_excused) in [(DiskFull, true), (DiskLow, false)] {
         let mut app = App::new(&[web(), worker()], 1.0, 1);
         app.release(2);
 
-        app.cluster.report_node_problems(&[problem.to_owned()]);
+        app.cluster.report_node_problems(&[problem]);
         app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
         app.cluster.advance(secs(200));
         app.cluster.report_node_problems(&[]);
@@ -326,7 +326,7 @@ fn outage_soon_after_a_release_raises_no_alert() {
 #[test]
 fn network_that_breaks_after_a_release_is_not_blamed_on_it() {
     let without_dns = Paths { local: Some("DNS doesn't answer".into()), ..Paths::default() };
-    let faults = [(vec![NO_MASQUERADING.to_owned()], Paths::default()), (Vec::new(), without_dns)];
+    let faults = [(vec![NoMasquerading], Paths::default()), (Vec::new(), without_dns)];
 
     for (problems, paths) in faults {
         // During the probation, and after it.
@@ -356,7 +356,7 @@ fn network_that_breaks_after_a_release_is_not_blamed_on_it() {
 #[test]
 fn network_fault_from_before_a_release_does_not_excuse_it() {
     let mut app = App::new(&[web(), worker()], 1.0, 1);
-    app.cluster.report_node_problems(&[NO_MASQUERADING.to_owned()]);
+    app.cluster.report_node_problems(&[NoMasquerading]);
     app.release(2);
 
     app.cluster.set_behaviour(V2, Behaviour::Crash { after: secs(5) });
@@ -366,7 +366,7 @@ fn network_fault_from_before_a_release_does_not_excuse_it() {
 
 #[test]
 fn old_network_fault_does_not_look_new_to_the_next_leader() {
-    let problems = [NO_MASQUERADING.to_owned()];
+    let problems = [NoMasquerading];
     let mut app = App::new(&[web(), worker()], 1.0, 1);
     app.cluster.report_node_problems(&problems);
     app.release(2);

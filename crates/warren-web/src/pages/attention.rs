@@ -166,7 +166,7 @@ fn page(about: &About) -> String {
         About::Rollout(name) => format!("rollouts/{name}"),
         About::Service(name) | About::Requests(name) => format!("services/{name}"),
         About::Job(name) => format!("jobs/{name}"),
-        About::Node(id) => format!("nodes/{id}"),
+        About::Node(id) | About::NodeProblem { id, .. } => format!("nodes/{id}"),
         About::Certificate(_) => "routes".to_owned(),
         About::Backup(_) | About::Channel(_) => "nodes".to_owned(),
         About::Source(_) => "apps".to_owned(),

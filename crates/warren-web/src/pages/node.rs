@@ -80,7 +80,7 @@ pub(super) fn notes(node: &v1::Node) -> Vec<String> {
     if node.availability() == NodeAvailability::Drain {
         notes.push(drain_note(node));
     }
-    notes.extend_from_slice(&node.problems);
+    notes.extend(node.problems.iter().map(ToString::to_string));
     notes
 }
 
@@ -219,7 +219,7 @@ mod tests {
             ..node(NodeStatus::Up, NodeAvailability::Drain, 3)
         };
         assert_eq!(words(&draining), ("Draining", "all remaining tasks move in 2m5s".into()));
-        let problems = vec!["silent for 12s".into()];
+        let problems = vec![v1::NodeProblem::new(v1::NodeProblemKind::Silent, "silent for 12s")];
         let silent =
             v1::Node { problems, ..node(NodeStatus::Suspect, NodeAvailability::Active, 3) };
         assert_eq!(words(&silent), ("Unresponsive", "silent for 12s".into()));

@@ -324,7 +324,7 @@ impl Shop {
     }
 
     fn nodes(&self) -> Vec<v1::Node> {
-        let node = |number: u32, status: NodeStatus, problems: Vec<String>| v1::Node {
+        let node = |number: u32, status: NodeStatus, problems: Vec<v1::NodeProblem>| v1::Node {
             id: format!("n{number}"),
             hostname: self.text(&format!("berlin-{number}")),
             role: NodeRole::Manager.into(),
@@ -348,7 +348,8 @@ impl Shop {
             own_labels: [(self.text("zone"), self.text("a"))].into(),
             ..Default::default()
         };
-        let silent = vec![self.text("silent for 2m5s")];
+        let silence = self.text("silent for 2m5s");
+        let silent = vec![v1::NodeProblem::new(v1::NodeProblemKind::Silent, &silence)];
         vec![
             node(1, NodeStatus::Up, Vec::new()),
             node(2, NodeStatus::Suspect, silent),

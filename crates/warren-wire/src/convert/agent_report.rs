@@ -1,7 +1,9 @@
 //! The messages that an agent sends to a manager: in its session, after the Hello, and in its responses to requests. A
 //! worker may be compromised, so every message is checked against limits here before it is used.
 
-use super::{at_most, request_counts, sanitize, task, task_metrics, text, traffic};
+use super::{
+    at_most, each, node_problem, request_counts, sanitize, task, task_metrics, text, traffic,
+};
 use crate::internal;
 use crate::internal::agent_message::Message;
 use crate::internal::relay_reply::Reply;
@@ -13,6 +15,7 @@ use warren_core::analysis::judge::History;
 use warren_core::analysis::request_counts::ServiceCounts;
 use warren_core::converge::TaskStatus;
 use warren_core::id::{NodeId, TaskId};
+use warren_core::node_problem::NodeProblem;
 use warren_core::observed::Usage;
 use warren_core::paths::Paths;
 use warren_core::spec::{FieldError, PinnedImage, ServiceName};
@@ -34,7 +37,7 @@ const DIGEST_BYTES: usize = 32;
 pub const PROBLEMS_MAX: usize = 16;
 /// The cost of a history, in task statuses. The leader needs about a millisecond for one.
 const HISTORY_COST: u32 = 20;
-/// The maximum length of a problem's text, or of another reason from a node.
+/// The maximum length of a reason from a node.
 const REASON_BYTES_MAX: usize = 512;
 /// The maximum length of the error message for a request to a node. It may quote a registry's response.
 pub const ERROR_BYTES_MAX: usize = 4096;
@@ -70,8 +73,8 @@ pub enum AgentReport {
         digest: Vec<u8>,
         /// The traffic epoch that the node's DNS server uses.
         traffic_epoch: u64,
-        /// The problems of the node, as readable texts.
-        problems: Vec<String>,
+        /// The problems of the node.
+        problems: Vec<NodeProblem>,
         /// Whether the node can't use its container runtime.
         runtime_down: bool,
         /// The results of its network probes.
@@ -180,11 +183,12 @@ pub fn parse(message: Message) -> Result<AgentReport, FieldError> {
 
 fn parse_heartbeat(heartbeat: internal::Heartbeat) -> Result<AgentReport, FieldError> {
     let task_usage = heartbeat.task_usage.into_iter().take(USAGES_MAX);
+    let problems = heartbeat.problems.iter().take(PROBLEMS_MAX);
     Ok(AgentReport::Heartbeat {
         revision: heartbeat.revision,
         digest: validate_digest(heartbeat.digest)?,
         traffic_epoch: heartbeat.traffic_epoch,
-        problems: sanitize_problems(&heartbeat.problems),
+        problems: each("problems", problems, node_problem::parse)?,
         runtime_down: heartbeat.runtime_down,
         paths: heartbeat.paths.map(Paths::from),
         signer: validate_digest(heartbeat.signer)?,
@@ -202,9 +206,10 @@ fn validate_digest(digest: Vec<u8>) -> Result<Vec<u8>, FieldError> {
 
 /// The first [`PROBLEMS_MAX`] problems of a node, as far as a heartbeat has room for them.
 #[must_use]
-pub fn sanitize_problems<'a>(problems: impl IntoIterator<Item = &'a String>) -> Vec<String> {
-    let first = problems.into_iter().take(PROBLEMS_MAX);
-    first.map(|problem| sanitize(problem, REASON_BYTES_MAX)).collect()
+pub fn render_problems<'a>(
+    problems: impl IntoIterator<Item = &'a NodeProblem>,
+) -> Vec<v1::NodeProblem> {
+    problems.into_iter().take(PROBLEMS_MAX).map(node_problem::render).collect()
 }
 
 impl From<&Paths> for internal::Paths {
@@ -348,7 +353,8 @@ mod tests {
             ..TaskStatus::default()
         };
         let tasks = vec![task::render(TaskId(u64::MAX), &status); STATUSES_MAX];
-        let problems = sanitize_problems(&vec![text; PROBLEMS_MAX + 1]);
+        let problem = NodeProblem::new(warren_core::node_problem::NodeProblemKind::Other, text);
+        let problems = render_problems(&vec![problem; PROBLEMS_MAX + 1]);
         let drained_steps = vec![u64::MAX; DRAINED_MAX];
         for message in [
             Message::Status(internal::Status { seq: u64::MAX, tasks }),
@@ -365,15 +371,16 @@ mod tests {
 
     #[test]
     fn texts_are_truncated_and_sanitized() {
-        let problem = format!("\u{1b}[2Jall is well\nFAKE {}", "é".repeat(REASON_BYTES_MAX));
+        let forged = format!("\u{1b}[2Jall is well\nFAKE {}", "é".repeat(REASON_BYTES_MAX));
+        let problem = v1::NodeProblem::new(v1::NodeProblemKind::DiskLow, &forged);
         let beat =
             internal::Heartbeat { problems: vec![problem; PROBLEMS_MAX + 1], ..Default::default() };
         let Ok(AgentReport::Heartbeat { problems, .. }) = parse(Message::Heartbeat(beat)) else {
             panic!()
         };
         assert_eq!(problems.len(), PROBLEMS_MAX);
-        assert!(problems[0].starts_with(" [2Jall is well FAKE é"), "{}", problems[0]);
-        assert!(problems[0].len() <= REASON_BYTES_MAX);
+        assert!(problems[0].text.starts_with(" [2Jall is well FAKE é"), "{}", problems[0]);
+        assert!(problems[0].text.len() <= REASON_BYTES_MAX);
         let error = |code, message: &str| {
             Reply::Error(internal::RelayError { code, message: message.to_owned() })
         };

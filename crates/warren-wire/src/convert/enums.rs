@@ -3,6 +3,7 @@
 use crate::{internal, v1};
 use warren_core::analysis::checks::{MetricResult, Verdict};
 use warren_core::assignment::Want;
+use warren_core::node_problem::NodeProblemKind;
 use warren_core::objects::app::{Outcome as ReleaseOutcome, Progress};
 use warren_core::objects::node::{Availability, Role};
 use warren_core::objects::run::RunOutcome;
@@ -43,6 +44,13 @@ macro_rules! common {
 common! {
     v1::DeploymentStrategy = Strategy { Rolling, BlueGreen, Canary, Recreate }
     internal::Want = Want { Run, Stop, Keep }
+    v1::NodeProblemKind = NodeProblemKind {
+        RuntimeDown, DiskFull, DiskLow, NoMasquerading, DataPlaneDown, DnsDown, VirtualAddresses,
+        NoIsolation, NoProbes, RoleChangeBlocked, DashboardUnreachable, ProxyOverloaded,
+        FailingRequests, NoReadyTask, MoreFailingServices, TaskEjected, PortUnavailable,
+        PortFirewalled, NetworkSetup, NetworkChangeFailed, PeerSetup, BrokenLocalPath, BrokenPath,
+        Silent, Other
+    }
 }
 
 from_core! {

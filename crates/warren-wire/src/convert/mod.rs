@@ -9,6 +9,7 @@ pub mod event;
 pub mod file;
 pub mod managers;
 pub mod node;
+pub mod node_problem;
 pub mod request_counts;
 pub mod spec;
 pub mod task;

@@ -8,6 +8,7 @@ mod volume;
 
 pub use rollout::freeze;
 
+use crate::convert::node_problem;
 use crate::convert::traffic::render_weights;
 use crate::convert::{event, labels_text, spec};
 use crate::v1::{
@@ -64,6 +65,7 @@ impl Sources<'_> {
             Some(_) | None => String::new(),
         };
         let advice = self.observed.advice.get(&service.id);
+        let closed = closed_ports(self.state, self.observed, &service.spec);
 
         v1::Service {
             id: service.id.to_string(),
@@ -85,7 +87,7 @@ impl Sources<'_> {
             freeze: self.freeze_of(service),
             virtual_address,
             alert: service.recent_alert(self.now).unwrap_or_default().to_owned(),
-            closed_ports: closed_ports(self.state, self.observed, &service.spec),
+            closed_ports: closed.iter().map(node_problem::render).collect(),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
             traffic: None,
             usage: Some(self.observed.total_usage(self.state.all_tasks_of(service.id)).into()),
@@ -263,8 +265,9 @@ impl Sources<'_> {
 
         // Ignore the last report of a disconnected node, because its problems may be solved by now.
         let report = self.observed.nodes.get(&node.id).filter(|report| report.connected);
-        let mut problems = report.map(|report| report.problems.clone()).unwrap_or_default();
-        problems.extend(self.observed.path_problems(node.id));
+        let reported = report.iter().flat_map(|report| &report.problems);
+        let mut problems: Vec<_> = reported.map(node_problem::render).collect();
+        problems.extend(self.observed.path_problems(node.id).iter().map(node_problem::render));
 
         v1::Node {
             id: node.id.to_string(),

@@ -87,7 +87,7 @@ async fn unheard(fleet: &Fleet) -> anyhow::Result<()> {
     let told = wait::until(what, VOUCHED_MAX, async || {
         let seen = fleet.seen(0, WORKER).await?;
         ensure!(seen["status"] != "down", "it was given up: {seen}");
-        let told = seen["problems"][0].as_str().context("nothing is known of it")?;
+        let told = seen["problems"][0]["text"].as_str().context("nothing is known of it")?;
         let silent = told.strip_prefix("silent for ").and_then(|rest| rest.split('s').next());
         let silent: u64 = silent.context("for how long?")?.parse()?;
         ensure!(silent >= 14 && told.contains("reach it"), "{told}");

@@ -79,9 +79,10 @@ mod tests {
 
     #[test]
     fn first_problem_of_each_node_is_shown() {
+        let problem = |text: &str| v1::NodeProblem::new(v1::NodeProblemKind::Other, text);
         let node = |hostname: &str, problems: &[&str]| v1::Node {
             hostname: hostname.into(),
-            problems: problems.iter().map(ToString::to_string).collect(),
+            problems: problems.iter().copied().map(problem).collect(),
             ..v1::Node::default()
         };
         let nodes = [node("one", &[]), node("two", &["silent for 12s", "the disk is nearly full"])];

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use tokio_stream::StreamExt;
 use v1::exec_request::Message as In;
 use v1::exec_response::Message as Out;
-use warren_core::objects::node::VIRTUAL_POOL;
+use warren_core::node_problem::{NodePort, NodeProblem, NodeProblemKind, PortUse, Subject};
 use warren_core::observed::NodeObserved;
-use warren_core::spec::AddressMode;
+use warren_core::spec::{AddressMode, Protocol};
 use warren_wire::v1::{NodeAvailability, NodeStatus};
 
 fn logs(service: &str, follow: bool) -> v1::LogsRequest {
@@ -189,7 +189,7 @@ async fn a_silent_node_is_shown_as_suspect_before_it_is_down() {
         cluster.publish_with(Observed::default(), Report::default(), suspects);
         let shown = nodes.get_node(get()).await.unwrap().into_inner().node.unwrap();
         assert_eq!(shown.status(), status);
-        let told = shown.problems.concat();
+        let told = shown.problems.iter().map(ToString::to_string).collect::<String>();
         assert_eq!(
             told.contains("silent for 12s, but w2 and w4 reach it"),
             status != NodeStatus::Up
@@ -227,7 +227,7 @@ async fn unresponsive_manager_is_not_shown_as_up() {
     let asked = v1::GetNodeRequest { node_id: "two".into() };
     let shown = cluster.nodes().get_node(asked).await.unwrap().into_inner().node.unwrap();
     assert_eq!(shown.status(), NodeStatus::Suspect, "its node is up");
-    let told = shown.problems.concat();
+    let told = shown.problems.iter().map(ToString::to_string).collect::<String>();
     assert!(told.starts_with("has not responded to the leader for "), "{told}");
     assert!(told.ends_with("this manager runs alone"), "with the reason: {told}");
     cluster.stop().await;
@@ -296,11 +296,16 @@ async fn nodes_are_drained_labelled_and_named() {
 async fn explain_reports_a_published_port_that_a_node_cannot_open() {
     let cluster = Cluster::start().await;
     let node = cluster.node("one").await;
-    let ports = ["web-2: nginx has it", "web, at 192.0.2.1: it is in use"];
-    let ports = ports.map(|rest| format!("port 80 of service {rest}"));
-    let mut problems = ports.to_vec();
-    problems.push("the disk is nearly full".to_owned());
-    problems.push("port 80/tcp for the routes of services is not open".to_owned());
+    let closed = |port_use| {
+        let port = NodePort { number: 80, protocol: Protocol::Tcp, port_use };
+        let text = format!("{port} is not open");
+        NodeProblem { kind: NodeProblemKind::PortUnavailable, subject: Subject::Port(port), text }
+    };
+    let published = ["web-2", "web"].map(|name| closed(PortUse::Published(name.parse().unwrap())));
+    let ports = published.each_ref().map(ToString::to_string);
+    let mut problems = published.to_vec();
+    problems.push(NodeProblem::new(NodeProblemKind::DiskLow, "the disk is nearly full"));
+    problems.push(closed(PortUse::Routes));
     let heard = NodeObserved { connected: true, problems, ..NodeObserved::default() };
     let observed =
         Observed { nodes: BTreeMap::from([(node, heard)]).into(), ..Observed::default() };
@@ -328,11 +333,9 @@ async fn explain_reports_a_route_that_shadows_virtual_addresses() {
     let create = v1::CreateServiceRequest { spec, skip_resolve: true };
     cluster.services().create_service(create).await.unwrap();
     cluster.service("api").await;
-    let by = "10.0.0.0/8".parse().unwrap();
-    let hidden =
-        warren_drivers::network::Problem::VirtualTaken { pool: VIRTUAL_POOL, by }.to_string();
-    let heard =
-        NodeObserved { connected: true, problems: vec![hidden.clone()], ..NodeObserved::default() };
+    let hidden = "another route covers the virtual addresses".to_owned();
+    let problems = vec![NodeProblem::new(NodeProblemKind::VirtualAddresses, &hidden)];
+    let heard = NodeObserved { connected: true, problems, ..NodeObserved::default() };
     let observed =
         Observed { nodes: BTreeMap::from([(node, heard)]).into(), ..Observed::default() };
     cluster.publish(observed, Report::default());

@@ -19,8 +19,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use warren_agent::Published;
-use warren_core::closed_ports::{self, PortUse};
 use warren_core::id::NodeId;
+use warren_core::node_problem::{NodePort, NodeProblem, NodeProblemKind, PortUse, Subject};
 use warren_core::objects::node::{VIRTUAL_LOOPBACK_POOL, VIRTUAL_POOL};
 use warren_core::spec::Protocol;
 use warren_core::traffic::TrafficView;
@@ -199,7 +199,7 @@ impl Sockets {
 
     /// Opens DNS for containers at `gateway`, and closes what an earlier run left at other addresses. Returns the
     /// problem, if there is one.
-    fn serve_dns(&mut self, gateway: Option<SocketAddr>) -> Option<String> {
+    fn serve_dns(&mut self, gateway: Option<SocketAddr>) -> Option<NodeProblem> {
         let is_wanted = |address| self.dns.contains(&address) || gateway == Some(address);
         self.open.retain(|name, _| !name.is_dns() || is_wanted(name.address));
 
@@ -209,7 +209,7 @@ impl Sockets {
                 self.add_dns(sockets);
                 None
             }
-            Err(error) => Some(error.to_string()),
+            Err(error) => Some(NodeProblem::new(NodeProblemKind::DnsDown, error.to_string())),
         }
     }
 
@@ -409,14 +409,17 @@ fn explain_failure(failure: &BindFailure, address: SocketAddr) -> String {
     }
 }
 
-fn problem(failure: &BindFailure, addresses: &[SocketAddr], reason: &str) -> String {
+fn problem(failure: &BindFailure, addresses: &[SocketAddr], reason: &str) -> NodeProblem {
     let BindFailure { port_use, protocol, port, .. } = failure;
     let more = match addresses.len() {
         0 | 1 => String::new(),
         count => format!(" and {} more", count - 1),
     };
     let first = addresses.first().map(|address| address.ip().to_string()).unwrap_or_default();
-    format!("{} on {first}{more}: {reason}", closed_ports::subject(*port, *protocol, port_use))
+
+    let port = NodePort { number: *port, protocol: *protocol, port_use: port_use.clone() };
+    let text = format!("{port} is not open on {first}{more}: {reason}");
+    NodeProblem { kind: NodeProblemKind::PortUnavailable, subject: Subject::Port(port), text }
 }
 
 #[cfg(test)]

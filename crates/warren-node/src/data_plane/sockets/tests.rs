@@ -46,7 +46,7 @@ async fn a_port_that_is_in_use_is_a_problem_until_it_is_free() {
     let wanted = Wanted::from([(name, published())]);
     let mut sockets = sockets();
     let problems = sockets.publish(&wanted, Instant::now());
-    let problem = problems.first().unwrap();
+    let problem = &problems.first().unwrap().text;
     let begins = format!("port {}/tcp of service web is not open on 127.0.0.77: ", address.port());
     assert!(problem.starts_with(&begins), "{problem}");
     assert!(problem.contains(&format!("(process {})", std::process::id())), "{problem}");
@@ -64,7 +64,7 @@ async fn published_ports_cannot_exhaust_file_descriptors() {
     let wanted = Wanted::from(names.map(|name| (name, published())));
     let problems = sockets.publish(&wanted, Instant::now());
     assert!(sockets.open.keys().eq([&names[0]]), "{:?}", sockets.open);
-    assert!(problems.first().unwrap().contains("LimitNOFILE"), "{problems:?}");
+    assert!(problems.first().unwrap().text.contains("LimitNOFILE"), "{problems:?}");
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn route_port_in_use_has_its_own_hint() {
     let mut sockets = sockets();
     let wanted = Wanted::from([(name, PortUse::Routes)]);
     let problems = sockets.publish(&wanted, Instant::now());
-    let problem = problems.first().unwrap();
+    let problem = &problems.first().unwrap().text;
     let begins = format!("port {}/tcp for the routes of services is not open", address.port());
     assert!(problem.starts_with(&begins) && problem.contains("--ingress off"), "{problem}");
 }
@@ -103,7 +103,7 @@ async fn only_a_configured_address_that_is_missing_is_a_problem() {
     assert_eq!(sockets.publish(&wanted, Instant::now()), Problems::new());
     sockets.settings.publish_addresses.insert(address.ip());
     let problems = sockets.publish(&wanted, Instant::now());
-    assert!(problems.first().unwrap().contains("correct --publish-address"), "{problems:?}");
+    assert!(problems.first().unwrap().text.contains("correct --publish-address"), "{problems:?}");
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use warren_agent::Published;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::paths::{FAILURES_MIN, Paths, PeerProbes};
 use warren_core::traffic::{Host, TrafficView};
@@ -61,8 +62,8 @@ impl Prober {
                 let ended = self.probe_from_bridge(&network, &mut reported).await;
                 self.paths.send_replace(None);
                 if let Err(error) = ended {
-                    let problem =
-                        format!("the network of its containers can't be checked: {error}");
+                    let text = format!("the network of its containers can't be checked: {error}");
+                    let problem = NodeProblem::new(NodeProblemKind::NoProbes, text);
                     conditions::report(&self.problems, &mut reported, [problem].into());
                     sleep(INTERVAL).await;
                 }

@@ -77,9 +77,10 @@ fn provider(rules: &str) -> anyhow::Result<()> {
 async fn problem(fleet: &Fleet, machine: usize, text: &str) -> anyhow::Result<String> {
     wait::until(text, SOON, async || {
         let problems = fleet.seen(0, machine).await?["problems"].take();
-        let problems: Vec<String> = serde_json::from_value(problems)?;
-        let found = problems.iter().find(|problem| problem.contains(text));
-        found.cloned().with_context(|| format!("{problems:?}"))
+        let listed = problems.as_array().into_iter().flatten();
+        let mut texts = listed.filter_map(|problem| problem["text"].as_str());
+        let found = texts.find(|problem| problem.contains(text));
+        found.map(str::to_owned).with_context(|| problems.to_string())
     })
     .await
 }
