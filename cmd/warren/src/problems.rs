@@ -2,7 +2,7 @@
 
 use crate::client::{Client, request};
 use crate::error::Result;
-use warren_view::attention::ClusterData;
+use warren_view::problems::ClusterData;
 use warren_wire::v1;
 
 /// Reads everything that can need attention.

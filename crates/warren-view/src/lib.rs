@@ -3,11 +3,11 @@
 //! # What this crate must not know
 //! HTML, terminals, and anything that isn't in the public API.
 
-pub mod attention;
 pub mod backups;
 pub mod comparison;
 pub mod diff;
 pub mod format;
+pub mod problems;
 pub mod slots;
 pub mod summary;
 pub mod verdict;

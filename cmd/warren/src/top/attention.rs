@@ -4,8 +4,8 @@ use super::page::Page;
 use super::rollouts::in_progress;
 use super::sheet::{FAINT, PLAIN, STRONG, Sheet};
 use ratatui::style::Color;
-use warren_view::attention::{About, ClusterData};
 use warren_view::format::counted;
+use warren_view::problems::{About, ClusterData};
 
 /// Renders the page.
 pub fn write(sheet: &mut Sheet, data: &ClusterData) {

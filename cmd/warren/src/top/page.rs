@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{self, LocalBoxStream};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use warren_view::attention;
+use warren_view::problems;
 use warren_wire::v1;
 
 /// The polling interval. People don't read any faster.
@@ -31,9 +31,9 @@ pub enum Page {
 /// What a page has read from the cluster.
 pub enum Content {
     /// For [`Page::Attention`].
-    Attention(attention::ClusterData),
+    Attention(problems::ClusterData),
     /// For [`Page::Usage`].
-    Usage(attention::ClusterData),
+    Usage(problems::ClusterData),
     /// For [`Page::Rollouts`].
     Rollouts(Vec<v1::Service>),
     /// For [`Page::Rollout`].

@@ -110,7 +110,7 @@ mod tests {
     use ratatui::backend::TestBackend;
     use ratatui::buffer::{Buffer, Cell};
     use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-    use warren_view::attention;
+    use warren_view::problems;
     use warren_wire::v1::{self, ActionNeeded, DesiredState, ServiceStatus, TaskPhase};
 
     /// When the cluster was read, as milliseconds and as people read it.
@@ -155,7 +155,7 @@ mod tests {
         let mut model = Model::new(true);
         model.now_ms = READ.0;
         let services = vec![service("web", Some(rollout))];
-        let data = attention::ClusterData { services, ..attention::ClusterData::default() };
+        let data = problems::ClusterData { services, ..problems::ClusterData::default() };
         model.update(Ok(Content::Attention(data)), READ.0);
         model
     }
@@ -285,7 +285,7 @@ mod tests {
             ..Default::default()
         }];
         model.update(
-            Ok(Content::Usage(attention::ClusterData { services, nodes, ..Default::default() })),
+            Ok(Content::Usage(problems::ClusterData { services, nodes, ..Default::default() })),
             READ.0,
         );
         let words =

@@ -4,8 +4,8 @@ use super::page::Page;
 use super::sheet::{Entry, Sheet};
 use std::cmp::Reverse;
 use warren_core::units::MilliCpu;
-use warren_view::attention::ClusterData;
 use warren_view::format::{size, usage};
+use warren_view::problems::ClusterData;
 use warren_wire::v1;
 
 /// Renders the page. As in `top`, the busiest services come first.

@@ -15,7 +15,7 @@ use warren_core::objects::service::Actor;
 use warren_core::report::WaitReason;
 use warren_core::rollout::RolloutWait;
 use warren_core::spec::Mode;
-use warren_view::attention::{About, AttentionItem, ClusterData, Notify};
+use warren_view::problems::{About, AttentionItem, ClusterData, Notify};
 use warren_wire::v1::{self, NodeProblemKind, NodeStatus};
 
 /// How many rounds there are in the time that a problem must last.

@@ -11,8 +11,8 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
-use warren_view::attention::{About, AttentionItem, ClusterData};
 use warren_view::format::{counted, size};
+use warren_view::problems::{About, AttentionItem, ClusterData};
 use warren_wire::v1::{self, NodeStatus, ServiceStatus};
 
 /// How many services and releases the overview shows. Their own pages have all.
