@@ -7,6 +7,7 @@ pub mod backups;
 pub mod comparison;
 pub mod diff;
 pub mod format;
+pub mod overview;
 pub mod problems;
 pub mod slots;
 pub mod summary;

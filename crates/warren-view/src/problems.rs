@@ -1,10 +1,13 @@
-//! Everything in the cluster that needs attention, for the home page, `warren top`, `warren status --check` and
-//! notifications.
+//! Derives the list of everything that needs attention. The leader serves it as `ListProblems`, and sends its
+//! notifications from it. Clients only render it.
 
 use crate::format::{counted, version_change};
 use crate::summary::{RolloutState, Summary};
 use std::collections::BTreeSet;
-use warren_wire::v1::{self, NodeProblemKind, NodeStatus, RunStatus, ServiceStatus, SourceState};
+use warren_wire::v1::{
+    self, NodeProblemKind, NodeStatus, Problem, ProblemKind, ProblemUrgency, RunStatus,
+    ServiceStatus, SourceState,
+};
 
 /// The cluster data that the list is derived from.
 #[derive(Clone, Debug, Default)]
@@ -27,174 +30,87 @@ pub struct ClusterData {
     pub channels: Vec<v1::Channel>,
 }
 
-/// Something that needs attention.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AttentionItem {
-    /// The display name.
-    pub subject: String,
-    /// What it is about.
-    pub about: About,
-    /// What is wrong or wanted, and what to do.
-    pub text: String,
-    /// The cause, such as a remote server's error. Empty if the text says it all.
-    pub detail: String,
-    /// When it's worth a notification.
-    pub notify: Notify,
-}
-
-/// When an item is worth a notification.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Notify {
-    /// As soon as it's clear that Warren can't fix it right away.
-    Soon,
-    /// If it lasts for minutes. It's normal for a moment, or users don't notice it yet.
-    IfItLasts,
-    /// Never, because the rollout that it's about has messages of its own.
-    Never,
-}
-
-/// What an item is about, and where to find its details.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum About {
-    /// The rollout of the service with this name.
-    Rollout(String),
-    /// The service with this name.
-    Service(String),
-    /// The failing requests of the service with this name, which any visitor can cause.
-    Requests(String),
-    /// The job with this name.
-    Job(String),
-    /// The node with this ID, which is silent or down.
-    Node(String),
-    /// A problem that a node reports about itself.
-    NodeProblem {
-        /// The node's ID.
-        id: String,
-        /// What it reports.
-        problem: v1::NodeProblem,
-    },
-    /// The certificate of this hostname.
-    Certificate(String),
-    /// The backups of the volume with this name, or else of the cluster's state.
-    Backup(Option<String>),
-    /// The Git source of the app with this name.
-    Source(String),
-    /// The notification channel with this name.
-    Channel(String),
-}
-
-impl AttentionItem {
-    fn new(subject: &str, about: About, text: String) -> Self {
-        Self {
-            subject: subject.to_owned(),
-            about,
-            text,
-            detail: String::new(),
-            notify: Notify::Soon,
-        }
-    }
-
-    fn notifying(self, notify: Notify) -> Self {
-        Self { notify, ..self }
-    }
-
-    fn because(self, detail: &str) -> Self {
-        Self { detail: detail.to_owned(), ..self }
-    }
-
-    /// The text with its detail.
-    #[must_use]
-    pub fn full_text(&self) -> String {
-        match self.detail.as_str() {
-            "" => self.text.clone(),
-            detail => format!("{} Cause: {detail}", self.text),
-        }
-    }
-
-    /// The command that shows more.
-    #[must_use]
-    pub fn command(&self) -> String {
-        match &self.about {
-            About::Rollout(name) | About::Service(name) | About::Requests(name) => {
-                format!("warren why {name}")
-            }
-            About::Source(_) => "warren source ls".to_owned(),
-            About::Job(name) => format!("warren job runs {name}"),
-            About::Node(id) | About::NodeProblem { id, .. } => format!("warren node inspect {id}"),
-            About::Certificate(_) => "warren certificate ls".to_owned(),
-            About::Backup(_) => "warren backup ls".to_owned(),
-            About::Channel(name) => format!("warren notify test {name}"),
-        }
-    }
-}
-
 impl ClusterData {
-    /// The rollouts in progress.
-    pub fn live(&self) -> impl Iterator<Item = &v1::Rollout> {
-        self.services.iter().filter_map(|service| service.rollout.as_ref())
-    }
-
     /// Everything that needs attention, most urgent first: a broken service's users can't wait.
     #[must_use]
-    pub fn items(&self) -> Vec<AttentionItem> {
+    pub fn problems(&self) -> Vec<Problem> {
         let mut waiting = Vec::new();
         let mut suspicious = Vec::new();
-        for rollout in self.live() {
+        for rollout in self.services.iter().filter_map(|service| service.rollout.as_ref()) {
             let summary = Summary::of(rollout);
             if summary.state == RolloutState::Waiting {
-                waiting.push(of_rollout(rollout, summary.to_do));
+                waiting.push(of_rollout(ProblemKind::RolloutWaits, rollout, summary.to_do));
             } else if summary.state == RolloutState::Suspicious {
-                suspicious.push(of_rollout(rollout, summary.health).notifying(Notify::Never));
+                let found = of_rollout(ProblemKind::RolloutSuspicious, rollout, summary.health);
+                suspicious.push(with_urgency(found, ProblemUrgency::Announced));
             }
         }
 
-        let mut items: Vec<_> = self.services.iter().filter_map(of_service).collect();
-        items.extend(self.failing());
-        items.extend(waiting);
-        items.extend(suspicious);
-        items.extend(self.services.iter().filter_map(of_alert));
-        items.extend(self.jobs.iter().filter_map(of_job));
-        items.extend(self.nodes.iter().flat_map(of_node));
-        items.extend(self.certificates.iter().filter_map(of_certificate));
-        items.extend(self.volumes.iter().filter_map(of_volume));
-        items.extend(self.state_backup.iter().filter_map(of_state_backup));
-        items.extend(self.sources.iter().filter_map(of_source));
-        items.extend(self.channels.iter().filter_map(of_channel));
-        items
+        let mut problems: Vec<_> = self.services.iter().filter_map(of_service).collect();
+        problems.extend(self.failing());
+        problems.extend(waiting);
+        problems.extend(suspicious);
+        problems.extend(self.services.iter().filter_map(of_alert));
+        problems.extend(self.jobs.iter().filter_map(of_job));
+        problems.extend(self.nodes.iter().flat_map(of_node));
+        problems.extend(self.certificates.iter().filter_map(of_certificate));
+        problems.extend(self.volumes.iter().filter_map(of_volume));
+        problems.extend(self.state_backup.iter().filter_map(of_state_backup));
+        problems.extend(self.sources.iter().filter_map(of_source));
+        problems.extend(self.channels.iter().filter_map(of_channel));
+        problems
+    }
+
+    /// The list of a manager that doesn't know which tasks are ready. It says so, rather than reporting outages that
+    /// may not exist, or that all is well.
+    #[must_use]
+    pub fn problems_without_readiness(&self) -> Vec<Problem> {
+        let mut problems = self.problems();
+        problems.retain(|found| {
+            !matches!(found.kind(), ProblemKind::TasksMissing | ProblemKind::RolloutSuspicious)
+        });
+
+        let text =
+            "Only a leader that has heard from its nodes knows all problems, so there may be more.";
+        let mut incomplete = problem(ProblemKind::Incomplete, "", text.to_owned());
+        "this list".clone_into(&mut incomplete.subject);
+        problems.push(with_urgency(incomplete, ProblemUrgency::Low));
+        problems
     }
 
     /// Services with failing requests, each as described by the first node that reports it.
-    fn failing(&self) -> Vec<AttentionItem> {
-        let mut items = Vec::new();
+    fn failing(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
         let mut seen = BTreeSet::new();
         for node in self.nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
-            for problem in node.problems.iter().filter(|problem| problem.is_of_service()) {
-                let name = problem.service.as_str();
+            for reported in node.problems.iter().filter(|reported| reported.is_of_service()) {
+                let name = reported.service.as_str();
                 if let Some(service) = self.serving(name)
                     && seen.insert(name)
                 {
-                    let notify = self.urgency_of_failures(service, problem.kind());
-                    let text = format!("On {}, {}.", node.hostname, problem.text);
-                    let item = AttentionItem::new(name, About::Requests(name.to_owned()), text);
-                    items.push(item.notifying(notify));
+                    let urgency = self.urgency_of_failures(service, reported.kind());
+                    let text = format!("On {}, {}.", node.hostname, reported.text);
+                    let mut found = problem(ProblemKind::FailingRequests, name, text);
+                    found.node_problem = Some(reported.clone());
+                    problems.push(with_urgency(found, urgency));
                 }
             }
         }
-        items
+        problems
     }
 
     /// Requests may fail briefly during any release of the app, or while a service has no ready task, as in a move.
     /// Those failures can wait, because a bad release and a service that stays down have messages of their own.
-    fn urgency_of_failures(&self, service: &v1::Service, kind: NodeProblemKind) -> Notify {
+    fn urgency_of_failures(&self, service: &v1::Service, kind: NodeProblemKind) -> ProblemUrgency {
         let is_sibling = |other: &&v1::Service| !service.app.is_empty() && other.app == service.app;
         let mut siblings = self.services.iter().filter(is_sibling);
         let is_releasing =
             service.rollout.is_some() || siblings.any(|sibling| sibling.rollout.is_some());
 
         if is_releasing || kind == NodeProblemKind::NoReadyTask {
-            Notify::IfItLasts
+            ProblemUrgency::Low
         } else {
-            Notify::Soon
+            ProblemUrgency::High
         }
     }
 
@@ -205,23 +121,60 @@ impl ClusterData {
                 && !matches!(service.status(), ServiceStatus::Stopped | ServiceStatus::Deleting)
         })
     }
+}
 
-    /// A sentence about the cluster's size, shown when nothing needs attention.
-    #[must_use]
-    pub fn size(&self) -> String {
-        let services = self.services.len();
-        let nodes = self.nodes.len();
-        format!("{} on {}. All nodes are up.", counted(services, "service"), counted(nodes, "node"))
+/// An urgent problem, whose subject is its name.
+fn problem(kind: ProblemKind, name: &str, text: String) -> Problem {
+    Problem {
+        kind: kind.into(),
+        name: name.to_owned(),
+        subject: name.to_owned(),
+        text,
+        command: command(kind, name),
+        urgency: ProblemUrgency::High.into(),
+        node_problem: None,
     }
 }
 
-fn of_rollout(rollout: &v1::Rollout, text: String) -> AttentionItem {
+fn with_urgency(problem: Problem, urgency: ProblemUrgency) -> Problem {
+    Problem { urgency: urgency.into(), ..problem }
+}
+
+/// The command that shows more.
+fn command(kind: ProblemKind, name: &str) -> String {
+    match kind {
+        ProblemKind::CrashLooping
+        | ProblemKind::TasksFailed
+        | ProblemKind::TasksMissing
+        | ProblemKind::FailingRequests
+        | ProblemKind::RolloutWaits
+        | ProblemKind::RolloutSuspicious
+        | ProblemKind::ReleaseDegraded => format!("warren why {name}"),
+        ProblemKind::JobFailed => format!("warren job runs {name}"),
+        ProblemKind::NodeDown | ProblemKind::NodeSilent | ProblemKind::NodeReported => {
+            format!("warren node inspect {name}")
+        }
+        ProblemKind::Certificate => "warren certificate ls".to_owned(),
+        ProblemKind::VolumeBackup | ProblemKind::StateBackup => "warren backup ls".to_owned(),
+        ProblemKind::Source => "warren source ls".to_owned(),
+        ProblemKind::Channel => format!("warren notify test {name}"),
+        ProblemKind::Incomplete | ProblemKind::Unspecified => "warren status".to_owned(),
+    }
+}
+
+/// Appends the cause of a problem to its text, if it's known.
+#[must_use]
+pub fn with_cause(text: &str, cause: &str) -> String {
+    if cause.is_empty() { text.to_owned() } else { format!("{text} Cause: {cause}") }
+}
+
+fn of_rollout(kind: ProblemKind, rollout: &v1::Rollout, text: String) -> Problem {
     let subject = format!("{} {}", rollout.service, version_change(rollout));
-    AttentionItem::new(&subject, About::Rollout(rollout.service.clone()), text)
+    Problem { subject, ..problem(kind, &rollout.service, text) }
 }
 
 /// Flags a service that is missing tasks. A rollout may explain that, but not that it has none.
-fn of_service(service: &v1::Service) -> Option<AttentionItem> {
+fn of_service(service: &v1::Service) -> Option<Problem> {
     let is_down = service.desired > 0 && service.ready == Some(0);
     let rollout = service.active_rollout();
     let is_parked =
@@ -232,7 +185,7 @@ fn of_service(service: &v1::Service) -> Option<AttentionItem> {
         return None;
     }
 
-    let problem = match service.status() {
+    let what = match service.status() {
         ServiceStatus::CrashLooping => "Tasks keep crashing",
         ServiceStatus::Failed => "Tasks have failed",
         ServiceStatus::Pending | ServiceStatus::Updating if is_moving => {
@@ -254,26 +207,30 @@ fn of_service(service: &v1::Service) -> Option<AttentionItem> {
         ServiceStatus::Pending => is_moving || !is_down,
         _ => is_moving,
     };
-    let notify = if is_transient { Notify::IfItLasts } else { Notify::Soon };
+    let urgency = if is_transient { ProblemUrgency::Low } else { ProblemUrgency::High };
 
-    let name = service.spec.as_ref()?.name.clone();
+    let kind = match service.status() {
+        ServiceStatus::CrashLooping => ProblemKind::CrashLooping,
+        ServiceStatus::Failed => ProblemKind::TasksFailed,
+        _ => ProblemKind::TasksMissing,
+    };
     let tasks = counted(service.desired as usize, "task");
-    let text = format!("{problem}: {} of {tasks} ready.", service.ready());
-    Some(AttentionItem::new(&name, About::Service(name.clone()), text).notifying(notify))
+    let text = format!("{what}: {} of {tasks} ready.", service.ready());
+    Some(with_urgency(problem(kind, &service.spec.as_ref()?.name, text), urgency))
 }
 
 /// Flags a service that has got worse since its latest update was accepted.
-fn of_alert(service: &v1::Service) -> Option<AttentionItem> {
+fn of_alert(service: &v1::Service) -> Option<Problem> {
     if service.alert.is_empty() {
         return None;
     }
-    let name = service.spec.as_ref()?.name.clone();
-    let item = AttentionItem::new(&name, About::Service(name.clone()), service.alert.clone());
-    Some(item.notifying(Notify::Never))
+    let name = &service.spec.as_ref()?.name;
+    let found = problem(ProblemKind::ReleaseDegraded, name, service.alert.clone());
+    Some(with_urgency(found, ProblemUrgency::Announced))
 }
 
 /// Flags a job whose last run didn't succeed, even if the next one has begun.
-fn of_job(job: &v1::Job) -> Option<AttentionItem> {
+fn of_job(job: &v1::Job) -> Option<Problem> {
     let run = job.last_result.as_ref()?;
     let status = run.status();
     if !matches!(
@@ -283,79 +240,79 @@ fn of_job(job: &v1::Job) -> Option<AttentionItem> {
         return None;
     }
     let text = format!("Run {} {status}: {}", run.number, run.detail);
-    Some(AttentionItem::new(&job.name, About::Job(job.name.clone()), text))
+    Some(problem(ProblemKind::JobFailed, &job.name, text))
 }
 
-fn of_node(node: &v1::Node) -> Vec<AttentionItem> {
-    let item = |text| AttentionItem::new(&node.hostname, About::Node(node.id.clone()), text);
+fn of_node(node: &v1::Node) -> Vec<Problem> {
+    let of_kind =
+        |kind, text| Problem { subject: node.hostname.clone(), ..problem(kind, &node.id, text) };
+
     match node.status() {
         NodeStatus::Up => {
-            let own = node.problems.iter().filter(|problem| !problem.is_of_service());
-            own.map(|problem| of_node_problem(node, problem)).collect()
+            let own = node.problems.iter().filter(|reported| !reported.is_of_service());
+            let describe = |reported: &v1::NodeProblem| Problem {
+                node_problem: Some(reported.clone()),
+                ..of_kind(ProblemKind::NodeReported, format!("The node is up, but {reported}."))
+            };
+            own.map(describe).collect()
         }
         NodeStatus::Down => {
-            vec![item("The node is down. Warren has moved its tasks if they fit elsewhere.".into())]
+            let text = "The node is down. Warren has moved its tasks if they fit elsewhere.";
+            vec![of_kind(ProblemKind::NodeDown, text.to_owned())]
         }
         NodeStatus::Suspect | NodeStatus::Unspecified => {
             let text = match node.problems.first() {
                 Some(silence) => format!("The node is not responding: {silence}."),
                 None => "The node is not responding.".to_owned(),
             };
-            vec![item(text).notifying(Notify::IfItLasts)]
+            let mut found = of_kind(ProblemKind::NodeSilent, text);
+            found.node_problem = node.problems.first().cloned();
+            vec![with_urgency(found, ProblemUrgency::Low)]
         }
     }
 }
 
-/// Flags something that a node reports about itself, such as a full disk.
-fn of_node_problem(node: &v1::Node, problem: &v1::NodeProblem) -> AttentionItem {
-    let text = format!("The node is up, but {problem}.");
-    let about = About::NodeProblem { id: node.id.clone(), problem: problem.clone() };
-    AttentionItem::new(&node.hostname, about, text)
-}
-
-fn of_certificate(certificate: &v1::HostCertificate) -> Option<AttentionItem> {
-    let v1::HostCertificate { host, problem, .. } = certificate;
-    if problem.is_empty() {
+fn of_certificate(certificate: &v1::HostCertificate) -> Option<Problem> {
+    if certificate.problem.is_empty() {
         return None;
     }
-    let text = format!("Certificate: {problem}");
-    Some(AttentionItem::new(host, About::Certificate(host.clone()), text))
+    let text = format!("Certificate: {}", certificate.problem);
+    Some(problem(ProblemKind::Certificate, &certificate.host, text))
 }
 
-fn of_volume(volume: &v1::Volume) -> Option<AttentionItem> {
-    of_backup(&volume.name, About::Backup(Some(volume.name.clone())), volume.backup.as_ref()?)
+fn of_volume(volume: &v1::Volume) -> Option<Problem> {
+    of_backup(ProblemKind::VolumeBackup, &volume.name, volume.backup.as_ref()?)
 }
 
-fn of_state_backup(status: &v1::BackupStatus) -> Option<AttentionItem> {
-    of_backup("the cluster's state", About::Backup(None), status)
+fn of_state_backup(status: &v1::BackupStatus) -> Option<Problem> {
+    let found = of_backup(ProblemKind::StateBackup, "", status)?;
+    Some(Problem { subject: "the cluster's state".to_owned(), ..found })
 }
 
-fn of_backup(subject: &str, about: About, status: &v1::BackupStatus) -> Option<AttentionItem> {
+fn of_backup(kind: ProblemKind, name: &str, status: &v1::BackupStatus) -> Option<Problem> {
     if status.problem.is_empty() {
         return None;
     }
-    let text = "There's a problem with its backups.".to_owned();
-    Some(AttentionItem::new(subject, about, text).because(&status.problem))
+    let text = with_cause("There's a problem with its backups.", &status.problem);
+    Some(problem(kind, name, text))
 }
 
 /// Flags a source that can't be synced.
-fn of_source(source: &v1::Source) -> Option<AttentionItem> {
+fn of_source(source: &v1::Source) -> Option<Problem> {
     if source.state() != SourceState::Error {
         return None;
     }
-    let text = "Its Git source can't be synced.".to_owned();
-    let item = AttentionItem::new(&source.name, About::Source(source.name.clone()), text);
+    let text = with_cause("Its Git source can't be synced.", &source.detail);
     // One failed poll says little.
-    Some(item.because(&source.detail).notifying(Notify::IfItLasts))
+    Some(with_urgency(problem(ProblemKind::Source, &source.name, text), ProblemUrgency::Low))
 }
 
-fn of_channel(channel: &v1::Channel) -> Option<AttentionItem> {
+fn of_channel(channel: &v1::Channel) -> Option<Problem> {
     if channel.failure.is_empty() {
         return None;
     }
-    let text = "Warren can't reach this notification channel.".to_owned();
-    let item = AttentionItem::new(&channel.name, About::Channel(channel.name.clone()), text);
-    Some(item.because(&channel.failure).notifying(Notify::IfItLasts))
+    let text = with_cause("Warren can't reach this notification channel.", &channel.failure);
+    Some(with_urgency(problem(ProblemKind::Channel, &channel.name, text), ProblemUrgency::Low))
 }
 
 #[cfg(test)]
@@ -377,9 +334,9 @@ mod tests {
         };
 
         for (app_of_rollout, kind, expected) in [
-            ("shop", NodeProblemKind::FailingRequests, Notify::IfItLasts),
-            ("blog", NodeProblemKind::NoReadyTask, Notify::IfItLasts),
-            ("blog", NodeProblemKind::FailingRequests, Notify::Soon),
+            ("shop", NodeProblemKind::FailingRequests, ProblemUrgency::Low),
+            ("blog", NodeProblemKind::NoReadyTask, ProblemUrgency::Low),
+            ("blog", NodeProblemKind::FailingRequests, ProblemUrgency::High),
         ] {
             let problems = vec![failing("web", kind)];
             let data = ClusterData {
@@ -390,12 +347,12 @@ mod tests {
                 nodes: vec![v1::Node { problems, ..node("m1", NodeStatus::Up) }],
                 ..ClusterData::default()
             };
-            assert_eq!(data.failing()[0].notify, expected, "{app_of_rollout} {kind}");
+            assert_eq!(data.failing()[0].urgency(), expected, "{app_of_rollout} {kind}");
         }
     }
 
     #[test]
-    fn items_have_reasons_and_are_sorted_by_urgency() {
+    fn problems_have_reasons_and_are_sorted_by_urgency() {
         let analysis = v1::RequestAnalysis { finding: "slower".into(), ..Default::default() };
         let doubtful = v1::Rollout { analysis: Some(analysis), ..canary() };
         let paused = v1::Rollout {
@@ -431,7 +388,8 @@ mod tests {
             certificates: vec![certificate, v1::HostCertificate::default()],
             ..ClusterData::default()
         };
-        let texts: Vec<String> = data.items().iter().map(AttentionItem::full_text).collect();
+        let texts: Vec<String> =
+            data.problems().iter().map(|problem| problem.text.clone()).collect();
         let expected = [
             "not ready: 1 of 4 tasks ready.",
             "keep crashing",
@@ -449,16 +407,26 @@ mod tests {
 
     #[test]
     fn rollout_explains_missing_tasks_but_not_an_outage() {
-        let items = |from_version, ready| {
+        let problems = |from_version, ready| {
             let rollout = v1::Rollout { from_version, ..canary() };
             let updating = service(Some(rollout), ServiceStatus::Updating);
             let services = vec![v1::Service { desired: 2, ready: Some(ready), ..updating }];
-            ClusterData { services, ..ClusterData::default() }.items()
+            ClusterData { services, ..ClusterData::default() }.problems()
         };
-        assert_eq!(items(1, 1), []);
-        assert_eq!(items(0, 0), [], "a first deploy was never up");
-        let [down] = &items(1, 0)[..] else { panic!("{:?}", items(1, 0)) };
-        assert_eq!(down.notify, Notify::IfItLasts);
+        assert_eq!(problems(1, 1), []);
+        assert_eq!(problems(0, 0), [], "a first deploy was never up");
+        let [down] = &problems(1, 0)[..] else { panic!("{:?}", problems(1, 0)) };
+        assert_eq!(down.urgency(), ProblemUrgency::Low);
+    }
+
+    #[test]
+    fn unknown_readiness_is_neither_an_outage_nor_an_all_clear() {
+        let unheard =
+            v1::Service { desired: 2, ready: Some(0), ..service(None, ServiceStatus::Pending) };
+        let data = ClusterData { services: vec![unheard], ..ClusterData::default() };
+
+        let kinds: Vec<_> = data.problems_without_readiness().iter().map(Problem::kind).collect();
+        assert_eq!(kinds, [ProblemKind::Incomplete]);
     }
 
     #[test]
@@ -479,7 +447,8 @@ mod tests {
             certificates: Vec::new(),
             ..ClusterData::default()
         };
-        let [item] = &data.items()[..] else { panic!("{:?}", data.items()) };
-        assert_eq!(item.about, About::Requests("web".into()));
+        let [found] = &data.problems()[..] else { panic!("{:?}", data.problems()) };
+        assert_eq!(found.kind(), ProblemKind::FailingRequests);
+        assert_eq!(found.name, "web");
     }
 }

@@ -105,10 +105,6 @@ impl Api {
         events: events_client::EventsClient,
         /// Tasks.
         tasks: tasks_client::TasksClient,
-        /// Notification channels.
-        notifications: notifications_client::NotificationsClient,
-        /// Backups.
-        backups: backups_client::BackupsClient,
         /// Volumes.
         volumes: volumes_client::VolumesClient,
     }

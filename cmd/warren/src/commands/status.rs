@@ -11,8 +11,8 @@ use std::time::Duration;
 use warren_core::units::counted;
 use warren_wire::v1::{self, DesiredState, NodeAvailability, NodeStatus, TaskPhase};
 
-/// How many different problems of running tasks are shown, so that they fit a page. `service ps` shows all.
-const PROBLEMS_MAX: usize = 10;
+/// How many lines a section has at most, so that all fit a page.
+const SECTION_LINES_MAX: usize = 10;
 
 /// Show the state of the cluster
 #[derive(Args, Debug)]
@@ -37,6 +37,7 @@ struct Overview {
     freezes: Vec<v1::Freeze>,
     backups: backup::Overview,
     channels: Vec<v1::Channel>,
+    problems: Vec<v1::Problem>,
 }
 
 impl Run for Status {
@@ -72,30 +73,16 @@ impl Run for Status {
             freezes: freezes.into_inner().freezes,
             backups: backup::Overview::read(&client).await?,
             channels: notify::channels(&client).await?,
+            problems: crate::problems::read(&client).await?,
         };
         output::print(self.output.output, &overview, table)
     }
 }
 
-/// A line of `status --check`.
-#[derive(Serialize)]
-struct Problem {
-    subject: String,
-    text: String,
-    command: String,
-}
-
 async fn check(client: &Client, format: Format) -> Result {
-    let mut found = Vec::new();
-    for item in crate::problems::read(client).await?.items() {
-        found.push(Problem {
-            command: item.command(),
-            text: item.full_text(),
-            subject: item.subject,
-        });
-    }
+    let found = crate::problems::read(client).await?;
 
-    let line = |problem: &Problem| {
+    let line = |problem: &v1::Problem| {
         format!("{}: {}\n  see `{}`\n", problem.subject, problem.text, problem.command)
     };
     let printed = output::print(format, &found, |found| found.iter().map(line).collect());
@@ -136,18 +123,14 @@ fn table(overview: &Overview) -> String {
         text.push_str(&super::service::ls::table(&overview.services));
     }
 
-    // Drop the waits that repeat a node's problem, which is when they render as the same line.
     let mut waits = overview.waits.clone();
-    let problems = problems(&overview.nodes);
-    waits.retain(|wait| !problems.contains(&problem_line(&wait.subject, &wait.reason)));
+    waits.retain(|wait| !repeats_a_shown_problem(wait, &overview.problems));
 
-    let alerts: String = overview.services.iter().map(super::why::alert).collect();
     let sections = [
-        ("last backups", overview.backups.lines(PROBLEMS_MAX)),
+        ("last backups", overview.backups.lines(SECTION_LINES_MAX)),
         ("waiting", super::why::lines(&waits)),
-        ("releases that got worse", alerts),
         ("draining nodes", drains(&overview.nodes)),
-        ("nodes with problems", problems),
+        ("problems", problem_lines(&overview.problems)),
         ("running tasks with problems", task_problems(&overview.tasks)),
     ];
     for (heading, lines) in sections {
@@ -173,7 +156,7 @@ fn drains(nodes: &[v1::Node]) -> String {
     let drained = nodes
         .iter()
         .filter(|node| node.availability() == NodeAvailability::Drain && node.tasks > 0);
-    let lines = drained.take(PROBLEMS_MAX).map(|node| {
+    let lines = drained.take(SECTION_LINES_MAX).map(|node| {
         let tasks = counted(node.tasks, "task");
         let left = super::node::drain_left(node).map(|left| format!(", {left}"));
         format!("  {}: {tasks} to go{}\n", node.hostname, left.unwrap_or_default())
@@ -181,16 +164,24 @@ fn drains(nodes: &[v1::Node]) -> String {
     lines.collect()
 }
 
-/// One line for each node that reports problems. `node inspect` shows all of them.
-fn problems(nodes: &[v1::Node]) -> String {
-    let all = nodes.iter().flat_map(|node| {
-        node.problems.iter().map(|problem| problem_line(&node.hostname, &problem.to_string()))
-    });
-    all.take(PROBLEMS_MAX).collect()
+fn repeats_a_shown_problem(wait: &v1::Wait, problems: &[v1::Problem]) -> bool {
+    let shown = problems.iter().take(SECTION_LINES_MAX);
+    let mut reported = shown.filter_map(|problem| problem.node_problem.as_ref());
+    reported.any(|problem| problem.to_string() == wait.reason)
 }
 
-fn problem_line(node: &str, problem: &str) -> String {
-    format!("  {node}: {problem}\n")
+/// One line for each of the most urgent problems.
+fn problem_lines(problems: &[v1::Problem]) -> String {
+    let (shown, others) = problems.split_at(problems.len().min(SECTION_LINES_MAX));
+
+    let mut lines = String::new();
+    for problem in shown {
+        lines += &format!("  {}: {}\n", problem.subject, problem.text);
+    }
+    if !others.is_empty() {
+        lines += &format!("  and {} more: see `warren status --check`\n", others.len());
+    }
+    lines
 }
 
 /// Problems of tasks that are running. There is one line for each node and problem, not for each task.
@@ -202,7 +193,7 @@ fn task_problems(tasks: &[v1::Task]) -> String {
     for task in running.filter(|task| !task.detail.is_empty()) {
         *counts.entry((&task.node, &task.detail)).or_default() += 1;
     }
-    let lines = counts.iter().take(PROBLEMS_MAX).map(|((node, detail), count)| {
+    let lines = counts.iter().take(SECTION_LINES_MAX).map(|((node, detail), count)| {
         format!("  {} on {node}: {detail}\n", counted(*count, "task"))
     });
     lines.collect()
@@ -276,14 +267,10 @@ mod tests {
     }
 
     #[test]
-    fn node_problems_are_shown() {
-        let problem = |text: &str| v1::NodeProblem::new(v1::NodeProblemKind::Other, text);
-        let node = |hostname: &str, problems: &[&str]| v1::Node {
-            hostname: hostname.into(),
-            problems: problems.iter().copied().map(problem).collect(),
-            ..v1::Node::default()
-        };
-        let nodes = [node("a", &[]), node("b", &["no vxlan", "no iptables"])];
-        assert_eq!(problems(&nodes), "  b: no vxlan\n  b: no iptables\n");
+    fn problems_that_are_not_shown_are_counted() {
+        let problem =
+            v1::Problem { subject: "b".into(), text: "It's down.".into(), ..Default::default() };
+        let many = problem_lines(&vec![problem; SECTION_LINES_MAX + 2]);
+        assert!(many.ends_with("  b: It's down.\n  and 2 more: see `warren status --check`\n"));
     }
 }

@@ -81,7 +81,7 @@ fn autoscaling(name: &str, service: &v1::Service) -> String {
 }
 
 /// The line about a service whose latest release has gone wrong, or nothing.
-pub fn alert(service: &v1::Service) -> String {
+fn alert(service: &v1::Service) -> String {
     match &service.spec {
         Some(spec) if !service.alert.is_empty() => format!("  {}: {}\n", spec.name, service.alert),
         Some(_) | None => String::new(),

@@ -5,29 +5,29 @@ use super::rollouts::in_progress;
 use super::sheet::{FAINT, PLAIN, STRONG, Sheet};
 use ratatui::style::Color;
 use warren_view::format::counted;
-use warren_view::problems::{About, ClusterData};
+use warren_view::overview::Overview;
+use warren_wire::v1::ProblemKind;
 
 /// Renders the page.
-pub fn write(sheet: &mut Sheet, data: &ClusterData) {
-    let items = data.items();
-    if items.is_empty() {
+pub fn write(sheet: &mut Sheet, data: &Overview) {
+    if data.problems.is_empty() {
         sheet.text("", "Nothing needs your attention.", STRONG.fg(Color::Green));
         sheet.text("", &data.size(), PLAIN);
     } else {
-        sheet.text("", &format!("{} to look at.", counted(items.len(), "thing")), PLAIN);
+        let count = counted(data.problems.len(), "thing");
+        sheet.text("", &format!("{count} to look at."), PLAIN);
     }
 
-    for item in items {
-        let (opens, command) = match &item.about {
-            About::Rollout(name) => (Some(Page::Rollout(name.clone())), None),
-            _ => (None, Some(item.command())),
-        };
+    for problem in &data.problems {
+        let is_of_rollout =
+            matches!(problem.kind(), ProblemKind::RolloutWaits | ProblemKind::RolloutSuspicious);
+        let opens = is_of_rollout.then(|| Page::Rollout(problem.name.clone()));
 
         sheet.gap();
-        sheet.selectable(&item.subject, opens);
-        sheet.text("  ", &item.full_text(), PLAIN);
-        if let Some(command) = command {
-            sheet.text("  ", &format!("More: {command}"), FAINT);
+        sheet.selectable(&problem.subject, opens);
+        sheet.text("  ", &problem.text, PLAIN);
+        if !is_of_rollout {
+            sheet.text("  ", &format!("More: {}", problem.command), FAINT);
         }
     }
 

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::{self, LocalBoxStream};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use warren_view::problems;
+use warren_view::overview::Overview;
 use warren_wire::v1;
 
 /// The polling interval. People don't read any faster.
@@ -31,9 +31,9 @@ pub enum Page {
 /// What a page has read from the cluster.
 pub enum Content {
     /// For [`Page::Attention`].
-    Attention(problems::ClusterData),
+    Attention(Overview),
     /// For [`Page::Usage`].
-    Usage(problems::ClusterData),
+    Usage(Overview),
     /// For [`Page::Rollouts`].
     Rollouts(Vec<v1::Service>),
     /// For [`Page::Rollout`].
@@ -63,8 +63,11 @@ impl Page {
 
     async fn read(&self, client: &Client) -> Result<Content> {
         match self {
-            Self::Attention => crate::problems::read(client).await.map(Content::Attention),
-            Self::Usage => crate::problems::read(client).await.map(Content::Usage),
+            Self::Attention => {
+                let problems = crate::problems::read(client).await?;
+                Ok(Content::Attention(Overview { problems, ..services_and_nodes(client).await? }))
+            }
+            Self::Usage => services_and_nodes(client).await.map(Content::Usage),
             Self::Rollouts => {
                 let message = request(v1::ListServicesRequest {});
                 let services = client.services().list_services(message).await?;
@@ -100,4 +103,15 @@ impl Page {
             }
         }
     }
+}
+
+async fn services_and_nodes(client: &Client) -> Result<Overview> {
+    let services = client.services().list_services(request(v1::ListServicesRequest {})).await?;
+    let nodes = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await?;
+
+    Ok(Overview {
+        problems: Vec::new(),
+        services: services.into_inner().services,
+        nodes: nodes.into_inner().nodes,
+    })
 }

@@ -110,7 +110,8 @@ mod tests {
     use ratatui::backend::TestBackend;
     use ratatui::buffer::{Buffer, Cell};
     use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-    use warren_view::problems;
+    use warren_view::overview::Overview;
+    use warren_view::problems::ClusterData;
     use warren_wire::v1::{self, ActionNeeded, DesiredState, ServiceStatus, TaskPhase};
 
     /// When the cluster was read, as milliseconds and as people read it.
@@ -155,7 +156,9 @@ mod tests {
         let mut model = Model::new(true);
         model.now_ms = READ.0;
         let services = vec![service("web", Some(rollout))];
-        let data = problems::ClusterData { services, ..problems::ClusterData::default() };
+        let cluster = ClusterData { services, ..ClusterData::default() };
+        let problems = cluster.problems();
+        let data = Overview { problems, services: cluster.services, nodes: Vec::new() };
         model.update(Ok(Content::Attention(data)), READ.0);
         model
     }
@@ -284,10 +287,8 @@ mod tests {
             memory_bytes: 1 << 30,
             ..Default::default()
         }];
-        model.update(
-            Ok(Content::Usage(problems::ClusterData { services, nodes, ..Default::default() })),
-            READ.0,
-        );
+        model
+            .update(Ok(Content::Usage(Overview { services, nodes, ..Default::default() })), READ.0);
         let words =
             lines(&model, 80, 24).join(" ").split_whitespace().collect::<Vec<_>>().join(" ");
         let at = |part: &str| words.find(part).unwrap_or_else(|| panic!("{part}: {words}"));

@@ -5,11 +5,11 @@ use super::sheet::{Entry, Sheet};
 use std::cmp::Reverse;
 use warren_core::units::MilliCpu;
 use warren_view::format::{size, usage};
-use warren_view::problems::ClusterData;
+use warren_view::overview::Overview;
 use warren_wire::v1;
 
 /// Renders the page. As in `top`, the busiest services come first.
-pub fn write(sheet: &mut Sheet, data: &ClusterData) {
+pub fn write(sheet: &mut Sheet, data: &Overview) {
     let nodes = data.nodes.iter().map(|node| {
         let [cpu, memory] = usage(node.usage);
         let cpu = format!("{cpu}/{}", MilliCpu(node.cpu_milli));

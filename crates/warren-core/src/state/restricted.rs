@@ -1,12 +1,13 @@
 //! The part of the state that a scoped token may see.
 
 use super::State;
-use super::stored::{Backups, Stored};
+use super::stored::{Backups, Certificates, Stored};
 use crate::objects::backup::Catalog;
 use crate::objects::credentials::TokenScope;
 use crate::objects::event::{Event, EventKind};
 use crate::spec::AppName;
 use imbl::OrdMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl State {
@@ -40,6 +41,13 @@ impl State {
             backups.volumes.insert(name.clone(), Arc::new(catalog));
         }
 
+        let routes = services.values().flat_map(|service| &service.spec.routes);
+        let hosts: BTreeSet<_> = routes.map(|route| &route.host).collect();
+        let certificates = Certificates {
+            hosts: filtered(&all.certificates.hosts, |host, _| hosts.contains(host)),
+            ..Certificates::default()
+        };
+
         Self::from(Stored {
             applied: all.applied,
             time: all.time,
@@ -61,6 +69,7 @@ impl State {
             copies,
             transfers,
             backups,
+            certificates,
             ..Stored::default()
         })
     }

@@ -109,6 +109,7 @@ const TABLE: &[(&str, Permission, ServedBy)] = &[
     ("/warren.v1.Clusters/GetCluster", View, Here),
     ("/warren.v1.Clusters/ListAccessTokens", View, Leader),
     ("/warren.v1.Clusters/ListAudit", View, Read),
+    ("/warren.v1.Clusters/ListProblems", View, Read),
     ("/warren.v1.Clusters/RaiseFeatureLevel", Admin, Leader),
     ("/warren.v1.Clusters/RevokeAccessToken", Admin, Leader),
     ("/warren.v1.Clusters/RevokeJoinTokens", Admin, Leader),

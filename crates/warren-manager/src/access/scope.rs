@@ -18,7 +18,7 @@ const CALLS: [(&str, &str); 11] = [
         "ApplyRelease DeleteApp GetApp ListApps PlanRelease PlanRollback RollbackApp SetStopped WatchRelease",
     ),
     ("Backups", "BackUpVolume VerifyBackup"),
-    ("Clusters", "GetCaller GetCluster"),
+    ("Clusters", "GetCaller GetCluster ListProblems"),
     ("Events", "WatchEvents"),
     ("Files", "GetFile ListFiles"),
     ("Images", "DeleteImage FindBlobs InspectImage ListImages PushImage UploadBlob"),

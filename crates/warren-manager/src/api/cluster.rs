@@ -48,6 +48,13 @@ impl Clusters for Api {
         self.call("GetCaller", CALL_TIMEOUT, response).await
     }
 
+    async fn list_problems(
+        &self,
+        request: Request<v1::ListProblemsRequest>,
+    ) -> RpcResult<v1::ListProblemsResponse> {
+        self.read("ListProblems", request, |snapshot, _| Ok(self.visible_problems(snapshot))).await
+    }
+
     async fn create_join_token(
         &self,
         request: Request<v1::CreateJoinTokenRequest>,

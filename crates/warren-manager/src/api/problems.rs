@@ -1,9 +1,10 @@
-//! Watches the list of problems that `warren status --check` shows, and has its changes announced.
+//! Serves the list of problems, and has its changes announced.
 //!
-//! It's part of the API because the list is derived from the API's own messages, so that the two can't disagree.
+//! The list is derived from the API's own messages, so that the two can't disagree.
 
 use super::notifications::render_channels;
 use super::{Api, Snapshot, lookup};
+use crate::access::scope;
 use crate::wall_clock::wall_now;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -15,8 +16,8 @@ use warren_core::objects::service::Actor;
 use warren_core::report::WaitReason;
 use warren_core::rollout::RolloutWait;
 use warren_core::spec::Mode;
-use warren_view::problems::{About, AttentionItem, ClusterData, Notify};
-use warren_wire::v1::{self, NodeProblemKind, NodeStatus};
+use warren_view::problems::{ClusterData, with_cause};
+use warren_wire::v1::{self, NodeProblemKind, NodeStatus, ProblemKind, ProblemUrgency};
 
 /// How many rounds there are in the time that a problem must last.
 const ROUNDS_PER_DELAY: u32 = 10;
@@ -30,6 +31,22 @@ const OUTAGE: &str = "2 outage/";
 const DEGRADED: &str = "3 degraded/";
 
 impl Api {
+    /// The problems that the caller may see.
+    pub(super) fn visible_problems(&self, snapshot: &Snapshot) -> v1::ListProblemsResponse {
+        let data = self.cluster_data(snapshot);
+        let mut problems = if is_informed_leader(snapshot) {
+            data.problems()
+        } else {
+            data.problems_without_readiness()
+        };
+
+        // The state of a scoped token still has all nodes, whose problems can name other apps. So drop those.
+        if scope::current().is_some() {
+            problems.retain(|problem| is_for_scoped_tokens(problem.kind()));
+        }
+        v1::ListProblemsResponse { problems }
+    }
+
     /// Announces problems whenever this manager leads, until `stop`. Run it once, beside the API.
     pub async fn announce_problems(self, stop: CancellationToken) {
         stop.run_until_cancelled(Box::pin(self.watch_problems())).await;
@@ -84,6 +101,30 @@ impl Api {
     }
 }
 
+/// Whether a token that's limited to some apps may see problems of this kind.
+const fn is_for_scoped_tokens(kind: ProblemKind) -> bool {
+    match kind {
+        ProblemKind::CrashLooping
+        | ProblemKind::TasksFailed
+        | ProblemKind::TasksMissing
+        | ProblemKind::FailingRequests
+        | ProblemKind::RolloutWaits
+        | ProblemKind::RolloutSuspicious
+        | ProblemKind::ReleaseDegraded
+        | ProblemKind::JobFailed
+        | ProblemKind::Certificate
+        | ProblemKind::VolumeBackup
+        | ProblemKind::Incomplete => true,
+        ProblemKind::NodeDown
+        | ProblemKind::NodeSilent
+        | ProblemKind::NodeReported
+        | ProblemKind::StateBackup
+        | ProblemKind::Source
+        | ProblemKind::Channel
+        | ProblemKind::Unspecified => false,
+    }
+}
+
 /// Whether this manager leads, and no longer waits for the nodes' first reports. Until then it counts no task as ready,
 /// and can't tell what a silent node has taken with it.
 fn is_informed_leader(snapshot: &Snapshot) -> bool {
@@ -122,19 +163,20 @@ fn observe(
 ) -> Observation {
     let mut seen = Observation::default();
 
-    for mut item in data.items() {
-        let urgency = match item.notify {
-            Notify::Soon => Urgency::High,
-            Notify::IfItLasts => Urgency::Low,
-            Notify::Never => continue,
+    for found in data.problems() {
+        let urgency = match found.urgency() {
+            ProblemUrgency::High => Urgency::High,
+            ProblemUrgency::Low => Urgency::Low,
+            ProblemUrgency::Announced | ProblemUrgency::Unspecified => continue,
         };
-        if let About::Service(name) | About::Requests(name) = &item.about {
-            item.detail = cause(name).unwrap_or_default();
-        }
+        let is_explained =
+            lacks_tasks(found.kind()) || found.kind() == ProblemKind::FailingRequests;
+        let why = if is_explained { cause(&found.name).unwrap_or_default() } else { String::new() };
 
-        // A key can have several items. The first describes it, and the most urgent one times its message.
-        let problem = Problem::new(&item.subject, &item.full_text(), item.command());
-        let entry = seen.present.entry(key(&item)).or_insert(Present { problem, urgency });
+        // A key can have several problems. The first describes it, and the most urgent one times its message.
+        let text = with_cause(&found.text, &why);
+        let problem = Problem::new(&found.subject, &text, found.command.clone());
+        let entry = seen.present.entry(key(&found)).or_insert(Present { problem, urgency });
         if urgency == Urgency::High {
             entry.urgency = urgency;
         }
@@ -165,22 +207,28 @@ fn keys_under(prefix: &str, open: &OpenProblems) -> impl Iterator<Item = String>
     keys.take_while(move |key| key.starts_with(prefix))
 }
 
-/// What identifies an item for as long as it lasts.
-fn key(item: &AttentionItem) -> String {
-    match &item.about {
-        About::Service(name) if item.notify == Notify::Soon => format!("{OUTAGE}{name}"),
-        About::Service(name) | About::Requests(name) => format!("{DEGRADED}{name}"),
-        About::Rollout(name) => format!("rollout/{name}"),
-        About::Job(name) => format!("job/{name}"),
-        About::Certificate(host) => format!("certificate/{host}"),
-        About::Backup(volume) => format!("backup/{}", volume.as_deref().unwrap_or_default()),
-        About::Source(name) => format!("source/{name}"),
-        About::Channel(name) => format!("channel/{name}"),
-        About::Node(id) => format!("{NODE}{id}"),
-        About::NodeProblem { id, problem } => {
-            let v1::NodeProblem { service, port, protocol, .. } = problem;
-            format!("{NODE}{id}/{}/{service}/{port}/{protocol}", problem.kind())
+const fn lacks_tasks(kind: ProblemKind) -> bool {
+    matches!(kind, ProblemKind::CrashLooping | ProblemKind::TasksFailed | ProblemKind::TasksMissing)
+}
+
+/// What identifies a problem for as long as it lasts. Kinds share a key if a change between them is no news.
+fn key(problem: &v1::Problem) -> String {
+    let name = &problem.name;
+    if let (ProblemKind::NodeReported, Some(reported)) = (problem.kind(), &problem.node_problem) {
+        let v1::NodeProblem { service, peer, port, protocol, virtual_address, .. } = reported;
+        let kind = reported.kind();
+        return format!("{NODE}{name}/{kind}/{peer}/{service}/{port}/{protocol}/{virtual_address}");
+    }
+
+    match problem.kind() {
+        kind if lacks_tasks(kind) && problem.urgency() == ProblemUrgency::High => {
+            format!("{OUTAGE}{name}")
         }
+        kind if lacks_tasks(kind) => format!("{DEGRADED}{name}"),
+        ProblemKind::FailingRequests => format!("{DEGRADED}{name}"),
+        ProblemKind::NodeDown | ProblemKind::NodeSilent => format!("{NODE}{name}"),
+        ProblemKind::VolumeBackup | ProblemKind::StateBackup => format!("backup/{name}"),
+        kind => format!("{kind}/{name}"),
     }
 }
 
@@ -232,6 +280,16 @@ mod tests {
         let low = keys(NodeProblemKind::DiskLow, "the disk is nearly full");
         assert_eq!(low, keys(NodeProblemKind::DiskLow, "only 3% of the disk is free"));
         assert_ne!(low, keys(NodeProblemKind::DiskFull, "the disk is nearly full"));
+    }
+
+    #[test]
+    fn broken_path_to_a_second_peer_is_news() {
+        let keys = |peer: &str| -> Vec<String> {
+            let broken = v1::NodeProblem::new(NodeProblemKind::BrokenPath, "it's unreachable");
+            let problem = v1::NodeProblem { peer: peer.into(), ..broken };
+            announced(&cluster(ServiceStatus::Running, problem)).keys().cloned().collect()
+        };
+        assert_ne!(keys("n2"), keys("n3"));
     }
 
     #[test]

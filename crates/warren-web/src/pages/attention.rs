@@ -1,7 +1,7 @@
 //! The home page: everything that needs attention, followed by an overview of the cluster.
 
 use super::rollouts::table;
-use super::{apps, jobs, services};
+use super::{apps, services};
 use crate::api::{if_permitted, read};
 use crate::failure::Failure;
 use crate::live;
@@ -12,8 +12,8 @@ use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::format::{counted, size};
-use warren_view::problems::{About, AttentionItem, ClusterData};
-use warren_wire::v1::{self, NodeStatus, ServiceStatus};
+use warren_view::overview::Overview;
+use warren_wire::v1::{self, NodeStatus, ProblemKind, ServiceStatus};
 
 /// How many services and releases the overview shows. Their own pages have all.
 const SERVICES_SHOWN: usize = 20;
@@ -29,29 +29,21 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 impl Page for Attention {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
+        let mut clusters = api.clusters();
         let mut services = api.services();
         let mut nodes = api.nodes();
-        let mut certificates = api.certificates();
-        let (services, nodes, certificates) = tokio::join!(
+        let (problems, services, nodes, apps) = tokio::join!(
+            clusters.list_problems(read(v1::ListProblemsRequest {})),
             services.list_services(read(v1::ListServicesRequest {})),
             nodes.list_nodes(read(v1::ListNodesRequest {})),
-            certificates.list_certificates(read(v1::ListCertificatesRequest {})),
+            apps::all(api),
         );
-        let (apps, jobs) = tokio::try_join!(apps::all(api), jobs::all(api))?;
-        let volumes = api.volumes().list_volumes(read(v1::ListVolumesRequest {})).await?;
-        let backups = api.backups().get_backups(read(v1::GetBackupsRequest {})).await;
-        let sources = api.sources().list_sources(read(v1::ListSourcesRequest {})).await;
-        let channels = api.notifications().list_channels(read(v1::ListChannelsRequest {})).await;
 
-        let data = ClusterData {
+        let apps = apps?;
+        let data = Overview {
+            problems: problems?.into_inner().problems,
             services: services?.into_inner().services,
             nodes: if_permitted(nodes)?.nodes,
-            certificates: if_permitted(certificates)?.certificates,
-            jobs,
-            volumes: volumes.into_inner().volumes,
-            state_backup: if_permitted(backups)?.state,
-            sources: if_permitted(sources)?.sources,
-            channels: if_permitted(channels)?.channels,
         };
         let mut parts = parts(&data);
         parts.push(Part::new("releases", apps::releases("Recent releases", &apps, RELEASES_SHOWN)));
@@ -63,13 +55,12 @@ impl Page for Attention {
     }
 }
 
-fn parts(data: &ClusterData) -> Vec<Part> {
-    let items = data.items();
+fn parts(data: &Overview) -> Vec<Part> {
     let rollouts: Vec<v1::Rollout> = data.live().cloned().collect();
     let progress = html! {
         @if !rollouts.is_empty() { h2 { "Rollouts in progress" } (table(&rollouts)) }
     };
-    let attention = if items.is_empty() { all_clear(data) } else { list(&items) };
+    let attention = if data.problems.is_empty() { all_clear(data) } else { list(&data.problems) };
 
     // Leave out idle jobs, which have their own page. A failed one is listed above.
     let mut listed_services: Vec<_> = data
@@ -94,7 +85,7 @@ fn parts(data: &ClusterData) -> Vec<Part> {
 }
 
 /// The cluster's size and load. The load only covers the nodes that have reported theirs.
-fn stats(data: &ClusterData) -> Markup {
+fn stats(data: &Overview) -> Markup {
     let cpu = Load::total(&data.nodes, |node| {
         Some(Load { used: node.usage?.cpu_milli?.into(), capacity: node.cpu_milli.into() })
     });
@@ -161,30 +152,37 @@ impl Load {
 }
 
 /// The page with the details.
-fn page(about: &About) -> String {
-    match about {
-        About::Rollout(name) => format!("rollouts/{name}"),
-        About::Service(name) | About::Requests(name) => format!("services/{name}"),
-        About::Job(name) => format!("jobs/{name}"),
-        About::Node(id) | About::NodeProblem { id, .. } => format!("nodes/{id}"),
-        About::Certificate(_) => "routes".to_owned(),
-        About::Backup(_) | About::Channel(_) => "nodes".to_owned(),
-        About::Source(_) => "apps".to_owned(),
+fn page(problem: &v1::Problem) -> String {
+    let name = &problem.name;
+    match problem.kind() {
+        ProblemKind::RolloutWaits | ProblemKind::RolloutSuspicious => format!("rollouts/{name}"),
+        ProblemKind::CrashLooping
+        | ProblemKind::TasksFailed
+        | ProblemKind::TasksMissing
+        | ProblemKind::FailingRequests
+        | ProblemKind::ReleaseDegraded => format!("services/{name}"),
+        ProblemKind::JobFailed => format!("jobs/{name}"),
+        ProblemKind::NodeDown | ProblemKind::NodeSilent | ProblemKind::NodeReported => {
+            format!("nodes/{name}")
+        }
+        ProblemKind::Certificate => "routes".to_owned(),
+        ProblemKind::VolumeBackup | ProblemKind::StateBackup | ProblemKind::Channel => {
+            "nodes".to_owned()
+        }
+        ProblemKind::Source => "apps".to_owned(),
+        ProblemKind::Incomplete | ProblemKind::Unspecified => "events".to_owned(),
     }
 }
 
-fn list(items: &[AttentionItem]) -> Markup {
-    let count = counted(items.len(), "thing");
+fn list(problems: &[v1::Problem]) -> Markup {
+    let count = counted(problems.len(), "thing");
     html! {
         p data-say={ "Needs attention: " (count) } { (count) " to look at." }
         ul.items {
-            @for item in items {
+            @for problem in problems {
                 li {
-                    a href=(page(&item.about)) data-row { (item.subject) }
-                    p {
-                        (item.text)
-                        @if !item.detail.is_empty() { " " code { (item.command()) } " shows why." }
-                    }
+                    a href=(page(problem)) data-row { (problem.subject) }
+                    p { (problem.text) }
                 }
             }
         }
@@ -192,7 +190,7 @@ fn list(items: &[AttentionItem]) -> Markup {
 }
 
 /// The all-clear message.
-fn all_clear(data: &ClusterData) -> Markup {
+fn all_clear(data: &Overview) -> Markup {
     html! {
         p.fine data-say="Nothing needs your attention" { strong { "Nothing needs your attention." } }
         @if !data.nodes.is_empty() { p { (data.size()) } }
@@ -204,10 +202,16 @@ mod tests {
     use super::*;
     use crate::fixture::canary;
     use crate::fixture::{node, service};
+    use warren_view::problems::ClusterData;
     use warren_wire::v1::ActionNeeded;
 
-    fn text(data: &ClusterData) -> String {
-        parts(data).into_iter().map(|part| part.body.into_string()).collect()
+    fn text(cluster: &ClusterData) -> String {
+        let data = Overview {
+            problems: cluster.problems(),
+            services: cluster.services.clone(),
+            nodes: cluster.nodes.clone(),
+        };
+        parts(&data).into_iter().map(|part| part.body.into_string()).collect()
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Page for Jobs {
 }
 
 /// All jobs, each with its last run.
-pub(super) async fn all(api: &Api) -> Result<Vec<v1::Job>, Failure> {
+async fn all(api: &Api) -> Result<Vec<v1::Job>, Failure> {
     Ok(api.jobs().list_jobs(read(v1::ListJobsRequest {})).await?.into_inner().jobs)
 }
 

@@ -4,6 +4,7 @@ use crate::caller::tests::caller;
 use crate::fixture::canary;
 use crate::tests::fake_cluster::Answer;
 use tonic::Status;
+use warren_view::problems::ClusterData;
 use warren_wire::request::Message;
 use warren_wire::v1::{
     self, DesiredState, MetricResult, MetricVerdict, NodeAvailability, NodeRole, NodeStatus,
@@ -47,7 +48,6 @@ impl Shop {
                 let caller = caller(self.granted).0;
                 v1::GetCallerResponse { name: self.text("ann"), ..caller }.encode_to_vec()
             }
-            "GetBackups" | "ListChannels" => Vec::new(),
             "WatchEvents" => return Ok(self.if_open(self.events())),
             "Logs" => return Ok(self.if_open(self.logs())),
             // An empty protobuf message encodes to zero bytes.
@@ -55,6 +55,9 @@ impl Shop {
             _ if !self.is_open => return Err(Status::not_found("there is no service web")),
             "ListServices" => {
                 v1::ListServicesResponse { services: self.services() }.encode_to_vec()
+            }
+            "ListProblems" => {
+                v1::ListProblemsResponse { problems: self.problems() }.encode_to_vec()
             }
             "GetService" => self.service().encode_to_vec(),
             "ExplainService" => v1::ExplainServiceResponse { waits: self.waits() }.encode_to_vec(),
@@ -104,6 +107,19 @@ impl Shop {
             _ => return Err(Status::unimplemented(format!("the shop has no answer to {call}"))),
         };
         Ok(vec![message])
+    }
+
+    fn problems(&self) -> Vec<v1::Problem> {
+        let cluster = ClusterData {
+            services: self.services(),
+            nodes: self.nodes(),
+            certificates: vec![self.certificate()],
+            jobs: vec![self.job()],
+            volumes: vec![self.volume()],
+            sources: vec![self.source()],
+            ..ClusterData::default()
+        };
+        cluster.problems()
     }
 
     fn if_open(&self, messages: Vec<Vec<u8>>) -> Vec<Vec<u8>> {

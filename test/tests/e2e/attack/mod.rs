@@ -4,6 +4,7 @@
 mod deployers;
 mod limits;
 mod managers;
+mod problems;
 mod revoked;
 mod runs;
 mod strangers;

@@ -23,7 +23,10 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     fleet.bed_mut().engine(HUNG).hang(true)?;
     wait::until("status says that the engine does not respond", SOON, async || {
         let status = fleet.node(0).ok(&["status"]).await?;
-        ensure!(status.contains("m2: cannot use the container runtime"), "{status}");
+        ensure!(
+            status.contains("m2: The node is up, but cannot use the container runtime"),
+            "{status}"
+        );
 
         // Its tasks say so first. The scheduler goes by the node's own report, which comes with the next heartbeat.
         let node = fleet.seen(0, HUNG).await?;

@@ -60,7 +60,7 @@ impl Session<'_> {
         let said = self.run(command).await?;
         let said: String =
             said.split_inclusive('\n').skip_while(|line| line.starts_with("warning:")).collect();
-        let parts = ["\nnote:", "\nnodes with problems:", "\nrecent events:"];
+        let parts = ["\nnote:", "\nproblems:", "\nrecent events:"];
         let end = parts.iter().filter_map(|part| said.find(part)).min();
         self.record(command, &said[..end.unwrap_or(said.len())]);
         Ok(())

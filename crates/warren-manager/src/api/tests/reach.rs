@@ -324,6 +324,24 @@ async fn explain_reports_a_published_port_that_a_node_cannot_open() {
 }
 
 #[tokio::test]
+async fn problems_are_listed_with_their_kinds() {
+    let cluster = Cluster::start().await;
+    let node = cluster.node("one").await;
+    let problems = vec![NodeProblem::new(NodeProblemKind::DiskLow, "the disk is nearly full")];
+    let heard = NodeObserved { connected: true, problems, ..NodeObserved::default() };
+    let nodes = BTreeMap::from([(node, heard)]).into();
+    cluster.publish(Observed { nodes, ..Observed::default() }, Report::default());
+
+    let listed = cluster.clusters().list_problems(v1::ListProblemsRequest {}).await.unwrap();
+    let [problem] = &listed.get_ref().problems[..] else { panic!("{listed:?}") };
+    assert_eq!(problem.kind(), v1::ProblemKind::NodeReported);
+    assert_eq!(problem.name, node.to_string());
+    assert_eq!(problem.subject, "one");
+    assert_eq!(problem.node_problem.as_ref().unwrap().kind(), v1::NodeProblemKind::DiskLow);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn explain_reports_a_route_that_shadows_virtual_addresses() {
     let cluster = Cluster::start().await;
     let node = cluster.node("one").await;
