@@ -297,7 +297,7 @@ impl Repository {
             return Err(timed_out());
         }
         let stderr = String::from_utf8_lossy(&stderr);
-        Err(io::Error::other(explain_failure(argv[0], status.code(), &stderr)))
+        Err(explain_failure(argv[0], status.code(), &stderr))
     }
 
     /// Wraps `argv` in the resource limits, with a clean environment and without privileges.
@@ -343,20 +343,34 @@ fn ssh_command(settings: &SourceSettings, trust: &Path, key: &Path) -> String {
     )
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the host's SSH key has changed: if that's expected, run `warren source add` again with --host-keys"
+)]
+struct HostKeyChanged;
+
+/// Whether a call of a [`Repository`] has failed because the SSH host doesn't have the pinned key.
+#[must_use]
+pub fn has_host_key_changed(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<HostKeyChanged>())
+}
+
 fn timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the repository took longer than 1m")
 }
 
 /// Advice for the common failures, and an excerpt of `stderr` for the rest.
-fn explain_failure(binary: &str, exit_code: Option<i32>, stderr: &str) -> String {
+fn explain_failure(binary: &str, exit_code: Option<i32>, stderr: &str) -> io::Error {
     if exit_code == Some(EXIT_NOT_FOUND) {
-        format!("{binary} isn't installed on the leader: install it on every manager")
+        io::Error::other(format!(
+            "{binary} isn't installed on the leader: install it on every manager"
+        ))
     } else if stderr.contains("Host key verification failed") {
-        "the host's SSH key has changed: if that's expected, run `warren source add` again with --host-keys".to_owned()
+        io::Error::other(HostKeyChanged)
     } else if stderr.contains("could not read Username") {
-        "the server refused the login: check --username and the password".to_owned()
+        io::Error::other("the server refused the login: check --username and the password")
     } else {
-        body_excerpt(stderr.as_bytes())
+        io::Error::other(body_excerpt(stderr.as_bytes()))
     }
 }
 

@@ -17,7 +17,7 @@ use warren_core::objects::secret::StoredContent;
 use warren_core::objects::source::{Source, SourceChange, SourceSettings};
 use warren_core::spec::{AppName, Image, PinnedImage, PullPolicy, SPAN_MAX};
 use warren_core::units::Span;
-use warren_outbound::git::Repository;
+use warren_outbound::git::{Repository, has_host_key_changed};
 use warren_wire::convert::{text, validate_text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, PlannedAction, ReleaseStatus, SourceAction, SourceState};
@@ -432,7 +432,7 @@ async fn probe_repository(
     // Tolerate a failure unless the host's key has changed, because a new deploy key has no access yet. Even a failed
     // attempt records the host's key.
     let head_error = match head {
-        Err(error) if error.to_string().contains("key has changed") => {
+        Err(error) if has_host_key_changed(&error) => {
             return Err(unreachable(error));
         }
         head => head.err(),
