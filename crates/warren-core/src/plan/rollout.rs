@@ -2,12 +2,13 @@
 //! adjusted to its goal.
 
 use super::health::{Health, failed_before_retry, health};
+use super::paused::{self, Part};
 use super::slots::{Goal, SlotPlanner, count, is_done, to_u32};
 use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
-use super::{bystanders, data, paused, smoke, way_back};
+use super::{bystanders, data, smoke, way_back};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -245,12 +246,22 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let (new_tasks, old_tasks): (Vec<_>, Vec<_>) = (self.tasks.iter().copied())
             .filter(|task| !is_beside(task))
             .partition(|task| new_slots.binary_search(&task.slot).is_ok());
-        for (revision, slots, tasks) in [(from, old_slots, old_tasks), (to, new_slots, new_tasks)] {
-            if slots.is_empty() && tasks.is_empty() {
+        let old = Part { revision: from, slots: old_slots, tasks: old_tasks };
+        let new = Part { revision: to, slots: new_slots, tasks: new_tasks };
+
+        // The revisions are planned one after the other, but the limits are for the whole service.
+        let template = &self.service.spec.template;
+        let limits = ReplacementLimits::new(&self.rollout.settings, template, self.wanted.count());
+        let room = paused::room(&limits, &old, &new);
+        for (part, other) in [(&old, &new), (&new, &old)] {
+            if part.slots.is_empty() && part.tasks.is_empty() {
                 continue;
             }
-            let goal = self.goal(revision, u32::MAX);
-            report = self.reconcile_slots(goal, &tasks, Some(WantedSlots::Listed(slots)), report);
+            let lacking = other.unavailable(&self.planner.plan.commands);
+            let unavailable_max = limits.unavailable.saturating_sub(lacking);
+            let goal = Goal { unavailable_max, ..self.goal(part.revision, room) };
+            let slots = WantedSlots::Listed(part.slots.clone());
+            report = self.reconcile_slots(goal, &part.tasks, Some(slots), report);
         }
         report
     }
@@ -351,6 +362,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
             since: self.rollout.started,
             fresh: 0,
             room,
+            unavailable_max: u32::MAX,
         }
     }
 

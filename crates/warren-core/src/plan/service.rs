@@ -183,6 +183,7 @@ fn steady_state<'a>(
         since: service.changed,
         fresh: 0,
         room: u32::MAX,
+        unavailable_max: u32::MAX,
     };
 
     let wanted = planner.wanted(service);

@@ -52,6 +52,8 @@ pub(super) struct Goal<'a> {
     pub(super) fresh: u32,
     /// How many more tasks of the service may start, of any revision.
     pub(super) room: u32,
+    /// How much of `max_unavailable` the slots of another revision have left for these.
+    pub(super) unavailable_max: u32,
 }
 
 /// Plans the slots of one service. It's created afresh for each round of planning.
@@ -124,8 +126,9 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         self.limits = limits(self.service, &self.goal, replicas);
         let surplus = self.fill_slots(wanted);
         self.counts = self.count();
-        self.spare =
-            self.counts.ready.saturating_sub(replicas.saturating_sub(self.limits.unavailable));
+
+        let unavailable = self.limits.unavailable.min(self.goal.unavailable_max);
+        self.spare = self.counts.ready.saturating_sub(replicas.saturating_sub(unavailable));
         surplus
     }
 
