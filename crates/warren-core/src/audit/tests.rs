@@ -29,7 +29,8 @@ fn command() -> impl Strategy<Value = (Command, bool)> {
         Just((Command::RevokeJoinTokens { role: Role::Worker, by: by("ann") }, true)),
         Just((Command::RemoveNode { node: NodeId(9), force: true, by: by("eve") }, true)),
         "[ -~]{0,2000}".prop_map(|detail| {
-            let (action, target) = (Witnessed::Exec, "web.1".to_owned());
+            let action = Witnessed::Exec;
+            let target = "web.1".to_owned();
             (Command::Witness { by: by("ann"), action, target, detail }, true)
         }),
         Just((Command::Checkpoint, false)),

@@ -44,9 +44,14 @@ fn canary(change: impl FnOnce(&mut UpdateSettings)) -> (Feed, ServiceId) {
 }
 
 fn rollback(feed: &mut Feed, service: ServiceId) {
-    let (to, back, by) = (None, Back::Immediate, by());
-    let reason = "too slow".to_owned();
-    feed.apply(Command::RollbackService { service, to, back, by, reason }).unwrap();
+    let command = Command::RollbackService {
+        service,
+        to: None,
+        back: Back::Immediate,
+        by: by(),
+        reason: "too slow".to_owned(),
+    };
+    feed.apply(command).unwrap();
 }
 
 #[test]
@@ -313,9 +318,14 @@ fn rollback_is_reversed_by_naming_the_revision_it_leaves() {
     moved(&mut feed, web, Transition::Accept);
     moved(&mut feed, web, Transition::Finish);
     rollback(&mut feed, web);
-    let (to, back, by) = (Some(crate::id::RevisionNumber(2)), Back::Immediate, by());
-    let reason = String::new();
-    feed.apply(Command::RollbackService { service: web, to, back, by, reason }).unwrap();
+    let command = Command::RollbackService {
+        service: web,
+        to: Some(crate::id::RevisionNumber(2)),
+        back: Back::Immediate,
+        by: by(),
+        reason: String::new(),
+    };
+    feed.apply(command).unwrap();
     let service = feed.state.service(web).unwrap();
     let turned = service.rollout.as_ref().or_else(|| service.past.last()).unwrap();
     assert!(turned.abort.is_some() || turned.end.is_some(), "{turned:?}");

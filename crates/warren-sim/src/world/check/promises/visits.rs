@@ -57,7 +57,7 @@ impl World {
         None
     }
 
-    /// Whether the first address of the service's name leads to a ready task.
+    /// Whether the first address of the service's name is that of a ready task.
     fn resolves(&self, node: &Node, service: &Service) -> bool {
         let answers = &node.resolver.answers;
         let name = format!("{}.{}", service.spec.name, answers.view.zone);
