@@ -86,6 +86,8 @@ pub enum Fault {
     NodeLoss(Disturbance),
     /// `partition:node-2@1m+30s`: a node keeps running without contact to the leader.
     Partition(Disturbance),
+    /// `docker-outage:node-2@1m+30s`: a node's container runtime stops its containers, and is unavailable for a while.
+    RuntimeOutage(Disturbance),
     /// `leader-change@2m`: another manager becomes the leader, and the received reports are lost.
     LeaderChange {
         /// When the fault starts.
@@ -132,7 +134,9 @@ impl Fault {
             | Self::Answer { .. }
             | Self::Metric { .. }
             | Self::HookFails { .. } => Duration::ZERO,
-            Self::NodeLoss(disturbance) | Self::Partition(disturbance) => disturbance.at,
+            Self::NodeLoss(disturbance)
+            | Self::Partition(disturbance)
+            | Self::RuntimeOutage(disturbance) => disturbance.at,
             Self::LeaderChange { at }
             | Self::QuorumLoss { at, .. }
             | Self::ClockJump { at, .. } => *at,
@@ -171,6 +175,7 @@ impl FromStr for Fault {
         match kind {
             "node-loss" => Ok(Self::NodeLoss(node()?)),
             "partition" => Ok(Self::Partition(node()?)),
+            "docker-outage" => Ok(Self::RuntimeOutage(node()?)),
             "leader-change" => Ok(Self::LeaderChange { at: start()? }),
             "quorum-loss" => {
                 Ok(Self::QuorumLoss { at: start()?, length: length.unwrap_or(QUORUM_LOSS) })
@@ -256,8 +261,9 @@ fn parse_behaviour(
         _ => {
             return Err(format!(
                 "there is no fault {kind:?}: write crash, never-ready, slow, flap, no-image or healthy with a \
-                 revision (crash:v2@50%), errors:v2=50%, latency:v2=x3, metric:v2:memory=95%, node-loss or partition \
-                 with a node (node-loss:node-2@3m+1m), leader-change, quorum-loss, clock-jump, or hook-fails:URL"
+                 revision (crash:v2@50%), errors:v2=50%, latency:v2=x3, metric:v2:memory=95%, node-loss, partition or \
+                 docker-outage with a node (node-loss:node-2@3m+1m), leader-change, quorum-loss, clock-jump, or \
+                 hook-fails:URL"
             ));
         }
     };

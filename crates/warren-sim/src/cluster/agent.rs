@@ -377,6 +377,7 @@ impl Cluster {
             assignments: Arc::clone(&node.worker.assignments),
             epoch: node.resolver.answers.view.epoch,
             sent: self.world.now,
+            runtime_down: node.runtime_down,
         };
         self.send_to_leader(id, heartbeat);
         if repeat {

@@ -121,8 +121,15 @@ pub enum ClusterFault {
     NodeLoss {
         /// The node.
         node: usize,
-        /// Whether the node loses power, and with it its containers.
+        /// Whether the node loses power, which stops its containers.
         power: bool,
+        /// How long the fault lasts. Absent if it never ends.
+        length: Option<Duration>,
+    },
+    /// A node's container runtime stops its containers, and is unavailable.
+    RuntimeOutage {
+        /// The node.
+        node: usize,
         /// How long the fault lasts. Absent if it never ends.
         length: Option<Duration>,
     },
@@ -178,6 +185,10 @@ impl Cluster {
             // The faults above apply at once; these are scheduled.
             Fault::NodeLoss(disturbance) => (disturbance.at, self.node_loss(disturbance, true)?),
             Fault::Partition(disturbance) => (disturbance.at, self.node_loss(disturbance, false)?),
+            Fault::RuntimeOutage(disturbance) => {
+                let node = self.position_of(disturbance)?;
+                (disturbance.at, ClusterFault::RuntimeOutage { node, length: disturbance.length })
+            }
             Fault::LeaderChange { at } => {
                 (*at, ClusterFault::Crash { manager: None, torn: false, back: LEADER_CHANGE })
             }
@@ -189,14 +200,18 @@ impl Cluster {
     }
 
     fn node_loss(&self, disturbance: &Disturbance, power: bool) -> Result<ClusterFault, String> {
+        let node = self.position_of(disturbance)?;
+        Ok(ClusterFault::NodeLoss { node, power, length: disturbance.length })
+    }
+
+    /// The position of the affected node among all nodes.
+    fn position_of(&self, disturbance: &Disturbance) -> Result<usize, String> {
         let names: Vec<_> = self.world.nodes.values().map(|node| node.name.as_str()).collect();
         let node = match &disturbance.node {
             Some(name) => names.iter().position(|known| known == name),
             None => names.len().checked_sub(1),
         };
-        let node = node
-            .ok_or_else(|| format!("there is no such node: write one of {}", names.join(", ")))?;
-        Ok(ClusterFault::NodeLoss { node, power, length: disturbance.length })
+        node.ok_or_else(|| format!("there is no such node: write one of {}", names.join(", ")))
     }
 
     /// Injects a fault now.
@@ -239,6 +254,7 @@ impl Cluster {
             ClusterFault::NodeLoss { node, power, length } => {
                 self.lose_node(*node, *power, *length);
             }
+            ClusterFault::RuntimeOutage { node, length } => self.stop_runtime(*node, *length),
             ClusterFault::DiskLoss { node, back } => {
                 let loses_power = true;
                 self.lose_node(*node, loses_power, Some(*back));
@@ -288,6 +304,14 @@ impl Cluster {
         self.cut_off_node(node, loses_power);
         if let Some(length) = length {
             self.schedule(length, ClusterEvent::Return(node));
+        }
+    }
+
+    fn stop_runtime(&mut self, nth: usize, length: Option<Duration>) {
+        let Some((node, _)) = self.agent(nth) else { return };
+        self.world.stop_runtime(node);
+        if let Some(length) = length {
+            self.schedule(length, ClusterEvent::StartRuntime(node));
         }
     }
 
@@ -371,12 +395,13 @@ impl Cluster {
         self.heal_nodes();
     }
 
-    /// Restores the power and the connections of every node.
+    /// Restores the power, the connections and the runtime of every node.
     pub fn heal_nodes(&mut self) {
         let nodes: Vec<_> = self.agents.keys().copied().collect();
         for node in nodes {
             self.schedule(Duration::ZERO, ClusterEvent::Reach(node));
             self.schedule(Duration::ZERO, ClusterEvent::Return(node));
+            self.schedule(Duration::ZERO, ClusterEvent::StartRuntime(node));
         }
     }
 }

@@ -55,6 +55,7 @@ pub(super) enum ToLeader {
         assignments: Arc<Assignments>,
         epoch: u64,
         sent: u64,
+        runtime_down: bool,
     },
     /// The DNS server of the node is serving this traffic epoch.
     Epoch(u64),

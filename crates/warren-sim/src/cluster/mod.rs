@@ -88,6 +88,7 @@ enum ClusterEvent {
     ResendReports(NodeId, u64),
     Return(NodeId),
     Reach(NodeId),
+    StartRuntime(NodeId),
     Inject(ClusterFault),
     Cell,
 }
@@ -554,6 +555,7 @@ impl Cluster {
 
             ClusterEvent::Return(node) => self.restore_node(node),
             ClusterEvent::Reach(node) => self.restore_connections(node),
+            ClusterEvent::StartRuntime(node) => self.world.start_runtime(node),
             ClusterEvent::Inject(fault) => self.inject(&fault),
             ClusterEvent::Cell => self.end_cell(),
         }

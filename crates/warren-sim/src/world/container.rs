@@ -3,6 +3,7 @@
 use super::World;
 use super::state::{BehaviourFault, Change, Container, Mounted, NodeEvent, ensure};
 use crate::fault::Behaviour;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{Container as Listed, ContainerKey, ContainerState};
@@ -72,6 +73,24 @@ impl World {
             self.containers.get_mut(&task).filter(|container| container.run().is_some())
         {
             container.exit(0, self.now);
+        }
+    }
+
+    /// Stops the running containers of a node behind its agent's back. Only their readiness probes notice at once.
+    pub(super) fn interrupt_containers(&mut self, node: NodeId) {
+        let mut runs = BTreeMap::new();
+        for (task, container) in &mut self.containers {
+            if container.node == node
+                && let Some(run) = container.run()
+            {
+                container.interrupt(self.now);
+                runs.insert(*task, run);
+            }
+        }
+
+        let is_ready = false;
+        for (task, run) in runs {
+            self.record_probe(node, task, run, is_ready);
         }
     }
 

@@ -93,7 +93,15 @@ impl World {
 
         let worker = Worker::default();
         let resolver = Resolver::default();
-        let node = Node { name, up: true, reaches: true, session: None, worker, resolver };
+        let node = Node {
+            name,
+            up: true,
+            reaches: true,
+            runtime_down: false,
+            session: None,
+            worker,
+            resolver,
+        };
         self.nodes.insert(id, node);
     }
 
@@ -140,13 +148,29 @@ impl World {
         }
     }
 
-    /// Powers off a node, which loses its containers and its agent's in-memory state.
+    /// Powers off a node, which stops its containers and loses its agent's in-memory state.
     pub(crate) fn power_off(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.up = false;
         node.worker = node.worker.restarted();
-        self.containers.retain(|_, container| container.node != id);
+        self.interrupt_containers(id);
         self.changes += 1;
+    }
+
+    /// Shuts down a node's container runtime, which stops its containers first, as Docker does without live restore.
+    pub(crate) fn stop_runtime(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        node.runtime_down = true;
+        node.worker.jobs.clear();
+        self.interrupt_containers(id);
+        self.converge(id);
+    }
+
+    pub(crate) fn start_runtime(&mut self, id: NodeId) {
+        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.runtime_down) {
+            node.runtime_down = false;
+            self.converge(id);
+        }
     }
 
     /// Powers a node back on. It still has its last assignments and traffic view.

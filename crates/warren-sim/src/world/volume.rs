@@ -123,6 +123,8 @@ impl World {
                 }
             }
         }
+
+        self.containers.retain(|_, container| container.node != id);
         if let Some(node) = self.nodes.get_mut(&id) {
             node.worker.assignments = Arc::default();
         }

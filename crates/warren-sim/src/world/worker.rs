@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use warren_core::assignment::{Assignment, Assignments, Want};
 use warren_core::converge::{
-    Check, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskStatus, converge,
+    Check, ConvergeResult, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskStatus,
+    converge, last_known_statuses,
 };
 use warren_core::id::{NodeId, TaskId};
 use warren_core::time::{Tick, millis};
@@ -47,7 +48,15 @@ impl World {
                 sweep: OrphanPolicy::AtMost(worker.stop_allowance),
                 lease: LEASES.lease,
             };
-            let round = converge(inputs, &mut worker.memories, Tick::from_ms(self.now));
+            let now = Tick::from_ms(self.now);
+            let round = if node.runtime_down {
+                let why = "cannot use the container runtime";
+                let statuses =
+                    last_known_statuses(&worker.assignments, &mut worker.memories, why, now);
+                ConvergeResult { statuses, ..ConvergeResult::default() }
+            } else {
+                converge(inputs, &mut worker.memories, now)
+            };
 
             let has_changed = |(task, status): &(&TaskId, &TaskStatus)| {
                 worker.statuses.get(task).is_none_or(|old_status| old_status != *status)
@@ -175,7 +184,7 @@ impl World {
         task: TaskId,
         assignment: &Assignment,
     ) -> Result<(), Failure> {
-        // Like a real agent's marker files, this record survives a power loss, which containers here don't.
+        // Like a real agent's marker files, this record survives the loss of the container.
         if self.started_runs.contains(&task) {
             return Err(Failure { kind: FailureKind::StartedBefore, message: String::new() });
         }

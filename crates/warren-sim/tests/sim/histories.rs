@@ -115,7 +115,20 @@ fn random_histories_preserve_all_invariants() {
     }
 }
 
-/// The same with several managers, leader changes, and failing messages and disks. `WARREN_SIM_MANAGERS` sets the
+/// Histories with reboots and outages of Docker, in which no version has a fault of its own, so none may be blamed.
+#[test]
+fn infrastructure_never_fails_a_healthy_release() {
+    if number("WARREN_SIM_MANAGERS").is_none() {
+        Kind {
+            named: |seed| format!("make sim SEED={seed}"),
+            draw: history::draw_healthy,
+            managers: |_| 1,
+        }
+        .hunt();
+    }
+}
+
+/// Random histories with several managers, leader changes, and failing messages and disks. `WARREN_SIM_MANAGERS` sets the
 /// number of managers. The default is three, or five in one of five histories.
 #[test]
 fn random_histories_with_several_managers_preserve_all_invariants() {

@@ -8,7 +8,7 @@ use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::objects::event::Event;
 use warren_core::objects::node::Availability;
 use warren_core::objects::service::{Actor, Freeze, Service};
-use warren_core::rollout::{Back, Outcome, Promotion, Rollout};
+use warren_core::rollout::{Back, Outcome, Promotion, Rollout, RolloutEvent, Trigger};
 use warren_core::spec::{
     Advance, ApprovalRule, FailureAction, Hook, HookPoint, HookUrl, Image, Mode, OnUpdate, Order,
     Quantity, ServiceName, ServiceSpec, Step, Strategy, UpdateSettings,
@@ -87,7 +87,54 @@ pub(crate) fn draw(seed: u64) -> Vec<Op> {
         }
     }
     add_trouble(&mut rng, &mut ops);
+    if rng.one_in(3) {
+        add_outage(&mut rng, &mut ops);
+    }
     ops
+}
+
+/// Generates a history in which every version is healthy, and only the infrastructure fails.
+pub(crate) fn draw_healthy(seed: u64) -> Vec<Op> {
+    let mut ops = draw(seed);
+    ops.retain(|op| !op.harms_the_app());
+
+    let mut rng = SplitMix::new(!seed);
+    for _ in 0..rng.between(1, 3) {
+        add_outage(&mut rng, &mut ops);
+    }
+    ops
+}
+
+impl Op {
+    /// Whether this gives Warren a reason to find fault with a version.
+    fn harms_the_app(&self) -> bool {
+        matches!(
+            self,
+            Self::Kill(_)
+                | Self::Behave(..)
+                | Self::Turn(..)
+                | Self::Sicken(..)
+                | Self::Fault(Fault::Behave { .. } | Fault::Answer { .. } | Fault::Metric { .. })
+        )
+    }
+}
+
+/// Adds a restart of a node's runtime, or a reboot. Some outlast the deadlines of [`settings`].
+fn add_outage(rng: &mut SplitMix, ops: &mut Vec<Op>) {
+    let disturbance = Disturbance {
+        node: Some(format!("node-{}", rng.between(1, 3))),
+        at: secs(rng.between(0, 10)),
+        length: Some(secs(one_of(rng, &[1, 5, 30, 90]))),
+    };
+    let fault = if rng.one_in(3) {
+        Fault::NodeLoss(disturbance)
+    } else {
+        Fault::RuntimeOutage(disturbance)
+    };
+
+    let position = usize::try_from(rng.between(1, ops.len() as u64)).unwrap();
+    ops.insert(position, Op::Fault(fault));
+    ops.push(Op::Wait(secs(10)));
 }
 
 /// Adds sick tasks, failing requests and full nodes to half of the histories, and time for them to do harm.
@@ -267,11 +314,38 @@ pub(crate) fn live(managers: usize, seed: u64, ops: &[Op]) -> Ended {
         }
     }
     let broken = cluster.broken().map(ToString::to_string);
-    let broken = broken.or_else(|| settle(&mut cluster).err());
+    let mut broken = broken.or_else(|| settle(&mut cluster).err());
+    if broken.is_none() && !ops.iter().any(Op::harms_the_app) {
+        broken = find_blame(&cluster);
+    }
+
     let tell = |event: &Arc<Event>| format!("{:>9} {}", event.at.to_string(), event.kind);
     let tale =
         if broken.is_some() { cluster.state().events().map(tell).collect() } else { Vec::new() };
     Ended { broken, steps: cluster.steps(), tale }
+}
+
+/// Describes the first time that Warren found fault with a version. A missed progress deadline isn't that: it also
+/// follows if no node has room.
+fn find_blame(cluster: &Cluster) -> Option<String> {
+    let service = web(cluster)?;
+    for rollout in service.past.iter().chain(&service.rollout) {
+        for entry in &rollout.timeline {
+            let blames = matches!(
+                entry.what,
+                RolloutEvent::SlotFailed { .. }
+                    | RolloutEvent::Aborted {
+                        trigger: Trigger::HealthCheck | Trigger::ErrorRate | Trigger::Latency,
+                        ..
+                    }
+            );
+            if blames {
+                let text = entry.what.text(rollout.from, rollout.to);
+                return Some(format!("the infrastructure never fails a healthy release: {text}"));
+            }
+        }
+    }
+    None
 }
 
 fn web(cluster: &Cluster) -> Option<Arc<Service>> {

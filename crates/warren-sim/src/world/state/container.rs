@@ -5,6 +5,9 @@ use crate::fault::Behaviour;
 use warren_core::converge::{Container as Listed, ContainerState, Exit};
 use warren_core::id::NodeId;
 
+/// The exit code after SIGTERM: 128 + 15.
+const SIGTERM_CODE: i32 = 143;
+
 /// A change of a running container that its agent did not ask for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
@@ -51,6 +54,11 @@ impl Container {
             out_of_memory: false,
             interrupted: false,
         });
+    }
+
+    /// Ends the run because the runtime or the machine shuts down.
+    pub(in crate::world) fn interrupt(&mut self, now: u64) {
+        self.exit(SIGTERM_CODE, now);
     }
 
     pub(in crate::world) fn fail(&mut self, now: u64) {

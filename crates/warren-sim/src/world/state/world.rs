@@ -42,6 +42,8 @@ pub(crate) struct Node {
     pub(crate) up: bool,
     /// Whether the node can reach any other node.
     pub(crate) reaches: bool,
+    /// Whether its container runtime is unavailable.
+    pub(crate) runtime_down: bool,
     /// Since when the node has a session with the current leader in which messages arrive.
     pub(crate) session: Option<u64>,
     pub(crate) worker: Worker,

@@ -43,7 +43,15 @@ pub(super) enum Event {
     AllTasks(RevisionNumber, Trouble),
     /// Something happens to a node with a task of this version.
     Node(RevisionNumber, NodeEvent, Room),
+    /// A node with a task of this version stops all of its containers, and is back soon.
+    Restart(RevisionNumber, Restart),
     Command(&'static str),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Restart {
+    Docker,
+    Machine,
 }
 
 #[derive(Clone, Copy)]
@@ -89,6 +97,8 @@ impl Event {
                 events.push(Self::Node(version, what, Room::Spare));
                 events.push(Self::Node(version, what, Room::Full));
             }
+            events.push(Self::Restart(version, Restart::Docker));
+            events.push(Self::Restart(version, Restart::Machine));
         }
         events.extend(COMMANDS.map(Self::Command));
         events
@@ -100,6 +110,7 @@ impl Event {
             Self::OneTask(version, trouble) => trouble.hit_one(scenario, version),
             Self::AllTasks(version, trouble) => trouble.hit_all(scenario, version),
             Self::Node(version, what, room) => what.hit(scenario, version, room),
+            Self::Restart(version, what) => what.hit(scenario, version),
             Self::Command(command) => type_command(scenario, command),
         }
     }
@@ -175,6 +186,19 @@ impl NodeEvent {
     }
 }
 
+impl Restart {
+    fn hit(self, scenario: &mut Scenario, version: RevisionNumber) -> Reaction {
+        let Some(task) = first_task(scenario, version) else { return Reaction::Impossible };
+        let node = scenario.cluster().state().host(task.node);
+        let fault = match self {
+            Self::Docker => "docker-outage",
+            Self::Machine => "node-loss",
+        };
+        // That's too short for the node to count as down, so its tasks start again in place.
+        type_command(scenario, &format!("fault {fault}:{node}@0s+5s"))
+    }
+}
+
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -192,6 +216,10 @@ impl fmt::Display for Event {
                 };
                 write!(f, "a node with {version} is {what}, and {room}")
             }
+            Self::Restart(version, Restart::Docker) => {
+                write!(f, "Docker restarts on a node with {version}")
+            }
+            Self::Restart(version, Restart::Machine) => write!(f, "a node with {version} reboots"),
             Self::Command(command) => write!(f, "> {command}"),
         }
     }

@@ -32,8 +32,9 @@ use warren_wire::v1::{self, NodeStatus};
 /// errors:v2:/checkout=100% (3% of its requests go there), 404:v2=50% (half get a 404), jit:v2=x10/60s (it starts ten
 /// times slower, and speeds up for a minute), cache:v2=x10/60s (it stays that slow for a minute), latency:v2=x3 (its
 /// responses take three times as long), metric:v2:memory=95% (its tasks report this value, or none), node-loss@3m
-/// (permanently), node-loss:node-2@3m+1m (for a minute), partition:node-2@1m+30s, leader-change@2m, quorum-loss@2m+5m,
-/// clock-jump@1m+10m, hook-fails:URL (part of the URL). Times are relative to the update.
+/// (permanently), node-loss:node-2@3m+1m (for a minute), partition:node-2@1m+30s, docker-outage:node-2@1m+30s,
+/// leader-change@2m, quorum-loss@2m+5m, clock-jump@1m+10m, hook-fails:URL (part of the URL). Times are relative to the
+/// update.
 ///
 /// If the service has a published port, a route or a virtual address, 100 requests a second arrive there. Otherwise,
 /// errors and latency have no effect.

@@ -83,7 +83,7 @@ impl World {
         checked
     }
 
-    /// Whether a leader can act, and knows which nodes are up. Only then does a grace period run.
+    /// Whether a leader and the agents can act, and it knows which nodes are up. Only then does a grace period run.
     fn is_calm(&self) -> bool {
         let leader = &self.leader;
         if !leader.leads || leader.is_slowed || self.now < leader.since.at + TAKEOVER_MS {
@@ -92,7 +92,7 @@ impl World {
 
         self.nodes.iter().all(|(id, node)| {
             let is_connected = node.up && node.session.is_some();
-            self.state.node(*id).is_none_or(|known| known.up == is_connected)
+            !node.runtime_down && self.state.node(*id).is_none_or(|known| known.up == is_connected)
         })
     }
 
