@@ -45,6 +45,7 @@
 //! - [`smoke`]: the ports and pages that a new task must serve.
 //! - `task_checks`: which smoke test a task gets.
 //! - `recheck`: the repeat of a service's smoke test after its app has changed.
+//! - `outside_faults`: what else could explain a new revision's failures.
 //! - `deployment_labels`: the labels that show each revision's part in a rollout.
 //!
 //! ## Each node
@@ -90,6 +91,7 @@ pub mod metrics;
 pub mod node_problem;
 pub mod objects;
 pub mod observed;
+mod outside_faults;
 pub mod paths;
 pub mod plan;
 mod recheck;

@@ -28,6 +28,8 @@ pub struct Observed {
     pub runs: OrdMap<TaskId, Run>,
     /// The results of indirect probes of silent nodes.
     pub probes: OrdMap<NodeId, Probes>,
+    /// Since when the containers of each of these nodes have been without DNS, other nodes or the internet.
+    pub network_faults: OrdMap<NodeId, ClusterTime>,
     /// The judges' results for the new revisions of rollouts. Only revisions that have had requests are listed.
     pub judgements: OrdMap<RolloutId, Judgement>,
     /// The rollouts of services with too few requests to compare two revisions.
@@ -177,12 +179,18 @@ pub struct TaskObserved {
     pub smoke_since: ClusterTime,
     /// Whether its watched mounts have changed, or its node can't tell.
     pub has_changed_mounts: bool,
-    /// Restarts in place within the policy's window.
+    /// Restarts in place within the policy's window, after exits of its own.
     pub restarts: u32,
+    /// Those exits, whatever their code. One from before this leader is dated at the task's creation.
+    pub exits: Occurrences,
+    /// See [`TaskStatus::interruptions`](crate::converge::TaskStatus::interruptions).
+    pub interruptions: u32,
+    /// When this leader heard of the last of those.
+    pub interrupted_at: Option<ClusterTime>,
     /// How often it has exited abnormally, as far as its agent knows.
     pub crashes: u32,
-    /// How often it has stopped being ready, as far as this leader knows.
-    pub lapses: u32,
+    /// When it has stopped being ready, as far as this leader knows.
+    pub lapses: Occurrences,
     /// How long it had been ready before the last of those.
     pub last_uptime: Duration,
     /// Whether its state is unknown because the node's runtime is unresponsive.
@@ -199,6 +207,36 @@ impl TaskObserved {
     }
 }
 
+/// How many times are kept of something that recurs. Even the fastest crash loop takes longer for this many exits than
+/// a judge waits for their cause.
+const OCCURRENCES_KEPT: usize = 64;
+
+/// How often something has happened to a task, and when it last did.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Occurrences {
+    total: u32,
+    /// The latest times, oldest first.
+    times: VecDeque<ClusterTime>,
+}
+
+impl Occurrences {
+    pub(crate) fn add(&mut self, count: u32, at: ClusterTime) {
+        self.total = self.total.saturating_add(count);
+        self.times.extend(std::iter::repeat_n(at, OCCURRENCES_KEPT.min(count as usize)));
+        let surplus = self.times.len().saturating_sub(OCCURRENCES_KEPT);
+        self.times.drain(..surplus);
+    }
+
+    pub(crate) const fn total(&self) -> u32 {
+        self.total
+    }
+
+    /// The latest times, oldest first.
+    pub(crate) fn times(&self) -> impl Iterator<Item = ClusterTime> {
+        self.times.iter().copied()
+    }
+}
+
 /// The state of a task that exited and is restarted in place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Run {
@@ -206,8 +244,6 @@ pub struct Run {
     pub waiting: bool,
     /// Since when.
     pub since: ClusterTime,
-    /// The number of restarts that this leader has heard of. Unlike [`TaskObserved::restarts`], it never decreases.
-    pub restarts: u32,
 }
 
 /// The judges' result for the new revision of a rollout.
@@ -346,6 +382,7 @@ impl Observed {
 
         !self.tasks.ptr_eq(&before.tasks)
             || !self.runs.ptr_eq(&before.runs)
+            || self.network_faults != before.network_faults
             || self.alerts != before.alerts
             || self.past_requests != before.past_requests
             || !self.scaling().eq(before.scaling())

@@ -25,7 +25,7 @@ use warren_core::converge::{ContainerState, Exit};
 use warren_core::id::{RevisionNumber, ServiceId};
 use warren_drivers::private;
 use warren_drivers::runtime::{
-    Container, ContainerRuntime, Labels, LogLine, LogOptions, unix_nanos,
+    Container, ContainerRuntime, Interruption, Labels, LogLine, LogOptions, unix_nanos,
 };
 
 /// How many of a container's last lines are archived. Docker replays that many in a second or two.
@@ -85,7 +85,9 @@ impl LogArchive {
 
     /// Returns whether the exit begins a crash loop.
     fn record_exit(&self, labels: &Labels, exit: Exit) -> bool {
-        let is_crash = exit.out_of_memory || (!exit.interrupted && exit.code != Some(0));
+        // A signal counts, because that's how a task ends that fails its health check.
+        let is_interrupted = exit.interruption == Some(Interruption::Restart);
+        let is_crash = exit.out_of_memory || (!is_interrupted && exit.code != Some(0));
         if !is_crash {
             return false;
         }
@@ -284,11 +286,12 @@ mod tests {
     }
 
     #[test]
-    fn loop_has_one_first_failure_and_a_requested_stop_is_none() {
+    fn loop_has_one_first_failure_and_a_reboot_is_none() {
         let archive = LogArchive::new(Path::new("unused"));
-        let exit = |minute: u64, interrupted| {
+        let exit = |minute: u64, has_rebooted: bool| {
+            let interruption = has_rebooted.then_some(Interruption::Restart);
             let at = minute * 60_000_000_000;
-            let exit = Exit { at, code: Some(1), out_of_memory: false, interrupted };
+            let exit = Exit { at, code: Some(1), out_of_memory: false, interruption };
             archive.record_exit(&labels(minute), exit)
         };
         assert!(!exit(0, true));

@@ -122,7 +122,7 @@ impl Sim {
             let container =
                 world.containers.values_mut().find(|c| c.listed.labels.task == task).unwrap();
             let exit =
-                Exit { at, code: Some(code), out_of_memory: code == 137, interrupted: false };
+                Exit { at, code: Some(code), out_of_memory: code == 137, interruption: None };
             container.listed.state = ContainerState::Exited(exit);
         });
         if event {
@@ -172,7 +172,7 @@ impl World {
         let at = unix_nanos(self.now());
         let container = self.get(id)?;
         if is_running(&container.listed) {
-            let exit = Exit { at, code: Some(code), out_of_memory: false, interrupted: false };
+            let exit = Exit { at, code: Some(code), out_of_memory: false, interruption: None };
             container.listed.state = ContainerState::Exited(exit);
         }
         Ok(())

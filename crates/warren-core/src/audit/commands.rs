@@ -368,6 +368,8 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         | Transition::RestoreMounts
         | Transition::ForgoUndo
         | Transition::OldTasksCrash
+        | Transition::Disturb(_)
+        | Transition::Recover
         | Transition::Alert { .. } => return None,
     })
 }

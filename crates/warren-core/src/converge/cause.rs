@@ -1,6 +1,7 @@
 //! Why a run of a container ended, in words for its user.
 
 use super::checks::Results;
+use super::{Exit, Interruption};
 use crate::spec::Template;
 
 /// The exit code after SIGKILL: 128 + 9.
@@ -10,15 +11,55 @@ pub(super) const SIGKILL_CODE: i32 = 137;
 pub(super) struct Cause {
     pub(super) code: Option<i32>,
     pub(super) out_of_memory: bool,
-    pub(super) failed: bool,
+    pub(super) kind: ExitKind,
     pub(super) message: String,
+}
+
+/// What an exit says about a task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExitKind {
+    /// It has done its work.
+    Finished,
+    /// It has crashed, was unhealthy, or was killed.
+    Failed,
+    /// Nothing, because its runtime or its machine has restarted.
+    Interrupted,
+}
+
+impl Cause {
+    /// `failed_check` describes the task's health check, if that has failed for good.
+    pub(super) fn of(exit: &Exit, failed_check: Option<String>) -> Self {
+        let Exit { code, out_of_memory, interruption, .. } = *exit;
+
+        // This outranks a failed health check, because probes fail once the runtime has stopped the container.
+        if interruption == Some(Interruption::Restart) && !out_of_memory {
+            let message = "interrupted by a restart of Docker or of the machine".to_owned();
+            return Self { code, out_of_memory, kind: ExitKind::Interrupted, message };
+        }
+
+        // Any other signal is no excuse: a watchdog such as autoheal sends one in response to the task's own fault.
+        let was_signalled = interruption == Some(Interruption::Signal);
+        let has_failed =
+            failed_check.is_some() || out_of_memory || was_signalled || code != Some(0);
+        let kind = if has_failed { ExitKind::Failed } else { ExitKind::Finished };
+
+        let message = failed_check.unwrap_or_else(|| match code {
+            _ if out_of_memory => "killed for using more memory than its limit".to_owned(),
+            Some(0) if was_signalled => {
+                "exit code 0, but only because Docker told it to stop".to_owned()
+            }
+            Some(code) => code_message(code),
+            None => "exited with an unknown code".to_owned(),
+        });
+        Self { code, out_of_memory, kind, message }
+    }
 }
 
 pub(super) fn removed_cause() -> Cause {
     Cause {
         code: None,
         out_of_memory: false,
-        failed: true,
+        kind: ExitKind::Failed,
         message: "its container was gone".to_owned(),
     }
 }

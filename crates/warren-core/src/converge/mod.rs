@@ -50,9 +50,18 @@ pub struct Exit {
     pub code: Option<i32>,
     /// Whether the container was OOM-killed.
     pub out_of_memory: bool,
-    /// Whether an exit code of 0 doesn't show that the work is done, because the container was told to stop, or may
-    /// have been: by a reboot, a restart of the runtime or `docker stop`. Most servers exit with 0 on SIGTERM.
-    pub interrupted: bool,
+    /// What stopped the container from outside, if anything did. An exit code of 0 then doesn't show that the work is
+    /// done, because most servers exit with 0 on SIGTERM.
+    pub interruption: Option<Interruption>,
+}
+
+/// What stopped a container from outside.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Interruption {
+    /// The runtime sent it a signal, for Warren or for somebody else, as with `docker stop`.
+    Signal,
+    /// The runtime or the machine has restarted since it last ran. It may have exited by itself just before.
+    Restart,
 }
 
 /// The current state of a container.

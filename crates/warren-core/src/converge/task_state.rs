@@ -1,7 +1,8 @@
 //! What a node remembers about one task between rounds of [`converge`](super::converge).
 
 use super::cause::{
-    Cause, SIGKILL_CODE, code_message, removed_cause, stop_timeout_message, unhealthy_message,
+    Cause, ExitKind, SIGKILL_CODE, code_message, removed_cause, stop_timeout_message,
+    unhealthy_message,
 };
 use super::checks::{Check, Results};
 use super::failure::{Failure, FailureKind};
@@ -46,8 +47,10 @@ pub struct TaskStatus {
     pub has_changed_mounts: bool,
     /// How many of its processes were OOM-killed, as far as this agent knows.
     pub oom_kills: u32,
-    /// The number of restarts in place within the policy's window.
+    /// The number of restarts in place within the policy's window, after exits of its own.
     pub restarts: u32,
+    /// How often a restart of the runtime or the machine has stopped it within that window.
+    pub interruptions: u32,
     /// How often it has exited abnormally, as far as this agent knows.
     pub crashes: u32,
     /// Whether the task has exited and is waiting for a restart in place.
@@ -67,6 +70,8 @@ pub struct TaskState {
     end: Option<TaskEnd>,
     /// The times of the restarts within the window, oldest first.
     restarts: VecDeque<Tick>,
+    /// The same for interruptions, which use up none of the policy's attempts.
+    interruptions: VecDeque<Tick>,
     /// The number of abnormal exits.
     crashes: u32,
     /// The earliest time of the next step.
@@ -472,43 +477,42 @@ impl TaskState {
     }
 
     fn exit_cause(&self, exit: &Exit, saw_oom_kill: bool) -> Cause {
-        let message = if self.unhealthy {
-            unhealthy_message(&self.detail, &self.checks, exit.out_of_memory || saw_oom_kill)
-        } else if exit.out_of_memory {
-            "killed for using more memory than its limit".to_owned()
-        } else if exit.interrupted {
-            "exit code 0, but it may have been interrupted: Docker stopped it, or has restarted since".to_owned()
-        } else if let Some(code) = exit.code {
-            code_message(code)
-        } else {
-            "exited with an unknown code".to_owned()
-        };
-
-        let failed =
-            self.unhealthy || exit.out_of_memory || exit.interrupted || exit.code != Some(0);
-        Cause { code: exit.code, out_of_memory: exit.out_of_memory, failed, message }
+        let had_oom_kill = exit.out_of_memory || saw_oom_kill;
+        let failed_check =
+            self.unhealthy.then(|| unhealthy_message(&self.detail, &self.checks, had_oom_kill));
+        Cause::of(exit, failed_check)
     }
 
     /// Decides what follows when the task's container exits on its own: a restart, or the final phase.
     fn handle_exit(&mut self, assignment: &Assignment, mut cause: Cause, now: Tick) {
-        if !cause.failed && assignment.smoke.expects_server() {
-            cause.failed = true;
+        if cause.kind == ExitKind::Finished && assignment.smoke.expects_server() {
+            cause.kind = ExitKind::Failed;
             cause.message += ", but a server must keep running in the foreground";
         }
 
-        self.crashes = self.crashes.saturating_add(cause.failed.into());
+        let Cause { code, out_of_memory, kind, message } = cause;
+        let failed = kind != ExitKind::Finished;
+        if kind == ExitKind::Failed {
+            self.crashes = self.crashes.saturating_add(1);
+        }
 
         let policy = &assignment.restart;
         self.unhealthy = false;
         self.forget_restarts(policy.window, now);
         let wants_restart = match policy.condition {
             RestartCondition::Any => true,
-            RestartCondition::OnFailure => cause.failed,
+            RestartCondition::OnFailure => failed,
             RestartCondition::Never => false,
         };
 
+        // There's no backoff: the task has done nothing wrong, and the runtime has only just come back.
+        if wants_restart && kind == ExitKind::Interrupted {
+            self.interruptions.push_back(now);
+            self.detail = message;
+            return;
+        }
+
         let restart_count = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
-        let Cause { code, out_of_memory, failed, message } = cause;
         if wants_restart && restart_count < policy.attempts {
             let backoff = policy.backoff(restart_count);
             self.restarts.push_back(now);
@@ -575,9 +579,8 @@ impl TaskState {
     }
 
     fn forget_restarts(&mut self, window: Duration, now: Tick) {
-        while self.restarts.front().is_some_and(|at| now.since(*at) >= window) {
-            self.restarts.pop_front();
-        }
+        self.restarts.retain(|at| now.since(*at) < window);
+        self.interruptions.retain(|at| now.since(*at) < window);
     }
 
     /// The status of the task at `now`.
@@ -613,6 +616,7 @@ impl TaskState {
             oom_kills: self.earlier_kills + self.current_kills,
             healthy: if is_running { self.checks.healthy(template) } else { None },
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),
+            interruptions: u32::try_from(self.interruptions.len()).unwrap_or(u32::MAX),
             detail,
             crashes: self.crashes,
             has_changed_mounts: self.mounts.has_changed(),

@@ -162,7 +162,7 @@ impl Node {
                         at: wall,
                         code: Some(143),
                         out_of_memory: false,
-                        interrupted: false,
+                        interruption: None,
                     };
                     self.containers[index].state = ContainerState::Exited(exit);
                 }
@@ -189,7 +189,7 @@ impl Node {
         if let Some(container) = self.container(task)
             && container.is_running()
         {
-            let exit = Exit { at, code: Some(code), out_of_memory: false, interrupted: false };
+            let exit = Exit { at, code: Some(code), out_of_memory: false, interruption: None };
             container.state = ContainerState::Exited(exit);
         }
     }
@@ -435,7 +435,7 @@ fn oom_kill_is_reported_even_if_a_probe_fails_first() {
         node.settle();
         node.unhealthy(1);
         if is_main_process {
-            let exit = Exit { at: 1, code: Some(137), out_of_memory: true, interrupted: false };
+            let exit = Exit { at: 1, code: Some(137), out_of_memory: true, interruption: None };
             node.container(1).unwrap().state = ContainerState::Exited(exit);
         } else {
             node.container(1).unwrap().oom_kills = 1;
@@ -443,6 +443,26 @@ fn oom_kill_is_reported_even_if_a_probe_fails_first() {
         node.round();
         let detail = node.status(1).detail;
         assert!(detail.contains("more memory than its limit"), "{detail}");
+    }
+}
+
+#[test]
+fn restart_of_the_runtime_is_no_crash_and_uses_no_attempt() {
+    let mut node = Node::new([1]);
+    node.settle();
+
+    for count in 1..=ATTEMPTS + 1 {
+        // Probes fail while the runtime is down.
+        node.unhealthy(1);
+        node.wall += 1;
+        let interruption = Some(Interruption::Restart);
+        let exit = Exit { at: node.wall, code: Some(143), out_of_memory: false, interruption };
+        node.container(1).unwrap().state = ContainerState::Exited(exit);
+
+        node.settle();
+        let status = node.status(1);
+        assert_eq!((status.interruptions, status.restarts, status.crashes), (count, 0, 0));
+        assert!(node.is_running(1));
     }
 }
 

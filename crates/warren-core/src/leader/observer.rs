@@ -13,8 +13,8 @@ use crate::leader::judge_runner::Judges;
 use crate::leader::past_requests::PastRequests;
 use crate::leader_view::LeaderView;
 use crate::node_problem::NodeProblem;
-use crate::objects::task::{Desired, Incident, TaskPhase};
-use crate::observed::{Observed, Run, TaskObserved, Usage};
+use crate::objects::task::{Desired, Incident, Task, TaskPhase};
+use crate::observed::{Observed, Occurrences, Run, TaskObserved, Usage};
 use crate::paths::Paths;
 use crate::spec::ServiceName;
 use crate::state::State;
@@ -241,6 +241,11 @@ impl Observer {
     /// Judges new revisions by what proxies have counted, measures their metrics, and autoscales. Call this every
     /// [`CELL`](crate::analysis::judge::CELL), also without counts.
     pub fn judge(&mut self, state: &State, now: ClusterTime) {
+        let nodes: Vec<_> = self.observed.nodes.keys().copied().collect();
+        for node in nodes {
+            self.note_network_fault(node);
+        }
+
         self.observed.past_requests = self.past_requests.complete(state);
         self.changed |= !self.observed.past_requests.is_empty();
 
@@ -288,29 +293,41 @@ impl Observer {
         self.changed |= !self.observed.scaling().eq(before);
     }
 
+    /// Records since when a node has had a network fault, which also depends on the state of its peers.
+    fn note_network_fault(&mut self, node: NodeId) {
+        let has_fault = self.observed.has_network_fault(node);
+        if has_fault == self.observed.network_faults.contains_key(&node) {
+            return;
+        }
+
+        if has_fault && let Some(heard) = self.observed.nodes.get(&node) {
+            self.observed.network_faults.insert(node, heard.heard);
+        } else {
+            self.observed.network_faults.remove(&node);
+        }
+        self.changed = true;
+    }
+
     /// Records the results of a node's network probes.
-    pub fn record_paths(&mut self, node: NodeId, paths: Option<Paths>) {
-        let node = self.observed.nodes.entry(node).or_default();
+    pub fn record_paths(&mut self, id: NodeId, paths: Option<Paths>) {
+        let node = self.observed.nodes.entry(id).or_default();
         self.changed |= node.paths != paths;
         node.paths = paths;
+        self.note_network_fault(id);
     }
 
     /// Records the problems that a node reports. Their texts are only for display, so long ones are truncated.
-    pub fn record_problems(
-        &mut self,
-        node: NodeId,
-        problems: Vec<NodeProblem>,
-        runtime_down: bool,
-    ) {
+    pub fn record_problems(&mut self, id: NodeId, problems: Vec<NodeProblem>, runtime_down: bool) {
         let problems = problems.into_iter().take(PROBLEMS_MAX);
         let problems: Vec<NodeProblem> = problems.map(truncate).collect();
-        let node = self.observed.nodes.entry(node).or_default();
+        let node = self.observed.nodes.entry(id).or_default();
         self.changed |= node.problems != problems || node.runtime_down != runtime_down;
         if node.runtime_down != runtime_down {
             node.runtime_since = node.heard;
         }
         node.problems = problems;
         node.runtime_down = runtime_down;
+        self.note_network_fault(id);
     }
 
     /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as news.
@@ -360,9 +377,24 @@ impl Observer {
             Some(_) | None => old.map(|old| old.last_uptime).unwrap_or_default(),
         };
 
+        let mut lapses = old.map(|old| old.lapses.clone()).unwrap_or_default();
+        lapses.add(has_lapsed.into(), now);
+        let was_interrupted = match old {
+            Some(old) => status.interruptions > old.interruptions,
+            // It may have been minutes before this leader, and is no news if it has left no trace.
+            None => status.interruptions > 0 && (!is_ready || status.restarts > 0),
+        };
+
         let new = TaskObserved {
             last_uptime,
-            lapses: old.map_or(0, |old| old.lapses).saturating_add(has_lapsed.into()),
+            lapses,
+            exits: self.exits_after(task, status, now),
+            interruptions: status.interruptions,
+            interrupted_at: if was_interrupted {
+                Some(now)
+            } else {
+                old.and_then(|old| old.interrupted_at)
+            },
             phase: status.phase,
             ready_since: is_ready.then(|| old_ready_since.unwrap_or(now)),
             unready_since: (!is_ready).then(|| old_unready_since.unwrap_or(now)),
@@ -380,7 +412,7 @@ impl Observer {
             detail: status.detail.clone(),
         };
 
-        let has_restarted = old.is_some_and(|old| new.restarts > old.restarts);
+        let has_restarted = old.is_some_and(|old| new.restarts > old.restarts || was_interrupted);
         if old != Some(&new) {
             let was_suspect = old.is_some_and(|old| old.is_suspect);
             if old_ready_since.is_some() != is_ready || was_suspect != new.is_suspect {
@@ -400,15 +432,31 @@ impl Observer {
         true
     }
 
+    /// The exits of a task, including those that are new in `status`.
+    fn exits_after(&self, task: &Task, status: &TaskStatus, now: ClusterTime) -> Occurrences {
+        let Some(old) = self.observed.tasks.get(&task.id) else {
+            let mut exits = Occurrences::default();
+            exits.add(status.restarts, task.created);
+            return exits;
+        };
+
+        // `restarts` stays the same if an older one leaves the window at that moment, but the task starts to wait.
+        let was_waiting = self.observed.runs.get(&task.id).is_some_and(|run| run.waiting);
+        let starts_to_wait =
+            status.waiting && !was_waiting && status.interruptions <= old.interruptions;
+        let new_restarts = status.restarts.saturating_sub(old.restarts);
+        let new_crashes = status.crashes.saturating_sub(old.crashes);
+
+        let mut exits = old.exits.clone();
+        exits.add(new_restarts.max(new_crashes).max(starts_to_wait.into()), now);
+        exits
+    }
+
     /// Records whether a task that exited in place is waiting or running, and since when.
     fn note_run(&mut self, task: TaskId, waiting: bool, has_restarted: bool, now: ClusterTime) {
-        let before = self.observed.runs.get(&task).copied();
-        let was_waiting = before.is_some_and(|run| run.waiting);
-        let restarts = before.map_or(0, |run| run.restarts);
+        let was_waiting = self.observed.runs.get(&task).is_some_and(|run| run.waiting);
         if has_restarted || waiting != was_waiting {
-            let has_ended = has_restarted || waiting;
-            let restarts = restarts.saturating_add(has_ended.into());
-            self.observed.runs.insert(task, Run { waiting, since: now, restarts });
+            self.observed.runs.insert(task, Run { waiting, since: now });
             self.changed = true;
         }
     }
@@ -493,12 +541,31 @@ mod tests {
         // The restart is so quick that only the count shows it.
         observer.note_run(task, false, true, at(6));
         assert_eq!(run(&observer), Some((false, at(6))));
-        // An older restart leaves the window at the same moment, so the node's count doesn't change.
-        observer.note_run(task, true, false, at(7));
-        observer.note_run(task, false, false, at(8));
-        assert_eq!(observer.observed().runs[&task].restarts, 3);
         observer.forget(task);
         assert_eq!(run(&observer), None);
+    }
+
+    #[test]
+    fn every_exit_counts_once_and_an_interruption_never() {
+        let mut feed = Feed::cluster();
+        let node = feed.node("a");
+        let service = feed.create("web", 1);
+        let placements = vec![Placing { slot: Slot(1), revision: RevisionNumber(1), node }];
+        feed.apply(Command::PlaceTasks { service, expect: Generation(1), placements }).unwrap();
+        let task = feed.state.tasks().next().unwrap().id;
+
+        let mut observer = Observer::new(ClusterTime::START, ClusterTime::START);
+        let mut exits_after = |restarts, interruptions, waiting| {
+            let status = TaskStatus { restarts, interruptions, waiting, ..TaskStatus::default() };
+            observer.report(&feed.state, node, &(task, status), ClusterTime::START);
+            observer.observed().tasks[&task].exits.total()
+        };
+        assert_eq!(exits_after(1, 0, false), 1, "it was before this leader");
+        assert_eq!(exits_after(2, 0, true), 2);
+        assert_eq!(exits_after(2, 0, false), 2);
+        assert_eq!(exits_after(2, 0, true), 3, "an older restart has left the window");
+        assert_eq!(exits_after(2, 0, false), 3);
+        assert_eq!(exits_after(2, 1, true), 3);
     }
 
     #[test]

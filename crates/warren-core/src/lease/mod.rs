@@ -150,7 +150,7 @@ pub(crate) fn is_suspect(view: LeaderView<'_>, node: NodeId) -> bool {
 }
 
 /// When the leader last heard from a node. For a new leader, this is at least the time when it started to listen.
-fn last_heard(observed: &Observed, node: NodeId) -> ClusterTime {
+pub(crate) fn last_heard(observed: &Observed, node: NodeId) -> ClusterTime {
     observed.nodes.get(&node).map_or(observed.since, |node| node.heard.max(observed.since))
 }
 

@@ -60,6 +60,7 @@ impl RolloutEvent {
             Self::Unqueued { .. } => "unqueued",
             Self::Shifted { .. } => "shifted",
             Self::StoodIn => "stood-in",
+            Self::Disturbed { .. } => "disturbed",
             Self::SlotFailed { .. } => "slot-failed",
             Self::Paused { .. } => "paused",
             Self::Resumed { .. } => "resumed",

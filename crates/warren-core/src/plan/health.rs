@@ -5,13 +5,15 @@ use super::task_view::TaskView;
 use crate::id::Slot;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
+use crate::outside_faults;
 use crate::rollout::{Kind, Migration, Phase, Rollout};
 use crate::smoke::Verdict;
+use crate::spec::RestartCondition;
 use crate::time::ClusterTime;
 
 /// A new task that loses its readiness this often has failed. Warren refuses requests while none is ready, and no
 /// task's counts show that.
-const LAPSES_MAX: u32 = 3;
+const LAPSES_MAX: usize = 3;
 
 /// How the tasks of the new revision are doing.
 #[derive(Default)]
@@ -21,6 +23,14 @@ pub(super) struct Health {
     /// When the next task exceeds its deadline.
     pub(super) until: Option<ClusterTime>,
     pub(super) migration: Option<Migration>,
+    /// Whether a task has exited so recently that a disturbance may yet explain it.
+    pub(super) has_unexplained_exit: bool,
+}
+
+impl Health {
+    fn check_again_at(&mut self, at: ClusterTime) {
+        self.until = Some(self.until.map_or(at, |until| until.min(at)));
+    }
 }
 
 pub(super) fn health(
@@ -32,15 +42,11 @@ pub(super) fn health(
     // Don't count a failed one-off command: rolling it back would run the previous one a second time.
     let has_run =
         |task: &TaskView<'_>| task.phase == TaskPhase::Failed && service.spec.is_one_off();
-    let lapses = |task: &TaskView<'_>| {
-        let is_recent =
-            task.is_wanted() && task.ready_since().is_none_or(|at| at > rollout.attempt_at);
-        if is_recent { task.status.map_or(0, |status| status.lapses) } else { 0 }
-    };
 
-    let flaps = |task: &TaskView<'_>| lapses(task) >= LAPSES_MAX;
+    let flaps = |task: &TaskView<'_>| lapses(rollout, task) >= LAPSES_MAX;
     // Ignore flapping if old tasks flap too, because the cause is then probably a dependency.
-    let old_tasks_flap = tasks.iter().any(|task| task.revision != rollout.to && lapses(task) > 0);
+    let old_tasks_flap =
+        tasks.iter().any(|task| task.revision != rollout.to && lapses(rollout, task) > 0);
 
     // A rollback tolerates one unready task while others are ready, so don't count it as a failure.
     let wanted = tasks.iter().filter(|task| task.revision == rollout.to && task.is_wanted());
@@ -56,9 +62,14 @@ pub(super) fn health(
     let old_tasks = OldTasks::of(rollout, tasks);
     let mut health = Health::default();
     for task in tasks.iter().filter(is_judged) {
-        let deadline = match task_health(planner, rollout, task) {
+        let deadline = match task_health(planner, service, rollout, task) {
             TaskHealth::Failed(why) => {
                 health.failing.push((task.slot, why));
+                continue;
+            }
+            TaskHealth::Unexplained(until) => {
+                health.has_unexplained_exit = true;
+                health.check_again_at(until);
                 continue;
             }
             _ if flaps(task) && !old_tasks_flap => {
@@ -77,8 +88,8 @@ pub(super) fn health(
         };
 
         let is_overdue = deadline <= planner.now;
-        if !is_overdue && health.until.is_none_or(|until| deadline < until) {
-            health.until = Some(deadline);
+        if !is_overdue {
+            health.check_again_at(deadline);
         }
 
         let within = rollout.settings.healthy_deadline.as_secs();
@@ -94,6 +105,17 @@ pub(super) fn health(
         }
     }
     health
+}
+
+/// How often a task has lost its readiness in this attempt, without a disturbance to explain that.
+fn lapses(rollout: &Rollout, task: &TaskView<'_>) -> usize {
+    let is_recent = task.is_wanted() && task.ready_since().is_none_or(|at| at > rollout.attempt_at);
+    match task.status {
+        Some(status) if is_recent => {
+            status.lapses.times().filter(|at| !rollout.excuses(*at)).count()
+        }
+        Some(_) | None => 0,
+    }
 }
 
 /// What the old tasks say about new ones that have lost their readiness beside them. While both are unready, the cause
@@ -124,14 +146,25 @@ enum TaskHealth {
     Healthy,
     /// It is not ready, and has to be by this time, which may be past.
     Until(ClusterTime),
+    /// It has exited, and fails at this time unless a disturbance has turned up by then.
+    Unexplained(ClusterTime),
     Failed(String),
 }
 
 /// Whether a task of the new revision counts as failed: it exited on its own, was restarted in place, or failed its
-/// smoke test. Lost nodes and failures from before this attempt do not count.
-fn task_health(planner: &Planner<'_>, rollout: &Rollout, task: &TaskView<'_>) -> TaskHealth {
+/// smoke test. Lost nodes, disturbances and failures from before this attempt do not count.
+fn task_health(
+    planner: &Planner<'_>,
+    service: &Service,
+    rollout: &Rollout,
+    task: &TaskView<'_>,
+) -> TaskHealth {
     let has_failed = matches!(task.phase, TaskPhase::Failed | TaskPhase::Rejected);
-    if has_failed && task.changed >= rollout.attempt_at && task.created >= rollout.started {
+    let is_of_attempt = task.changed >= rollout.attempt_at && task.created >= rollout.started;
+    // Nothing excuses a task that won't be replaced, or its version would be accepted without running.
+    let is_excused =
+        rollout.excuses(task.changed) && service.spec.restart.condition != RestartCondition::Never;
+    if has_failed && is_of_attempt && !is_excused {
         let message = task.end.as_ref().map(|end| end.message.as_str()).unwrap_or_default();
         let was_rejected = task.phase == TaskPhase::Rejected;
         let what = if was_rejected { "its task could not be started" } else { "its task failed" };
@@ -149,27 +182,54 @@ fn task_health(planner: &Planner<'_>, rollout: &Rollout, task: &TaskView<'_>) ->
         .status
         .map(|status| &status.smoke)
         .filter(|smoke| smoke.report_for(rollout.id).is_some());
-    if smoke.is_some_and(|smoke| smoke.verdict == Verdict::Failed) && rollout.heeds_smoke_test() {
+    let heeds_smoke_test = rollout.heeds_smoke_test() && !rollout.excuses(planner.now);
+    if smoke.is_some_and(|smoke| smoke.verdict == Verdict::Failed) && heeds_smoke_test {
         return TaskHealth::Failed(task.detail());
     }
 
-    let has_restarted = task.restarts() > 0;
-    match task.proven_since() {
-        Some(since) if has_restarted && since >= rollout.attempt_at => {
-            TaskHealth::Failed(restarted(task))
-        }
-        Some(_) => TaskHealth::Healthy,
-        None if has_restarted && failed_before_retry(rollout, task) => TaskHealth::Healthy,
-        None if has_restarted => TaskHealth::Failed(restarted(task)),
-        None => {
+    match (task.proven_since(), first_own_exit(rollout, task)) {
+        (Some(since), Some(_)) if since < rollout.attempt_at => TaskHealth::Healthy,
+        (Some(_), None) => TaskHealth::Healthy,
+        (None, Some(_)) if failed_before_retry(rollout, task) => TaskHealth::Healthy,
+        (_, Some(exited_at)) => judge_exit(planner, service, rollout, task, exited_at),
+        (None, None) => {
             let unready_since = task.status.and_then(|status| status.unready_since);
             let since = unready_since
                 .unwrap_or(planner.observed.since)
                 .max(task.created)
-                .max(rollout.attempt_at);
+                .max(rollout.attempt_at)
+                .max(rollout.undisturbed_since(planner.now));
             TaskHealth::Until(since.after(rollout.settings.healthy_deadline))
         }
     }
+}
+
+/// When a task that was recently restarted first exited without a disturbance to explain that.
+fn first_own_exit(rollout: &Rollout, task: &TaskView<'_>) -> Option<ClusterTime> {
+    let status = task.status.filter(|status| status.restarts > 0)?;
+    status.exits.times().find(|at| !rollout.excuses(*at))
+}
+
+/// Many servers exit when they lose their database, and the leader hears of that first. So a task that has worked gets
+/// some time for such a cause to be reported. One that has never been ready fails at once.
+fn judge_exit(
+    planner: &Planner<'_>,
+    service: &Service,
+    rollout: &Rollout,
+    task: &TaskView<'_>,
+    exited_at: ClusterTime,
+) -> TaskHealth {
+    // A new leader can't know whether it has worked, and the old one may have gone down with the database.
+    let leads_since = planner.observed.since;
+    let may_have_worked =
+        task.created < leads_since || task.status.is_some_and(|status| status.lapses.total() > 0);
+    let until = exited_at.max(leads_since).after(planner.state.timings().recovery());
+
+    let may_wait = may_have_worked && until > planner.now && rollout.waits_for_judges();
+    if may_wait && outside_faults::has_dependency(planner.view(), service) {
+        return TaskHealth::Unexplained(until);
+    }
+    TaskHealth::Failed(restarted(task))
 }
 
 /// Whether a task of an earlier attempt or rollout was restarted and is still not ready.

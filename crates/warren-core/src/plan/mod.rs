@@ -7,6 +7,7 @@ mod autoscale;
 mod baseline;
 mod bystanders;
 mod data;
+mod disturbance;
 mod drain;
 mod health;
 mod idle;

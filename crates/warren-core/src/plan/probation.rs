@@ -1,8 +1,9 @@
 //! Plans a rollout that's on probation. Its tasks are planned as if there were no rollout.
 
+use super::slots::to_u32;
 use super::task_view::TaskView;
 use super::transitions::propose;
-use super::{Planner, baseline, data};
+use super::{Planner, baseline, data, disturbance};
 use crate::objects::service::Service;
 use crate::recheck::Recheck;
 use crate::report::{ServiceReport, Wait, WaitReason};
@@ -24,6 +25,8 @@ pub(super) fn plan(
     // Record changed mounts before handling any failure, because they rule out an automatic rollback.
     let next = if data::sees_change(planner.state, service, rollout, tasks) {
         Next::one(Transition::MountsChanged)
+    } else if let Some(transition) = disturbance::transition(planner, service, rollout) {
+        Next::one(transition)
     } else {
         let facts = ProbationFacts {
             page_problem: recheck_pages(planner, service, rollout),
@@ -71,7 +74,9 @@ fn recheck_pages(
 pub(super) fn sees_old_crashes(rollout: &Rollout, tasks: &[TaskView<'_>]) -> bool {
     let mut old = tasks.iter().filter(|task| Some(task.revision) == rollout.from && task.is_live());
     let crashes = |task: &TaskView<'_>| {
-        task.status.is_some_and(|status| status.crashes.min(status.restarts) >= OLD_CRASHES_MIN)
+        let Some(status) = task.status else { return false };
+        let own_exits = status.exits.times().filter(|at| !rollout.excuses(*at));
+        status.crashes.min(status.restarts).min(to_u32(own_exits.count())) >= OLD_CRASHES_MIN
     };
     !rollout.old_tasks_crash
         && !rollout.phase.is_back()

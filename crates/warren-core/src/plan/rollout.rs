@@ -8,7 +8,7 @@ use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
-use super::{bystanders, data, smoke, way_back};
+use super::{bystanders, data, disturbance, smoke, way_back};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -50,6 +50,8 @@ pub(super) fn plan<'a>(
         // Record changed mounts before handling any failure, because they rule out an automatic rollback.
         Next::one(Transition::MountsChanged)
     } else if let Some(transition) = data::undo_step(planner.state, service, rollout, tasks) {
+        Next::one(transition)
+    } else if let Some(transition) = disturbance::transition(planner, service, rollout) {
         Next::one(transition)
     } else if probation::sees_old_crashes(rollout, tasks) {
         Next::one(Transition::OldTasksCrash)
@@ -478,6 +480,7 @@ pub(super) fn facts<'a>(
             && service.spec.update.monitor.is_none()
             && !rollout.has_user_thresholds(),
         failing: health.failing,
+        has_unexplained_exit: health.has_unexplained_exit,
         migration: health.migration,
         unready_until: health.until,
     }

@@ -48,7 +48,7 @@ impl TaskView<'_> {
     /// already there when a rollout `started`.
     pub(super) fn is_sick(&self, started: ClusterTime) -> bool {
         let is_past_start = |status: &TaskObserved| {
-            status.lapses > 0 || status.restarts > 0 || self.created < started
+            status.lapses.total() > 0 || status.restarts > 0 || self.created < started
         };
         self.is_routable() && !self.is_ready() && self.status.is_some_and(is_past_start)
     }

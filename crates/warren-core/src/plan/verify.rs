@@ -154,7 +154,16 @@ fn broken_page(
     let is_failing = matches!(recheck, Recheck::Failing(_) | Recheck::Slow(_));
     let may_migrate = !is_failing && rollout.is_some_and(|rollout| rollout.data.exists());
 
-    let since = since.unwrap_or(planner.now).max(planner.observed.since);
+    let mut since = since.unwrap_or(planner.now).max(planner.observed.since);
+    // The record of an ended rollout is no longer kept up to date.
+    let ongoing = rollout.filter(|rollout| rollout.end.is_none());
+    let disturbance = ongoing.and_then(|rollout| rollout.infrastructure_disturbance());
+    if let Some(disturbance) = disturbance {
+        let bound = disturbance.since.after(settings.progress_deadline);
+        since = since.max(disturbance.until.unwrap_or(planner.now).min(bound));
+    }
+    let is_disturbed = disturbance.is_some_and(|disturbance| disturbance.excuses(planner.now));
+
     let timeout = planner.state.timings().smoke;
     let mut deadline = since.after(settings.healthy_deadline.max(timeout));
     if is_failing {
@@ -171,6 +180,7 @@ fn broken_page(
         deadline,
         rolls_back: settings.failure_action == FailureAction::Rollback
             && !may_migrate
+            && !is_disturbed
             && changed_step.is_some(),
     })
 }

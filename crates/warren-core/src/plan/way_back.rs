@@ -27,7 +27,7 @@ pub(super) fn dead_ends<'a>(
     // A replacement that never becomes ready is waited for, so that this can't loop.
     let began = rollout.abort.as_ref().map_or(rollout.started, |abort| abort.at);
     let may_be_replaced = |task: &&TaskView<'_>| {
-        let was_ready = task.status.is_some_and(|status| status.lapses > 0);
+        let was_ready = task.status.is_some_and(|status| status.lapses.total() > 0);
         was_ready || (task.created < began && task.is_sick(rollout.started))
     };
 

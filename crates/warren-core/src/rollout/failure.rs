@@ -126,7 +126,15 @@ pub(super) fn deadline(rollout: &Rollout, frozen: bool) -> Option<ClusterTime> {
         | Phase::RollbackStalled => false,
     };
     let counts = waits_for_tasks && rollout.pauses.is_empty();
-    counts.then(|| rollout.progress_at.after(rollout.settings.progress_deadline))
+
+    // A disturbance that holds the rollout has a bound of its own.
+    let mut start = rollout.progress_at;
+    if let Some(disturbance) = &rollout.disturbance
+        && rollout.waits_for_judges()
+    {
+        start = start.max(disturbance.until?);
+    }
+    counts.then(|| start.after(rollout.settings.progress_deadline))
 }
 
 #[cfg(test)]

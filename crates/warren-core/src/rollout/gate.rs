@@ -41,6 +41,7 @@ pub(super) fn hold(
     length: Duration,
     obstacle: Option<String>,
 ) -> Result<(), Next> {
+    let obstacle = unjudged(rollout, facts).or(obstacle);
     let eligible = obstacle.is_none();
     if eligible && (length.is_zero() || rollout.skip != Skip::None) {
         return Ok(());
@@ -61,6 +62,19 @@ pub(super) fn hold(
         }
         Some(why) => Err(Next::default().wait(RolloutWait::Stopped { why })),
     }
+}
+
+/// Why the new revision can't be judged at the moment, if the rollout has to wait for that.
+fn unjudged(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
+    if let Some(disturbance) = rollout.holding_disturbance(facts.now) {
+        return Some(format!("{} can't be judged because of {}", rollout.to, disturbance.cause));
+    }
+    (facts.has_unexplained_exit && rollout.waits_for_judges()).then(|| {
+        format!(
+            "a task of {} has exited, perhaps because something that it needs is down",
+            rollout.to
+        )
+    })
 }
 
 /// Passes the gate at the end of a step, or waits there.
@@ -88,6 +102,9 @@ pub(super) fn accept(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
 fn at_step(rollout: &Rollout, facts: &Facts<'_>) -> Gate {
     if let Some(wait) = frozen(rollout, facts) {
         return Gate::Wait(wait);
+    }
+    if let Some(why) = unjudged(rollout, facts) {
+        return Gate::Wait(RolloutWait::Stopped { why });
     }
 
     match (metrics::closed(rollout, &facts.metrics, facts.now), await_requests(rollout, facts)) {

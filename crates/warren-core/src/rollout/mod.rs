@@ -13,14 +13,17 @@
 //!
 //! If proxies count the requests to a service, `analysis` lets a new revision show its faults before it gets all of
 //! them. `metrics` compares the metrics of a new revision with the thresholds that users set. `probation` can take an
-//! acceptance back. `stand_in` lets one revision serve while the other can't.
+//! acceptance back. `stand_in` lets one revision serve while the other can't. `disturbance` and `excuse` keep other
+//! faults from counting against it.
 
 mod analysis;
 mod blue_green;
 mod canary;
 mod ceiling;
 mod data;
+mod disturbance;
 mod evidence;
+mod excuse;
 mod facts;
 mod failure;
 mod gate;
@@ -44,6 +47,7 @@ mod wait;
 pub use analysis::unanalysed;
 pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_steps};
 pub use data::{DataRisk, Migration, Mounts, Undo};
+pub use disturbance::{Disturbance, DisturbanceCause};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;

@@ -1,8 +1,8 @@
 //! The replicated record of a rollout.
 
 use super::{
-    Back, DataRisk, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, Setting, TIMELINE_KEPT,
-    TimelineEntry, Trigger,
+    Back, DataRisk, Disturbance, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, Setting,
+    TIMELINE_KEPT, TimelineEntry, Trigger,
 };
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
@@ -197,6 +197,9 @@ pub struct Rollout {
     pub is_overruled: bool,
     /// Whether the old revision kept crashing, so that crashes in probation are no reason to return to it.
     pub old_tasks_crash: bool,
+    /// The latest trouble in this attempt that wasn't the new revision's fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disturbance: Option<Disturbance>,
     /// What the smoke test saw of the first new task that passed, in words.
     pub smoke_summary: Option<String>,
     /// The evidence from the requests to the new revision so far. Absent before it gets some, and if requests are not

@@ -90,6 +90,9 @@ pub enum Pause {
     /// The service was scaled to 0, so the new revision can't show that it works. The pause ends when it's scaled up.
     #[strum(serialize = "while the service has no replicas")]
     NoReplicas,
+    /// Disturbances have lasted too long or were too many, and the new revision may be their cause.
+    #[strum(serialize = "because it can't be judged")]
+    Disturbed,
     /// The analysis was inconclusive.
     #[strum(serialize = "because the analysis was inconclusive")]
     Inconclusive,

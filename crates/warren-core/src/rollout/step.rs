@@ -4,7 +4,7 @@ use super::analysis::await_old_requests;
 use super::gate::{self, Gate};
 use super::{
     Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
-    Transition, Trigger, blue_green, canary, ceiling, failure, rollback, rolling, stand_in,
+    Transition, Trigger, blue_green, canary, ceiling, excuse, failure, rollback, rolling, stand_in,
     traffic_split,
 };
 use crate::id::RevisionNumber;
@@ -123,6 +123,9 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
             return Next::one(transition);
         }
         if let Some(transition) = failure::new_suspicion(rollout, facts, failure.as_ref()) {
+            return Next::one(transition);
+        }
+        if let Some(transition) = excuse::pause_at_bound(rollout, facts.now) {
             return Next::one(transition);
         }
 

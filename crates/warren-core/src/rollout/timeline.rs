@@ -1,6 +1,6 @@
 //! The timeline of a rollout, for users and for webhooks.
 
-use super::{Back, Outcome, Pause, Phase, Setting, Trigger};
+use super::{Back, DisturbanceCause, Outcome, Pause, Phase, Setting, Trigger};
 use crate::id::{RevisionNumber, RolloutId, Slot};
 use crate::objects::service::Actor;
 use crate::spec::{HookPoint, RoleName};
@@ -63,6 +63,11 @@ pub enum RolloutEvent {
     },
     /// The old revision got all traffic, because the new one had no ready task.
     StoodIn,
+    /// Something other than the new revision began to trouble the app.
+    Disturbed {
+        /// What that is.
+        cause: DisturbanceCause,
+    },
     /// A slot of the new revision failed.
     SlotFailed {
         /// The slot.
@@ -185,6 +190,9 @@ impl RolloutEvent {
             Self::Shifted { weight, .. } => write!(f, "{weight} of the traffic to {to}"),
             Self::StoodIn => {
                 write!(f, "{to} has no ready task, so {} serves in its place", from.unwrap_or(to))
+            }
+            Self::Disturbed { cause } => {
+                write!(f, "{to} isn't judged until the app has recovered from {cause}")
             }
             Self::SlotFailed { slot, why } => write!(f, "slot {slot} failed: {why}"),
             Self::Paused { pause, reason } => {

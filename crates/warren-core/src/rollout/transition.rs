@@ -1,7 +1,7 @@
 //! The changes that a plan may propose for a rollout. Each is one log entry, and is refused if the rollout's `seq` has
 //! changed.
 
-use super::{Back, Evidence, Pause, Phase, Trigger};
+use super::{Back, DisturbanceCause, Evidence, Pause, Phase, Trigger};
 use crate::analysis::checks::Measurements;
 use crate::id::{RevisionNumber, Slot};
 use crate::smoke::Report;
@@ -97,6 +97,10 @@ pub enum Transition {
     },
     /// Record that the tasks of the old revision crash too.
     OldTasksCrash,
+    /// Record the cause of a disturbance.
+    Disturb(DisturbanceCause),
+    /// Record that no cause of a disturbance remains, so that the app's time to recover begins.
+    Recover,
     /// Start a rollback.
     Abort {
         /// What triggered the rollback.

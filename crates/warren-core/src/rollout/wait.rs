@@ -345,6 +345,7 @@ pub fn paused(pause: Pause, by: &Actor, reason: &str) -> String {
         | Pause::Provider
         | Pause::ChangedData
         | Pause::NoReplicas
+        | Pause::Disturbed
         | Pause::Migration => format!("paused {pause}"),
     };
     if reason.is_empty() { who } else { format!("{who}: {reason}") }
@@ -389,6 +390,9 @@ const fn remedy(pause: Pause) -> &'static str {
         Pause::Migration => {
             "the task keeps running, and the rollout continues once it's ready. If its log shows no migration, deploy a \
              fix, skip the smoke test with `warren rollout resume`, or run `warren service rollback`"
+        }
+        Pause::Disturbed => {
+            "fix the cause and run `warren rollout resume`, or roll back with `warren service rollback`"
         }
         Pause::FailureAction | Pause::Inconclusive | Pause::Provider => {
             "continue with `warren rollout resume`, try again with `warren rollout retry`, or roll back with `warren \

@@ -18,6 +18,7 @@ mod certificates;
 mod changes;
 pub(crate) mod cluster;
 mod data;
+mod disturbances;
 mod epoch;
 mod freezes;
 mod image_facts;

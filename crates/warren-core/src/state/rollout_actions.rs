@@ -166,6 +166,14 @@ impl State {
                 rollout.skip = Skip::Step;
             }
 
+            // Nothing is overruled: both bounds of the disturbance just start again.
+            if rollout.pauses.contains_key(&Pause::Disturbed)
+                && let Some(disturbance) = &mut rollout.disturbance
+            {
+                disturbance.since = now.at;
+                disturbance.count = 0;
+            }
+
             rollout.pauses.retain(|pause, _| *pause == Pause::NoReplicas);
             rollout.progress_at = now.at;
         });
@@ -297,6 +305,7 @@ impl State {
             rollout.skip = Skip::None;
             rollout.evidence = None;
             rollout.suspicion = None;
+            rollout.disturbance = None;
         });
 
         let what = RolloutEvent::Retried { attempt, reason };

@@ -59,6 +59,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         skip: Skip::None,
         is_overruled: false,
         old_tasks_crash: false,
+        disturbance: None,
         smoke_summary: None,
         evidence: None,
         suspicion: None,

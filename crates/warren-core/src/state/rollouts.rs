@@ -245,6 +245,8 @@ impl State {
             Transition::OldTasksCrash => {
                 self.edit_rollout(id, |rollout| rollout.old_tasks_crash = true)
             }
+            Transition::Disturb(cause) => self.disturb(now, id, rollout, cause),
+            Transition::Recover => self.begin_recovery(now, id),
             Transition::Abort { trigger, reason, back } => {
                 self.abort(now, id, rollout, trigger, reason, back, by)?;
             }

@@ -29,7 +29,7 @@ pub use stream::{
     OutputChunk, OutputStream, TtySize,
 };
 // Core makes decisions based on container states, so it defines them.
-pub use warren_core::converge::{ContainerKey, ContainerState, Exit, Fingerprint};
+pub use warren_core::converge::{ContainerKey, ContainerState, Exit, Fingerprint, Interruption};
 
 use self::docker::{Docker, DockerOptions};
 use self::instrumented::Instrumented;

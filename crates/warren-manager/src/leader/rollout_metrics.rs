@@ -282,6 +282,7 @@ pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
             | RolloutEvent::FreezeOverridden { .. }
             | RolloutEvent::Unqueued { .. }
             | RolloutEvent::StoodIn
+            | RolloutEvent::Disturbed { .. }
             | RolloutEvent::SettingsKept { .. }
             | RolloutEvent::Analysed { .. }
             | RolloutEvent::Alerted { .. } => {}

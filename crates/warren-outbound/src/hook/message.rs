@@ -172,6 +172,7 @@ fn trigger_and_reason(what: &RolloutEvent) -> (Option<String>, Option<&str>) {
         | RolloutEvent::HooksCalled { .. }
         | RolloutEvent::SettingsKept { .. }
         | RolloutEvent::StoodIn
+        | RolloutEvent::Disturbed { .. }
         | RolloutEvent::Accepted => (None, None),
     }
 }

@@ -305,7 +305,9 @@ impl Cluster {
             }
             ToLeader::Heartbeat { at, assignments, epoch, sent, runtime_down } => {
                 leader.observer.acked(node, epoch, time);
-                record_runtime(&mut leader.observer, node, runtime_down);
+                // Problems aren't part of a simulated heartbeat, so keep those that a test has reported.
+                let problems = leader.observed().nodes[&node].problems.clone();
+                leader.observer.record_problems(node, problems, runtime_down);
 
                 // Different assignments are normal while an update is in flight, so resend them only if the agent
                 // claims to be up to date, or the update is overdue.
@@ -599,11 +601,4 @@ fn has_changed(state: &State, node: NodeId, known: &Assignments) -> bool {
         (held.task, held.want, restart, held.existing.clone())
     });
     !current.eq(sent)
-}
-
-/// Records whether a node's runtime is down, and keeps the problems that a test has reported for it.
-fn record_runtime(observer: &mut Observer, node: NodeId, runtime_down: bool) {
-    let known = observer.observed().nodes.get(&node);
-    let problems = known.map(|known| known.problems.clone()).unwrap_or_default();
-    observer.record_problems(node, problems, runtime_down);
 }

@@ -128,8 +128,8 @@ fn infrastructure_never_fails_a_healthy_release() {
     }
 }
 
-/// Random histories with several managers, leader changes, and failing messages and disks. `WARREN_SIM_MANAGERS` sets the
-/// number of managers. The default is three, or five in one of five histories.
+/// Random histories with several managers, leader changes, and failing messages and disks. `WARREN_SIM_MANAGERS`
+/// sets the number of managers. The default is three, or five in one of five histories.
 #[test]
 fn random_histories_with_several_managers_preserve_all_invariants() {
     let managers = number("WARREN_SIM_MANAGERS");

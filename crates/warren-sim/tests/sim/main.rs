@@ -10,6 +10,7 @@ mod audit;
 mod autoscaling;
 mod away;
 mod data;
+mod disturbances;
 mod events;
 mod histories;
 mod history;

@@ -184,7 +184,10 @@ impl Sources<'_> {
             desired: desired_state(task).into(),
             ready: self.is_leader.then(|| task.is_routable() && self.observed.is_ready(task.id)),
             health: health(reported_status.and_then(|status| status.healthy)).into(),
-            restarts: self.is_leader.then(|| reported_status.map_or(0, |status| status.restarts)),
+            restarts: self.is_leader.then(|| {
+                reported_status
+                    .map_or(0, |status| status.restarts.saturating_add(status.interruptions))
+            }),
             oom_kills: self.is_leader.then(|| reported_status.map_or(0, |status| status.oom_kills)),
             detail: match crash {
                 Some(reason) => reason.to_owned(),

@@ -131,13 +131,13 @@ fn a_task_that_waits_for_its_restart_shows_so_and_since_when() {
     let mut observed =
         scene.heard(TaskPhase::Running, false, "exit code 1: restart 2 of 5 after 2s");
     let since = scene.state.time().after(std::time::Duration::from_millis(500));
-    observed.runs.insert(scene.task, Run { waiting: true, since, restarts: 1 });
+    observed.runs.insert(scene.task, Run { waiting: true, since });
     let shown = scene.task(&observed);
     assert_eq!(
         (shown.phase(), shown.restarting, shown.phase_age_ms),
         (v1::TaskPhase::Running, true, 1000)
     );
-    observed.runs.insert(scene.task, Run { waiting: false, since, restarts: 1 });
+    observed.runs.insert(scene.task, Run { waiting: false, since });
     let shown = scene.task(&observed);
     assert_eq!((shown.restarting, shown.phase_age_ms), (false, 1000));
     scene.reach(TaskPhase::Failed, None);

@@ -11,7 +11,7 @@ use warren_test::testbed::{self, Engines, Plan};
 use warren_test::{dns, http, wait};
 
 use super::PORT;
-use crate::node::{SOON, resolve};
+use crate::node::{SOON, resolve, tasks};
 
 /// How many visits in a row have to reach a version.
 const VISITS: usize = 10;
@@ -246,5 +246,42 @@ async fn return_to_a_canary(fleet: &Fleet) -> anyhow::Result<()> {
     run(node, "service rollback web --to=v2").await?;
     let status = node.json(&["rollout", "status", "web"]).await?;
     ensure!(status["weight_per_mille"] == 1000, "{status}");
+    await_version(fleet, "v2").await
+}
+
+#[tokio::test]
+async fn healthy_canary_survives_a_restart_of_docker_and_a_reboot() {
+    let test = "healthy_canary_survives_a_restart_of_docker_and_a_reboot";
+    let Some(mut fleet) = build(test, 1).await else { return };
+    interrupt_a_canary(&mut fleet).await.unwrap();
+}
+
+async fn interrupt_a_canary(fleet: &mut Fleet) -> anyhow::Result<()> {
+    create(fleet, "web", &format!("--port=http=8080 --publish={PORT}:http")).await?;
+    let canary = "--strategy=canary --canary-steps=50,100 --canary-window=1s --advance=50% \
+                  --set=update.scale_down_delay=0s";
+    run(fleet.node(0), &format!("service update web --env=VERSION=v2 {canary}")).await?;
+
+    for is_reboot in [false, true] {
+        // At a reboot, systemd stops the node first, and starts it last.
+        if is_reboot {
+            fleet.node_mut(0).stop().await?;
+        }
+        fleet.bed_mut().engine(0).stop().await?;
+        fleet.bed_mut().engine(0).resume().await?;
+        if is_reboot {
+            fleet.node_mut(0).resume().await?;
+        }
+
+        wait::until("both versions have started again", SOON, async || {
+            let shown = tasks(fleet.node(0), "web").await?;
+            let is_back = |task: &Value| task["ready"] == true && task["restarts"] == 1;
+            ensure!(shown.len() == 2 && shown.iter().all(is_back), "{shown:?}");
+            Ok(())
+        })
+        .await?;
+    }
+
+    run(fleet.node(0), "service update web --advance=finished").await?;
     await_version(fleet, "v2").await
 }

@@ -209,7 +209,7 @@ impl Samples {
         for task in heard {
             let Some(track) = track_of(state, rollout, task.id) else { continue };
             let name = ContainerMetric::Restarts.to_string();
-            let restarts = observed.runs.get(&task.id).map_or(0, |run| run.restarts);
+            let restarts = observed.tasks.get(&task.id).map_or(0, |heard| heard.exits.total());
             let values = vec![(Series { name, ..Series::default() }, restarts.into())];
             let read = TaskMetrics { task: task.id, values, problems: SourceProblems::default() };
             self.restarts.add(track, read, now, longest);

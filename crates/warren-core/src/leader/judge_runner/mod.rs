@@ -7,7 +7,6 @@
 //! watch it afterwards, and `gradual_rollback` on its way out.
 
 mod context;
-mod disturbance;
 mod endpoints;
 mod error_series;
 mod gradual_rollback;

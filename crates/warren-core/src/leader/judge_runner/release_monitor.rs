@@ -1,15 +1,12 @@
 //! Monitors a release after it was accepted. It's too late to roll back automatically, so this raises an alert.
 
-use super::disturbance::Disturbances;
 use crate::analysis::request_counts::{Counts, TaskCounts};
-use crate::id::TaskId;
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
-use crate::objects::task::TaskPhase;
+use crate::outside_faults;
 use crate::rollout::Rollout;
 use crate::time::ClusterTime;
 use crate::units::percent;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time over which the error rate is measured.
@@ -18,14 +15,13 @@ const WINDOW: Duration = Duration::from_secs(60);
 const ERRORS_MIN: u64 = 5;
 const RATE_MARGIN: f64 = 0.02;
 /// One crash can happen to any version.
-const EXITS_MIN: u32 = 2;
+const EXITS_MIN: usize = 2;
 
 /// What this leader has seen of a released revision since a node or a dependency was last down.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReleaseMonitor {
-    disturbances: Disturbances,
-    /// How often each task had exited by the end of the last disturbance.
-    excused_exits: BTreeMap<TaskId, u32>,
+    /// When the app will have recovered from the last disturbance. An ended rollout no longer records that.
+    counts_from: ClusterTime,
     /// When the current window began, and its requests.
     began: Option<ClusterTime>,
     requests: Counts,
@@ -42,10 +38,12 @@ struct Suspicion {
 impl ReleaseMonitor {
     /// Forgets whatever a disturbance explains. Call this in every cell, from the probation on.
     pub(super) fn excuse(&mut self, view: LeaderView<'_>, service: &Service, release: &Rollout) {
-        self.disturbances.observe(view, service, release);
-        if view.now < self.disturbances.over_at(view) {
-            let excused_exits = exits(view, service, release);
-            *self = Self { disturbances: self.disturbances, excused_exits, ..Self::default() };
+        // Treat an election as a disturbance too, because it may follow a reboot.
+        let is_disturbed = outside_faults::find(view, service, release).is_some();
+        let disturbed_at = if is_disturbed { view.now } else { view.observed.since };
+        let counts_from = self.counts_from.max(disturbed_at.after(view.state.timings().recovery()));
+        if view.now < counts_from {
+            *self = Self { counts_from, ..Self::default() };
         }
     }
 
@@ -95,10 +93,11 @@ impl ReleaseMonitor {
             return None;
         }
 
-        let mut total = 0_u32;
-        for (task, count) in exits(view, service, release) {
-            let excused = self.excused_exits.get(&task).copied().unwrap_or_default();
-            total = total.saturating_add(count.saturating_sub(excused));
+        let since = release.accepted?.max(self.counts_from);
+        let mut total = 0;
+        for task in view.state.tasks_of(service.id).filter(|task| task.revision == release.to) {
+            let Some(heard) = view.observed.tasks.get(&task.id) else { continue };
+            total += heard.exits.times().filter(|at| *at > since).count();
         }
         (total >= EXITS_MIN).then(|| format!("its tasks have exited {total} times"))
     }
@@ -120,20 +119,4 @@ impl ReleaseMonitor {
             format!("{errors} of {all} requests failed in a minute, up from {}", percent(before))
         })
     }
-}
-
-/// How often each of the released tasks has exited, if it has since the acceptance.
-fn exits(view: LeaderView<'_>, service: &Service, release: &Rollout) -> BTreeMap<TaskId, u32> {
-    let mut exits = BTreeMap::new();
-    let Some(accepted) = release.accepted else { return exits };
-
-    for task in view.state.tasks_of(service.id).filter(|task| task.revision == release.to) {
-        let run = view.observed.runs.get(&task.id).filter(|run| run.since > accepted);
-        let has_failed = task.phase == TaskPhase::Failed && task.changed > accepted;
-        let count = run.map_or(0, |run| run.restarts).max(has_failed.into());
-        if count > 0 {
-            exits.insert(task.id, count);
-        }
-    }
-    exits
 }

@@ -17,7 +17,7 @@ use crate::objects::baseline::ErrorCount;
 use crate::observed::Judgement;
 use crate::rollout::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN, Trigger};
 use crate::time::{ClusterTime, millis};
-use crate::units::{counted, percent};
+use crate::units::{Weight, counted, percent};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strum::EnumCount as _;
@@ -76,6 +76,8 @@ pub(super) struct RolloutAnalysis {
     /// The reason to roll back, and the endpoint to blame.
     finding: Option<(Trigger, String)>,
     culprit: Option<(String, Comparison)>,
+    /// When there first was such a reason.
+    found_at: Option<ClusterTime>,
     /// The judges while certain users get the new revision. They only warn, and each leader starts them again.
     advisory_judges: BTreeMap<Metric, Judge>,
     /// The advisory judges' first finding.
@@ -131,6 +133,13 @@ impl RolloutAnalysis {
 
     /// Judges the reports of a cell.
     pub(super) fn end_cell(&mut self, context: &Context<'_>, reports: &[Report]) {
+        // Only a fault of the infrastructure stops the analysis. A dependency that's down affects both versions alike,
+        // and if the new one has caused that, it must not escape.
+        let disturbance = context.rollout.infrastructure_disturbance();
+        if disturbance.is_some_and(|disturbance| disturbance.excuses(context.now)) {
+            return self.discard_evidence(context);
+        }
+
         self.track_new_tasks(context);
         let success_gain = self.success_gain();
         self.add_requests(context.tasks, reports);
@@ -158,6 +167,50 @@ impl RolloutAnalysis {
         if self.finding.is_none() {
             self.finding = self.lasting_errors(context).map(|reason| (Trigger::ErrorRate, reason));
         }
+        if self.finding.is_some() {
+            self.found_at.get_or_insert(context.now);
+        }
+    }
+
+    /// Forgets how the new version has done so far, because the requests failed before their cause was reported. What's
+    /// known about the stable one stays, since it may have no task left to compare with.
+    fn discard_evidence(&mut self, context: &Context<'_>) {
+        if self.awaits_explanation(context) {
+            self.finding = None;
+            self.culprit = None;
+            self.found_at = None;
+        }
+
+        for judge in self.judges.values_mut() {
+            judge.restart();
+        }
+        self.advisory_judges.clear();
+        self.outages.clear();
+        self.successes = Successes::default();
+        self.shared_fault = SharedFault::default();
+        self.errors = ErrorSeries::default();
+
+        // The verdict has to wait for new requests. Those to the stable version stay if it gets no more.
+        self.watched = Duration::ZERO;
+        self.requests.new = Requests::default();
+        if context.rollout.is_beside() && context.rollout.weight < Weight::FULL {
+            self.requests.stable = Requests::default();
+        }
+        self.all.new = Counts::default();
+        for compared in &mut self.compared {
+            compared.new = Counts::default();
+        }
+
+        // The tasks may have restarted, and have to warm up again.
+        self.in_traffic_since.clear();
+    }
+
+    /// Whether the finding is too recent to act on. If most errors are failed connections, the runtime may be shutting
+    /// down, which its node only notices afterwards. Proxies retry those requests elsewhere, so waiting costs little.
+    fn awaits_explanation(&self, context: &Context<'_>) -> bool {
+        let is_unreachable = 2 * self.all.new.of(RequestOutcome::Connect) > self.all.new.errors();
+        let is_recent = |at| context.now.since(at) < context.timings.recovery();
+        is_unreachable && self.found_at.is_some_and(is_recent)
     }
 
     /// Records which new tasks get requests, and for how long they've been watched.
@@ -431,7 +484,7 @@ impl RolloutAnalysis {
         let busiest = self.endpoints.busiest();
         Judgement {
             evidence,
-            finding: self.finding.clone(),
+            finding: if self.awaits_explanation(context) { None } else { self.finding.clone() },
             warning: self.warning.clone(),
             is_quiet: self.is_quiet(context),
             endpoints: busiest.map(|(name, pair)| (name.to_string(), comparison(pair))).collect(),
@@ -473,6 +526,9 @@ impl RolloutAnalysis {
             return Some(Pending::Counts { node: node.to_owned() });
         }
 
+        if self.awaits_explanation(context) {
+            return Some(Pending::Outage);
+        }
         if context.has_selection_bias() || self.finding.is_some() {
             return None;
         }

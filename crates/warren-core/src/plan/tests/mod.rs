@@ -663,6 +663,7 @@ fn failures_of_an_unready_task(unseen: bool) -> Vec<Command> {
     let heard = TaskObserved { unready_since, unseen, ..TaskObserved::running(None) };
     world.observed.tasks.insert(id, heard);
     world.now = world.now.after(Duration::from_secs(5 * 60 + 1));
+    world.observed.nodes.entry(node).or_default().heard = world.now;
     let commands = plan(&world.feed.state, &world.observed, world.now).commands;
     let fails = |command: &Command| {
         use crate::rollout::Transition::{Abort, FailSlot};

@@ -3,8 +3,8 @@
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT};
 use crate::runtime::docker::interruptions::EventLog;
 use crate::runtime::{
-    ContainerKey, ExecControl, ExecSession, ExecSpec, OutputChunk, OutputStream, RuntimeError,
-    TtySize, unix_nanos,
+    ContainerKey, ExecControl, ExecSession, ExecSpec, Exit, OutputChunk, OutputStream,
+    RuntimeError, TtySize, unix_nanos,
 };
 use async_trait::async_trait;
 use bollard::container::{AttachContainerResults, LogOutput};
@@ -125,8 +125,9 @@ const TERMINATED: i32 = 143;
 
 impl Attached {
     async fn was_interrupted(&self, state: &ContainerState) -> Result<bool, RuntimeError> {
-        let exited_at = unix_nanos(super::read::time(state.finished_at.as_deref()));
-        Ok(EventLog::read(&self.client).await?.was_interrupted(&self.id, exited_at))
+        let at = unix_nanos(super::read::time(state.finished_at.as_deref()));
+        let exit = Exit { at, code: Some(0), out_of_memory: false, interruption: None };
+        Ok(EventLog::read(&self.client).await?.interruption_of(&self.id, exit).is_some())
     }
 
     async fn state(&self) -> Result<ContainerState, RuntimeError> {

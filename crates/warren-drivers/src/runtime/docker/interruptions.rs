@@ -1,10 +1,10 @@
-//! Tells a container that has finished its work from one that was told to stop and exited with 0.
+//! Tells a container that has exited by itself from one that was told to stop, or went down with the engine.
 //!
 //! `docker inspect` shows no difference, but the engine's event log does. It has a `kill` event for each signal that
-//! the engine has sent. And it only lives in memory, so if it begins after an exit, the engine has restarted since.
+//! the engine has sent. And it only lives in memory, so if it lacks a whole run, the engine has restarted since.
 
 use crate::runtime::docker::client::{Client, READ_TIMEOUT};
-use crate::runtime::{Container, ContainerKey, ContainerState, RuntimeError};
+use crate::runtime::{Container, ContainerKey, ContainerState, Exit, Interruption, RuntimeError};
 use bollard::models::EventMessage;
 use bollard::query_parameters::EventsOptionsBuilder;
 use futures::TryStreamExt as _;
@@ -18,6 +18,8 @@ const EVENTS_KEPT: usize = 256;
 /// SIGHUP, SIGUSR1 and SIGUSR2, as events name them. They usually ask for a reload or a progress report. If one is a
 /// container's stop signal, there's a `stop` event too.
 const HARMLESS_SIGNALS: [&str; 3] = ["1", "10", "12"];
+/// The exit code that a starting engine records for a container that's gone, as after a power loss.
+const UNKNOWN_CODE: i32 = 255;
 
 /// Remembers which exits were interruptions, because the engine soon forgets its events.
 #[derive(Debug, Default)]
@@ -28,11 +30,11 @@ pub(super) struct Interruptions {
 #[derive(Clone, Copy, Debug)]
 struct Verdict {
     exited_at: u64,
-    interrupted: bool,
+    interruption: Option<Interruption>,
 }
 
 impl Interruptions {
-    /// Sets `interrupted` for those of `containers` that have exited with 0.
+    /// Sets `interruption` for those of `containers` that have exited.
     pub(super) async fn mark(
         &self,
         client: &Client,
@@ -43,13 +45,10 @@ impl Interruptions {
 
         for container in containers {
             let ContainerState::Exited(exit) = &mut container.state else { continue };
-            if exit.code != Some(0) {
-                continue;
-            }
             if let Some(verdict) = verdicts.get(&container.id)
                 && verdict.exited_at == exit.at
             {
-                exit.interrupted = verdict.interrupted;
+                exit.interruption = verdict.interruption;
                 continue;
             }
 
@@ -57,8 +56,8 @@ impl Interruptions {
                 Some(log) => log,
                 None => cached_log.insert(EventLog::read(client).await?),
             };
-            exit.interrupted = log.was_interrupted(&container.id, exit.at);
-            let verdict = Verdict { exited_at: exit.at, interrupted: exit.interrupted };
+            exit.interruption = log.interruption_of(&container.id, *exit);
+            let verdict = Verdict { exited_at: exit.at, interruption: exit.interruption };
             verdicts.insert(container.id.clone(), verdict);
         }
         Ok(())
@@ -84,7 +83,6 @@ pub(super) struct EventLog {
 
 #[derive(Clone)]
 struct Event {
-    at: u64,
     /// The ID of the container, or of another kind of object.
     subject: String,
     kind: EventKind,
@@ -94,6 +92,7 @@ struct Event {
 enum EventKind {
     Start,
     StopSignal,
+    Exit,
     Other,
 }
 
@@ -131,21 +130,29 @@ impl EventLog {
         })
     }
 
-    /// Whether the last run of a container, which exited at this time, was told to stop or may have been.
-    pub(super) fn was_interrupted(&self, container: &ContainerKey, exited_at: u64) -> bool {
-        let covers_exit = self.events.first().is_some_and(|oldest| oldest.at <= exited_at);
-        if covers_exit {
+    /// What stopped the last run of a container from outside, if anything did.
+    pub(super) fn interruption_of(
+        &self,
+        container: &ContainerKey,
+        exit: Exit,
+    ) -> Option<Interruption> {
+        let kinds = || {
             let newest_first =
                 self.events.iter().rev().filter(|event| event.subject == container.0);
-            let mut last_run = newest_first.take_while(|event| event.kind != EventKind::Start);
-            return last_run.any(|event| event.kind == EventKind::StopSignal);
+            newest_first.map(|event| event.kind)
+        };
+
+        // A full log may just have dropped the run.
+        let has_seen_run = kinds().any(|kind| matches!(kind, EventKind::Start | EventKind::Exit));
+        let has_restarted = (!has_seen_run && self.events.len() < EVENTS_KEPT)
+            || self.started_at.is_some_and(|at| at > exit.at);
+        let went_down_with_engine = !self.has_live_restore || exit.code == Some(UNKNOWN_CODE);
+        if exit.at < self.booted_at || (has_restarted && went_down_with_engine) {
+            return Some(Interruption::Restart);
         }
 
-        // A full log may just have dropped the exit.
-        let has_restarted =
-            self.events.len() < EVENTS_KEPT || self.started_at.is_some_and(|at| at > exited_at);
-        let has_rebooted = exited_at < self.booted_at;
-        has_rebooted || (has_restarted && !self.has_live_restore)
+        let mut last_run = kinds().take_while(|kind| *kind != EventKind::Start);
+        last_run.any(|kind| kind == EventKind::StopSignal).then_some(Interruption::Signal)
     }
 }
 
@@ -161,63 +168,82 @@ impl From<EventMessage> for Event {
         let signal = actor.attributes.unwrap_or_default().remove("signal").unwrap_or_default();
         let kind = match message.action.as_deref() {
             Some("start") => EventKind::Start,
+            Some("die") => EventKind::Exit,
             Some("stop") => EventKind::StopSignal,
             Some("kill") if !HARMLESS_SIGNALS.contains(&signal.as_str()) => EventKind::StopSignal,
             Some(_) | None => EventKind::Other,
         };
 
-        let at = message.time_nano.and_then(|at| u64::try_from(at).ok()).unwrap_or_default();
-        Self { at, subject: actor.id.unwrap_or_default(), kind }
+        Self { subject: actor.id.unwrap_or_default(), kind }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::EventKind::{Other, Start, StopSignal};
+    use super::Interruption::{Restart, Signal};
     use super::*;
 
     const EXITED_AT: u64 = 100;
 
-    fn event(at: u64, subject: &str, kind: EventKind) -> Event {
-        Event { at, subject: subject.to_owned(), kind }
+    fn event(subject: &str, kind: EventKind) -> Event {
+        Event { subject: subject.to_owned(), kind }
     }
 
     fn log(events: Vec<Event>) -> EventLog {
         EventLog { events, has_live_restore: false, booted_at: 0, started_at: None }
     }
 
-    fn interrupts_db(log: &EventLog) -> bool {
-        log.was_interrupted(&ContainerKey("db".to_owned()), EXITED_AT)
+    fn exit_with(code: i32) -> Exit {
+        Exit { at: EXITED_AT, code: Some(code), out_of_memory: false, interruption: None }
+    }
+
+    fn of_db(log: &EventLog) -> Option<Interruption> {
+        log.interruption_of(&ContainerKey("db".to_owned()), exit_with(143))
     }
 
     #[test]
     fn only_a_signal_to_the_last_run_interrupts_it() {
-        let start = || event(50, "db", Start);
-        assert!(interrupts_db(&log(vec![start(), event(99, "db", StopSignal)])));
-        // The engine logs a signal after sending it, by when a quick process has exited.
-        assert!(interrupts_db(&log(vec![start(), event(101, "db", StopSignal)])));
+        let start = || event("db", Start);
+        assert_eq!(of_db(&log(vec![start(), event("db", StopSignal)])), Some(Signal));
 
-        assert!(!interrupts_db(&log(vec![start(), event(99, "web", StopSignal)])));
-        assert!(!interrupts_db(&log(vec![event(40, "db", StopSignal), start()])));
+        assert_eq!(of_db(&log(vec![start(), event("web", StopSignal)])), None);
+        assert_eq!(of_db(&log(vec![event("db", StopSignal), start()])), None);
     }
 
     #[test]
     fn restart_of_the_engine_interrupts_unless_it_has_live_restore() {
-        let restarted = || log(vec![event(200, "web", Start)]);
-        assert!(interrupts_db(&restarted()));
-        assert!(interrupts_db(&log(Vec::new())));
+        let restarted = || log(vec![event("web", Start)]);
+        assert_eq!(of_db(&restarted()), Some(Restart));
+        assert_eq!(of_db(&log(Vec::new())), Some(Restart));
 
-        assert!(!interrupts_db(&EventLog { has_live_restore: true, ..restarted() }));
-        assert!(interrupts_db(&EventLog { has_live_restore: true, booted_at: 150, ..restarted() }));
+        assert_eq!(of_db(&EventLog { has_live_restore: true, ..restarted() }), None);
+        let rebooted = EventLog { has_live_restore: true, booted_at: 150, ..restarted() };
+        assert_eq!(of_db(&rebooted), Some(Restart));
+    }
+
+    /// The engine dates such an exit at its own start, so it isn't before the boot.
+    #[test]
+    fn power_loss_interrupts_even_with_live_restore() {
+        for has_live_restore in [false, true] {
+            let log = EventLog {
+                has_live_restore,
+                booted_at: 10,
+                ..log(vec![event("a network", Other)])
+            };
+            let found =
+                log.interruption_of(&ContainerKey("db".to_owned()), exit_with(UNKNOWN_CODE));
+            assert_eq!(found, Some(Restart));
+        }
     }
 
     #[test]
     fn full_log_is_no_sign_of_a_restart() {
-        let full = || log(vec![event(200, "web", Other); EVENTS_KEPT]);
-        assert!(!interrupts_db(&full()));
-        assert!(!interrupts_db(&EventLog { started_at: Some(10), ..full() }));
+        let full = || log(vec![event("web", Other); EVENTS_KEPT]);
+        assert_eq!(of_db(&full()), None);
+        assert_eq!(of_db(&EventLog { started_at: Some(10), ..full() }), None);
 
-        assert!(interrupts_db(&EventLog { started_at: Some(150), ..full() }));
-        assert!(interrupts_db(&EventLog { booted_at: 150, ..full() }));
+        assert_eq!(of_db(&EventLog { started_at: Some(150), ..full() }), Some(Restart));
+        assert_eq!(of_db(&EventLog { booted_at: 150, ..full() }), Some(Restart));
     }
 }

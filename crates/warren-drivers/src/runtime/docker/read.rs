@@ -111,7 +111,7 @@ fn state(state: models::ContainerState) -> ContainerState {
             code: state.exit_code.and_then(|code| i32::try_from(code).ok()),
             out_of_memory: state.oom_killed.unwrap_or_default(),
             // Only the event log can tell: see `interruptions.rs`.
-            interrupted: false,
+            interruption: None,
         }),
     }
 }

@@ -17,7 +17,7 @@
 use crate::runtime::process::proc::{self, Process};
 use crate::runtime::process::user::UserIds;
 use crate::runtime::{
-    Container, ContainerKey, ContainerState, Exit, Labels, RuntimeError, unix_nanos,
+    Container, ContainerKey, ContainerState, Exit, Interruption, Labels, RuntimeError, unix_nanos,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -172,19 +172,22 @@ impl TaskDir {
             return Ok(ContainerState::Running(nanos(run.since_ms)));
         }
 
+        let has_rebooted = run.boot != proc::boot()?;
+        let interruption = has_rebooted.then_some(Interruption::Restart);
+
         // Read this after checking the processes, to catch an exit that was recorded in between.
         let exit = match self.exit_of(&run)? {
             Some(exit) => Exit {
                 at: nanos(exit.at_ms),
                 code: Some(exit.code),
                 out_of_memory: exit.oom,
-                interrupted: false,
+                interruption,
             },
             // The supervisor was killed too. The log's mtime is the best estimate of when the task exited.
             None => {
                 let log = std::fs::metadata(self.file("log")).and_then(|log| log.modified());
                 let at = log.map_or_else(|_| nanos(run.since_ms), unix_nanos);
-                Exit { at, code: None, out_of_memory: false, interrupted: false }
+                Exit { at, code: None, out_of_memory: false, interruption }
             }
         };
         Ok(ContainerState::Exited(exit))

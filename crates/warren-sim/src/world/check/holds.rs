@@ -198,6 +198,8 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::Revoke { .. }
         | Transition::FinishInDoubt { .. }
         | Transition::OldTasksCrash
+        | Transition::Disturb(_)
+        | Transition::Recover
         | Transition::Alert { .. }
         | Transition::Suspect { .. }
         | Transition::Learn(_)

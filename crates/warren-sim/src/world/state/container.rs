@@ -2,7 +2,7 @@
 
 use super::volume::Mounted;
 use crate::fault::Behaviour;
-use warren_core::converge::{Container as Listed, ContainerState, Exit};
+use warren_core::converge::{Container as Listed, ContainerState, Exit, Interruption};
 use warren_core::id::NodeId;
 
 /// The exit code after SIGTERM: 128 + 15.
@@ -46,19 +46,19 @@ impl Container {
     }
 
     pub(in crate::world) fn exit(&mut self, code: i32, now: u64) {
-        self.fail(now);
-        self.next = 0;
-        self.listed.state = ContainerState::Exited(Exit {
-            at: now,
-            code: Some(code),
-            out_of_memory: false,
-            interrupted: false,
-        });
+        self.end_run(code, None, now);
     }
 
     /// Ends the run because the runtime or the machine shuts down.
     pub(in crate::world) fn interrupt(&mut self, now: u64) {
-        self.exit(SIGTERM_CODE, now);
+        self.end_run(SIGTERM_CODE, Some(Interruption::Restart), now);
+    }
+
+    fn end_run(&mut self, code: i32, interruption: Option<Interruption>, now: u64) {
+        self.fail(now);
+        self.next = 0;
+        let exit = Exit { at: now, code: Some(code), out_of_memory: false, interruption };
+        self.listed.state = ContainerState::Exited(exit);
     }
 
     pub(in crate::world) fn fail(&mut self, now: u64) {

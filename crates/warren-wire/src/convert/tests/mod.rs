@@ -124,6 +124,7 @@ proptest! {
         let (unseen, is_suspect, oom_kills) = (waiting, !ready, restarts);
         let status = TaskStatus {
             phase, ready, healthy, restarts, waiting, unseen, is_suspect, oom_kills, detail, end,
+            interruptions: restarts / 2,
             ..TaskStatus::default()
         };
         prop_assert_eq!(task::parse(task::render(task, &status)), Ok((task, status)));

@@ -1,13 +1,12 @@
 //! Judges a revision on probation by its crashes and its readiness, and by the pages and requests of its app.
 //!
-//! No old task is left to compare with, so two rules keep other causes from being blamed on it. Nothing counts while a
-//! node or a dependency is down. And since Warren doesn't see every dependency, trouble has to outlast a short outage.
+//! No old task is left to compare with, so two rules keep other causes from being blamed on it. Nothing counts during a
+//! disturbance. And since Warren doesn't see every dependency, trouble has to outlast a short outage.
 
 mod crashes;
 mod front;
 mod readiness;
 
-use super::disturbance::Disturbances;
 use super::endpoints::Report;
 use super::error_series::ErrorSeries;
 use crate::id::ServiceId;
@@ -22,7 +21,6 @@ use std::collections::BTreeMap;
 /// What this leader has seen of one revision on probation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Probation {
-    disturbances: Disturbances,
     crashes: Crashes,
     fronts: BTreeMap<ServiceId, Front>,
     /// The service's own requests before the acceptance, until its front takes them over.
@@ -42,9 +40,13 @@ impl Probation {
         rollout: &Rollout,
         reports: &BTreeMap<ServiceName, Vec<Report>>,
     ) -> Standing {
-        let is_disturbed = self.disturbances.observe(view, service, rollout);
-        let counts_from = self.disturbances.over_at(view);
         let recovery = view.state.timings().recovery();
+        // Treat an election as a disturbance too: the new leader is about to hear of every earlier crash.
+        let mut counts_from = view.observed.since.after(recovery);
+        if let Some(disturbance) = &rollout.disturbance {
+            let until = disturbance.until.unwrap_or_else(|| view.now.after(recovery));
+            counts_from = counts_from.max(until);
+        }
 
         let mut standing = self.crashes.judge(view, service, rollout, counts_from);
         if standing == Standing::Good {
@@ -52,11 +54,8 @@ impl Probation {
         }
         let mut old_fronts = std::mem::take(&mut self.fronts);
 
-        let ends_before_recovery =
-            rollout.probation_until().is_some_and(|until| until <= view.now.after(recovery));
-        if is_disturbed && ends_before_recovery {
-            let why = "a node or a service that it needs is down, cut off or out of disk space";
-            return standing.max(Standing::Doubtful(why.to_owned()));
+        if let Some(why) = doubt_at_end(view, rollout) {
+            standing = standing.max(Standing::Doubtful(why));
         }
         if view.now < counts_from {
             self.earlier = ErrorSeries::default();
@@ -77,4 +76,20 @@ impl Probation {
         }
         standing
     }
+}
+
+/// Why a probation that's about to end can't count as passed, if it was too disturbed.
+fn doubt_at_end(view: LeaderView<'_>, rollout: &Rollout) -> Option<String> {
+    let disturbance = rollout.disturbance.as_ref()?;
+    let is_ending = rollout.probation_until()? <= view.now.after(view.state.timings().recovery());
+    if !is_ending {
+        return None;
+    }
+
+    // The judges need this long to tell a fault of the revision from a short outage.
+    let outage = view.state.timings().outage();
+    if disturbance.until.is_none_or(|until| view.now < until.after(outage)) {
+        return Some(format!("{} has left too little time to judge it", disturbance.cause));
+    }
+    disturbance.excess()
 }
