@@ -8,14 +8,16 @@ use warren_core::spec::FieldError;
 use warren_manifest::ManifestFile;
 #[cfg(node)]
 use warren_node::error::Kind;
+use warren_wire::convert::hazard::acceptances;
 use warren_wire::status::ApiError;
+use warren_wire::v1;
 
 /// The exit codes, as `warren --help` documents them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
     /// The cluster refused, or something broke.
     Failed = 1,
-    /// The command line, the manifest or the configuration is wrong. Nothing was sent.
+    /// The command line, the manifest or the configuration is wrong, or lacks a consent. Nothing was changed.
     Usage = 2,
     /// The service, task, node or version does not exist.
     NotFound = 3,
@@ -36,7 +38,7 @@ pub const EXIT_CODES: &str = "\
 Exit codes:
   0  Success
   1  Failed, or refused by the cluster
-  2  Invalid command, manifest or configuration; nothing was sent
+  2  Invalid command, manifest or configuration, or a missing --yes or --accept; nothing was changed
   3  Service, task, node or version not found
   4  Stopped waiting (--wait-timeout or Ctrl-C); the work continues
   5  Cannot connect to Warren, or no manager has responded for 30 seconds
@@ -55,6 +57,8 @@ pub struct Error {
     pub message: String,
     /// What to do next. Empty if the message says it.
     pub hint: String,
+    /// The hazards for which the cluster has refused the command.
+    pub hazards: Box<[v1::Hazard]>,
 }
 
 /// The result of a command.
@@ -63,7 +67,7 @@ pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 impl Error {
     /// Creates an error with a message.
     pub fn new(exit: Exit, message: impl fmt::Display) -> Self {
-        Self { exit: exit as u8, message: message.to_string(), hint: String::new() }
+        Self { message: message.to_string(), ..Self::code(exit as u8) }
     }
 
     /// A wrong command line, manifest or configuration.
@@ -73,7 +77,18 @@ impl Error {
 
     /// A command that passes on the exit code of another process.
     pub fn code(exit: u8) -> Self {
-        Self { exit, message: String::new(), hint: String::new() }
+        Self { exit, message: String::new(), hint: String::new(), hazards: Box::default() }
+    }
+
+    /// A command that was refused for these hazards.
+    pub fn unaccepted(hazards: &[v1::Hazard]) -> Self {
+        let descriptions: Vec<_> =
+            hazards.iter().map(|hazard| hazard.description.as_str()).collect();
+        let hint = format!(
+            "nothing was changed. To go ahead, repeat the command with --accept {}",
+            acceptances(hazards)
+        );
+        Self { hint, hazards: hazards.into(), ..Self::new(Exit::Usage, descriptions.join("\n")) }
     }
 
     /// Adds what to do next.
@@ -159,6 +174,10 @@ impl Error {
         }
 
         let error = ApiError::from(status);
+        if !error.hazards.is_empty() {
+            return Self::unaccepted(&error.hazards);
+        }
+
         let exit = match error.code {
             Code::NotFound => Exit::NotFound,
             Code::DeadlineExceeded => Exit::Unfinished,

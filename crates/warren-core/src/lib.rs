@@ -80,6 +80,7 @@ pub mod command;
 pub mod converge;
 pub mod deployment_labels;
 pub mod feature_level;
+pub mod hazard;
 pub mod host_access;
 pub mod id;
 mod incidents;

@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use std::error::Error as _;
 use tonic::{Code, Status};
 use warren_wire::status::ApiError;
+use warren_wire::v1;
 
 /// The error shown to a visitor in place of a page.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -14,12 +15,14 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// What to do next. Empty if the message says it.
     pub(crate) hint: String,
+    /// The hazards for which the cluster has refused the action.
+    pub(crate) hazards: Box<[v1::Hazard]>,
 }
 
 impl Failure {
     /// A failure without a hint.
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into(), hint: String::new() }
+        Self { status, message: message.into(), hint: String::new(), hazards: Box::default() }
     }
 
     /// Adds a hint about what to do next.
@@ -61,10 +64,15 @@ impl From<Status> for Failure {
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
 
+        if !error.hazards.is_empty() {
+            let message = "nothing was changed, because this puts data at risk";
+            return Self { hazards: error.hazards, ..Self::new(status, message) };
+        }
+
         let message = error.to_string();
         // Drop hints that refer to CLI flags.
         let hint = error.hint.filter(|hint| !hint.starts_with("--")).unwrap_or_default();
-        Self { status, message, hint }
+        Self::new(status, message).hint(hint)
     }
 }
 

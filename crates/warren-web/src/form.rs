@@ -12,11 +12,14 @@ use axum::response::Response;
 use maud::{Markup, html};
 use warren_wire::pki::TrustError;
 use warren_wire::request::RequestId;
+use warren_wire::v1;
 
 /// The field with the reason.
 pub(crate) const REASON: &str = "reason";
 /// The field with the name that confirms a destructive action.
 const CONFIRMED: &str = "confirmed";
+/// The start of the name of a checkbox that accepts a hazard.
+const ACCEPT: &str = "accept.";
 /// Maximum length of a reason that the cluster stores.
 const REASON_CHARS_MAX: usize = 1_000;
 
@@ -90,6 +93,12 @@ impl Confirmation {
                 input type="hidden" name=(CSRF_FIELD) value=(visit.session.csrf_token);
                 input type="hidden" name=(REQUEST) value=(id);
                 (self.choices)
+                @if let Some(problem) = problem.filter(|problem| !problem.hazards.is_empty()) {
+                    @for name in accepted(visit) {
+                        input type="hidden" name={ (ACCEPT) (name) } value="on";
+                    }
+                    (hazard_checkboxes(&problem.hazards))
+                }
                 @if self.has_reason {
                     label for=(REASON) { "Reason, for the history" }
                     input #(REASON) name=(REASON) maxlength=(REASON_CHARS_MAX)
@@ -109,6 +118,23 @@ impl Confirmation {
             }
         }
     }
+}
+
+/// A checkbox for each hazard. The form can't be sent until all are ticked.
+pub(crate) fn hazard_checkboxes(hazards: &[v1::Hazard]) -> Markup {
+    html! {
+        @for hazard in hazards {
+            label.hazard {
+                input type="checkbox" name={ (ACCEPT) (hazard.acceptance()) } required;
+                " " (hazard.description) ". Go ahead anyway."
+            }
+        }
+    }
+}
+
+/// The hazards that the visitor has ticked, for a request's field `accept`.
+pub(crate) fn accepted(visit: &Visit) -> Vec<String> {
+    visit.fields.with_prefix(ACCEPT).map(str::to_owned).collect()
 }
 
 /// The request ID for the next attempt. If the last attempt's outcome is unknown, its ID is reused so that the cluster

@@ -90,12 +90,12 @@ mod tests {
     #[test]
     fn digest_distinguishes_methods_messages_and_ids() {
         let id = RequestId([1; 16]);
-        let web = RestartServiceRequest { service_id: "web".to_owned() };
+        let web = RestartServiceRequest { service_id: "web".to_owned(), accept: Vec::new() };
         let same = DeleteServiceRequest { service_id: "web".to_owned() };
         let first = id.request("ann", "RestartService", &web);
         assert_eq!(first, id.request("ann", "RestartService", &web));
         assert_ne!(first.digest, id.request("ann", "DeleteService", &same).digest);
-        let other = RestartServiceRequest { service_id: "api".to_owned() };
+        let other = RestartServiceRequest { service_id: "api".to_owned(), accept: Vec::new() };
         assert_ne!(first.digest, id.request("ann", "RestartService", &other).digest);
         let next = RequestId([2; 16]).request("ann", "RestartService", &web);
         assert!(next.key != first.key && next.digest != first.digest);

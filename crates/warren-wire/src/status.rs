@@ -2,12 +2,15 @@
 //!
 //! On the wire, an error carries the standard details of `google.rpc.Status` (Google's AIP-193).
 
+use crate::convert::hazard;
+use crate::v1;
 use std::collections::HashMap;
 use std::fmt::{self, Display};
 use std::time::Duration;
 pub use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use warren_core::command::Rejection;
+use warren_core::hazard::DESCRIBED_MAX;
 use warren_core::id::InvalidId;
 use warren_core::spec::FieldError;
 
@@ -18,8 +21,6 @@ pub const DETAILS_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 const DOMAIN: &str = "warren";
 /// The key in an `ErrorInfo`'s metadata for a hint about what to do next.
 const HINT: &str = "hint";
-/// The [reason](ApiError::reason) for refusing a rollback that would give an older image to a service with data.
-pub const DOWNGRADE: &str = "DOWNGRADE";
 
 /// The metadata key for the leader's address, if another manager is the leader.
 pub const LEADER: &str = "warren-leader";
@@ -39,6 +40,8 @@ pub const AGE: &str = "warren-age-ms";
 const MESSAGE_HEADER_BYTES_MAX: usize = 5000;
 /// Maximum length of a hint, which shares those headers.
 const HINT_BYTES_MAX: usize = 768;
+/// Maximum length of a hazard's description.
+const HAZARD_BYTES_MAX: usize = 400;
 /// Maximum length of the other texts in an error's details.
 const DETAIL_BYTES_MAX: usize = 256;
 
@@ -62,6 +65,8 @@ pub struct ApiError {
     pub field: Option<String>,
     /// What to do next, if the message does not say it.
     pub hint: Option<String>,
+    /// The first hazards that the request hasn't accepted, if that's why it was refused.
+    pub hazards: Box<[v1::Hazard]>,
 }
 
 impl Display for ApiError {
@@ -78,7 +83,14 @@ impl std::error::Error for ApiError {}
 impl ApiError {
     /// Creates an error with a code and a message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, reason: code_name(code), message: message.into(), field: None, hint: None }
+        Self {
+            code,
+            reason: code_name(code),
+            message: message.into(),
+            field: None,
+            hint: None,
+            hazards: Box::default(),
+        }
     }
 
     /// Adds a hint about what to do next.
@@ -124,6 +136,12 @@ impl From<Rejection> for ApiError {
         if error.code != Code::NotFound {
             error.reason = rejection.code().to_uppercase().replace('-', "_");
         }
+
+        if let Rejection::Unaccepted(hazards) = &rejection {
+            error.hazards = hazard::render(&hazards[..hazards.len().min(DESCRIBED_MAX)]).into();
+            let names = hazard::acceptances(&error.hazards);
+            error.hint = Some(format!("nothing was changed; to go ahead, accept {names}"));
+        }
         error
     }
 }
@@ -157,7 +175,7 @@ fn code_of(rejection: &Rejection) -> Code {
         Rejection::Conflict { .. } | Rejection::Deleting(_) | Rejection::Stale(_) => Code::Aborted,
         Rejection::NotScalable(_)
         | Rejection::InMember { .. }
-        | Rejection::Downgrade(_)
+        | Rejection::Unaccepted(_)
         | Rejection::Busy { .. }
         | Rejection::NoRollout { .. }
         | Rejection::NothingBefore(_)
@@ -187,7 +205,13 @@ impl From<ApiError> for Status {
         }
 
         // The message names the field too, for clients that ignore the details.
-        let message = error.to_string();
+        let mut message = error.to_string();
+        for v1::Hazard { kind, subject, description } in &error.hazards {
+            let description = truncate(description, HAZARD_BYTES_MAX);
+            details.add_precondition_failure_violation(kind, subject, description);
+            // The hazards take the room of a long message.
+            message.truncate(message.floor_char_boundary(2 * HAZARD_BYTES_MAX));
+        }
         Self::with_error_details(error.code, fit_into_headers(&message), details)
     }
 }
@@ -221,6 +245,14 @@ impl From<Status> for ApiError {
         if let Some(mut info) = status.get_details_error_info() {
             error.reason = info.reason;
             error.hint = info.metadata.remove(HINT);
+        }
+        if let Some(failure) = status.get_details_precondition_failure() {
+            let hazards = failure.violations.into_iter().map(|violation| v1::Hazard {
+                kind: violation.r#type,
+                subject: violation.subject,
+                description: violation.description,
+            });
+            error.hazards = hazards.collect();
         }
         if error.hint.is_none() {
             error.hint = advice(&status).map(str::to_owned);
@@ -326,12 +358,24 @@ fn advice(status: &Status) -> Option<&'static str> {
 mod tests {
     use super::*;
 
+    fn unaccepted(node: &str, count: usize) -> ApiError {
+        let hazard = warren_core::hazard::Hazard::UncheckedNode { node: node.to_owned() };
+        Rejection::Unaccepted(vec![hazard; count]).into()
+    }
+
+    #[test]
+    fn many_hazards_fit_into_the_headers() {
+        let response = Status::from(unaccepted(&"-".repeat(253), 100)).into_http::<()>();
+        let bytes: usize = response.headers().values().map(|value| value.len()).sum();
+        assert!(bytes < 7_500, "{bytes}");
+    }
+
     #[test]
     fn errors_round_trip_through_status() {
         let plain = ApiError::new(Code::NotFound, "there is no service wbe");
         let field = ApiError::field("spec.image", "is empty: say what to run");
         let hinted = ApiError::new(Code::Aborted, "lagged").hint("watch again");
-        for error in [plain, field, hinted] {
+        for error in [plain, field, hinted, unaccepted("m1", 2)] {
             assert_eq!(ApiError::from(Status::from(error.clone())), error);
         }
     }
@@ -359,7 +403,7 @@ mod tests {
     #[test]
     fn reason_is_that_of_the_rejection_or_else_the_code() {
         let reason = |error: ApiError| Status::from(error).get_details_error_info().unwrap().reason;
-        assert_eq!(reason(Rejection::Downgrade("db".into()).into()), DOWNGRADE);
+        assert_eq!(reason(unaccepted("m1", 1)), "UNACCEPTED_HAZARD");
         assert_eq!(reason(ApiError::new(Code::NotFound, "gone")), "NOT_FOUND");
     }
 

@@ -79,7 +79,11 @@ impl Story {
         let mut services = client(sockets.first().context("a manager")?);
         let mut start = BTreeMap::new();
         for name in REGISTERS {
-            let request = CreateServiceRequest { spec: Some(spec(name, 0)), skip_resolve: true };
+            let request = CreateServiceRequest {
+                spec: Some(spec(name, 0)),
+                skip_resolve: true,
+                accept: Vec::new(),
+            };
             let made = services.create_service(request).await?.into_inner().service;
             start.insert(name.to_owned(), found(&made.context("a service")?)?);
         }
@@ -292,6 +296,7 @@ impl Client {
                     expect_generation,
                     replicas: value,
                     for_ms: 0,
+                    accept: Vec::new(),
                 };
                 services.scale_service(request).await.map(drop)
             }
@@ -342,7 +347,8 @@ impl Client {
         let number = u32::try_from(number).unwrap_or(u32::MAX);
         let spec = spec(&format!("{ELEMENT}{number}"), 0);
         let begun = self.record.tick();
-        let request = CreateServiceRequest { spec: Some(spec), skip_resolve: true };
+        let request =
+            CreateServiceRequest { spec: Some(spec), skip_resolve: true, accept: Vec::new() };
         let answer = match answered(Box::pin(services.create_service(request))).await {
             Some(Ok(_)) => Some(set::Answer::Added),
             Some(Err(status)) if status.code() == Code::AlreadyExists => Some(set::Answer::Refused),

@@ -149,7 +149,8 @@ impl Web {
     }
 
     async fn start(self, spec: ServiceSpec, replicas: u32) -> anyhow::Result<Self> {
-        let request = CreateServiceRequest { spec: Some(spec), skip_resolve: false };
+        let request =
+            CreateServiceRequest { spec: Some(spec), skip_resolve: false, accept: Vec::new() };
         call(async || self.api.services.clone().create_service(request.clone()).await).await?;
         wait::until(&format!("{} runs", self.name), ROLLOUT_TIME_MAX, async || {
             let service = self.service().await?;

@@ -1,9 +1,10 @@
 //! `warren app`
 
 use crate::client::{Client, ClientArgs, change, request};
+use crate::commands::accept::AcceptArgs;
 use crate::commands::app_lifecycle::{Restart, Start, Stop};
 use crate::commands::service::ps;
-use crate::commands::{Run, confirm, confirm_interruption};
+use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use crate::progress::{self, Goal, WaitArgs};
@@ -11,7 +12,6 @@ use crate::short_names::AppArg;
 use crate::{release, task_output};
 use clap::{Args, Subcommand};
 use futures::StreamExt as _;
-use warren_wire::status::{ApiError, DOWNGRADE};
 use warren_wire::v1::{self, StepProgress};
 
 /// List, stop, roll back and delete apps
@@ -217,9 +217,11 @@ pub struct Rollback {
     /// Also restore the snapshots that Warren took before the later releases; the replaced data is kept
     #[arg(long)]
     with_data: bool,
-    /// Don't ask before data is replaced or gets an older image, or a migration is interrupted
+    /// Don't ask before --with-data replaces data; a hazard that --accept doesn't name is then an error
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    accept: AcceptArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -228,31 +230,21 @@ impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
         let name = self.app.name()?;
         let client = client.connect().await?;
-        for service in release::get(&client, &name).await?.services {
-            confirm_interruption(&client, &service, self.yes).await?;
-        }
 
         let mut message = v1::RollbackAppRequest {
             app: name.clone(),
             to: self.to,
-            force: self.yes,
+            accept: self.accept.names(),
             with_data: self.with_data,
         };
         if self.with_data {
             confirm(self.yes, &release::preview_restore(&client, &message).await?)?;
         }
 
-        let response = match client.apps().rollback_app(change(message.clone())?).await {
-            Err(status) if ApiError::from(status.clone()).reason == DOWNGRADE => {
-                output::say(Error::from(status).message);
-                if !self.with_data {
-                    output::say(
-                        "with --with-data, volumes would return to their snapshots from before the release",
-                    );
-                }
-                confirm(false, "Roll back anyway?")?;
-                message.force = true;
-                client.apps().rollback_app(change(message)?).await?
+        let call = async |message| Ok(client.apps().rollback_app(change(message)?).await?);
+        let response = match self.accept.with_yes(self.yes).send(&mut message, call).await {
+            Err(error) if !error.hazards.is_empty() && !self.with_data => {
+                return Err(release::suggest_snapshot(&client, message, error).await);
             }
             response => response?,
         };

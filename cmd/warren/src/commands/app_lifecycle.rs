@@ -1,8 +1,9 @@
 //! `warren app stop`, `start` and `restart`. The cluster knows which services are stopped, and these commands supply
 //! the order. After an interruption, they can simply be repeated.
 
-use crate::client::{Client, ClientArgs, change, service_error};
+use crate::client::{Client, ClientArgs, change};
 use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::error::{Error, Exit, Result};
 use crate::progress::{self, Goal, WaitArgs};
 use crate::short_names::AppArg;
@@ -89,6 +90,8 @@ pub struct Restart {
     #[command(flatten)]
     app: AppArg,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -108,10 +111,7 @@ impl Run for Restart {
                 continue;
             }
 
-            let request = change(v1::RestartServiceRequest { service_id: name.clone() })?;
-            let response =
-                client.services().restart_service(request).await.map_err(service_error)?;
-            let service = response.into_inner().service.unwrap_or_default();
+            let service = super::service::restart(&client, name, &self.accept).await?;
             progress::wait(&client, name, Goal::of(&service), &wait).await?;
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! `warren apply`
 
 use crate::client::{Client, ClientArgs, change, read_spec, read_template, request};
+use crate::commands::accept::{self, AcceptArgs};
 use crate::commands::service::diff::{self, DiffLine};
 use crate::commands::service::shared_volumes;
 use crate::commands::service::update::{self, AcceptedUpdate};
@@ -13,6 +14,7 @@ use clap::Args;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use warren_core::hazard::HazardKind;
 use warren_core::spec::AnalysisTemplate;
 use warren_manifest::{ManifestFile, ManifestKind, export_analysis_template};
 use warren_wire::convert;
@@ -54,6 +56,8 @@ pub struct Apply {
     #[arg(long, short, value_enum, default_value_t, value_name = "FORMAT", requires = "dry_run")]
     output: Format,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -64,6 +68,8 @@ struct Change {
     /// `create`, `update` or `none`.
     action: &'static str,
     lines: Vec<DiffLine>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hazards: Vec<v1::Hazard>,
 }
 
 /// A service that was sent to the cluster.
@@ -119,8 +125,9 @@ impl Apply {
         let specs: Vec<v1::ServiceSpec> =
             file.services.iter().map(|(document, _)| convert::spec::render(document)).collect();
 
+        let mut accepted = self.accept.names();
         if specs.len() > 1 || self.dry_run {
-            self.validate(&client, file, &specs).await?;
+            accepted = self.validate(&client, file, &specs).await?;
         }
         if self.dry_run {
             return Box::pin(self.preview(&client, file, &existing, specs)).await;
@@ -133,8 +140,10 @@ impl Apply {
         for spec in specs {
             let old = existing.get(&spec.name);
             let result = match old {
-                None => self.create(&client, file, spec).await,
-                Some(service) => Box::pin(self.update(&client, file, service, spec)).await,
+                None => self.create(&client, file, spec, &accepted).await,
+                Some(service) => {
+                    Box::pin(self.update(&client, file, service, spec, &accepted)).await
+                }
             };
             let applied = match result {
                 Ok(applied) => applied,
@@ -162,21 +171,33 @@ impl Apply {
         if exit_code == 0 { Ok(()) } else { Err(Error::code(exit_code)) }
     }
 
-    /// Checks that the cluster would accept all services, so that none changes if one is refused.
+    /// Checks that the cluster would accept all services, so that none changes if one is refused. Returns the hazards
+    /// that the user has accepted.
     async fn validate(
         &self,
         client: &Client,
         file: &ManifestFile,
         specs: &[v1::ServiceSpec],
-    ) -> Result {
-        let skip_resolve = self.skip_resolve || self.dry_run;
-        let request = change(v1::ValidateServicesRequest { specs: specs.to_vec(), skip_resolve })?;
-        let Err(status) = client.services().validate_services(request).await else { return Ok(()) };
-
-        Err(match service_of(&status) {
+    ) -> Result<Vec<String>> {
+        let mut message = v1::ValidateServicesRequest {
+            specs: specs.to_vec(),
+            skip_resolve: self.skip_resolve || self.dry_run,
+            accept: self.accept.names(),
+        };
+        let locate = |status: tonic::Status| match service_of(&status) {
             Some(name) => Error::in_manifest(status, file, &name),
             None => status.into(),
-        })
+        };
+        let call = async |message| {
+            client.services().validate_services(change(message)?).await.map_err(locate)
+        };
+
+        // A dry run shows the hazards with the other changes.
+        if self.dry_run {
+            message.accept = HazardKind::names().iter().map(ToString::to_string).collect();
+        }
+        self.accept.send(&mut message, call).await?;
+        Ok(message.accept)
     }
 
     /// Carries out `--dry-run`.
@@ -194,7 +215,7 @@ impl Apply {
                 None => {
                     let redacted = read_spec(Some(convert::spec::redacted(parsed, true)))?;
                     let lines = diff::changes(None, &redacted)?;
-                    Change { name: spec.name, action: "create", lines }
+                    Change { name: spec.name, action: "create", lines, hazards: Vec::new() }
                 }
             };
             changes.push(change);
@@ -233,7 +254,8 @@ impl Apply {
         let old = read_spec(current.spec.clone())?;
         let new = read_spec(plan.spec)?;
         let action = if plan.differs { "update" } else { "none" };
-        Ok(Change { name: service, action, lines: diff::changes(Some(&old), &new)? })
+        let lines = diff::changes(Some(&old), &new)?;
+        Ok(Change { name: service, action, lines, hazards: plan.hazards })
     }
 
     /// Prints the changes, and fails if there are any.
@@ -249,13 +271,19 @@ impl Apply {
         client: &Client,
         file: &ManifestFile,
         spec: v1::ServiceSpec,
+        accepted: &[String],
     ) -> Result<Applied> {
         let name = spec.name.clone();
-        let message =
-            v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
-        let created = client.services().create_service(change(message)?).await;
-        let created =
-            created.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
+        let mut message = v1::CreateServiceRequest {
+            spec: Some(spec),
+            skip_resolve: self.skip_resolve,
+            accept: accepted.to_vec(),
+        };
+        let call = async |message| {
+            let created = client.services().create_service(change(message)?).await;
+            created.map_err(|status| Error::in_manifest(status, file, &name))
+        };
+        let created = self.accept.send(&mut message, call).await?.into_inner();
 
         let service = created.service;
         let response = v1::UpdateServiceResponse { service, changed: true, ..Default::default() };
@@ -268,12 +296,16 @@ impl Apply {
         file: &ManifestFile,
         current: &v1::Service,
         spec: v1::ServiceSpec,
+        accepted: &[String],
     ) -> Result<Applied> {
-        let message = self.update_request(current, spec);
         let name = current.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
-        let response = client.services().update_service(change(message)?).await;
-        let response =
-            response.map_err(|status| Error::in_manifest(status, file, &name))?.into_inner();
+        let mut message = self.update_request(current, spec);
+        message.accept = accepted.to_vec();
+        let call = async |message| {
+            let response = client.services().update_service(change(message)?).await;
+            response.map_err(|status| Error::in_manifest(status, file, &name))
+        };
+        let response = self.accept.send(&mut message, call).await?.into_inner();
 
         if !response.changed && progress::is_unprepared(current) {
             let why =
@@ -317,6 +349,7 @@ impl Apply {
             expect_generation: current.generation,
             reason: self.reason.clone().unwrap_or_default(),
             skip_resolve: self.skip_resolve,
+            accept: self.accept.names(),
             ..Default::default()
         }
     }
@@ -331,13 +364,13 @@ fn report_failure(failure: &Error, exit: &mut u8) {
 }
 
 fn page(change: &Change) -> String {
-    let Change { name, action, lines } = change;
+    let Change { name, action, lines, hazards } = change;
     let lines = match (*action, &lines[..]) {
         ("none", _) => return format!("{name}: no changes\n"),
         (_, []) => "  only hidden values, such as the key of a hook\n".to_owned(),
         (_, lines) => diff::text(lines),
     };
-    format!("{name}: {action}\n{lines}")
+    format!("{name}: {action}\n{lines}{}", accept::describe(hazards))
 }
 
 async fn services_by_name(client: &Client) -> Result<BTreeMap<String, v1::Service>> {
@@ -369,7 +402,8 @@ async fn template_changes(client: &Client, templates: &[AnalysisTemplate]) -> Re
             Some(old) if *old == new => "none",
             Some(_) => "update",
         };
-        changes.push(Change { name, action, lines: diff::document_changes(old.as_ref(), &new)? });
+        let lines = diff::document_changes(old.as_ref(), &new)?;
+        changes.push(Change { name, action, lines, hazards: Vec::new() });
     }
     Ok(changes)
 }

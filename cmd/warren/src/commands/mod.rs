@@ -24,6 +24,7 @@ macro_rules! examples {
     };
 }
 
+pub mod accept;
 pub mod analysis;
 pub mod app;
 pub mod app_lifecycle;
@@ -81,9 +82,8 @@ pub mod version;
 pub mod volume;
 pub mod why;
 
-use crate::client::{Client, ClientArgs};
+use crate::client::ClientArgs;
 use crate::error::{Error, Exit, Result};
-use crate::output;
 use std::io::{BufRead, IsTerminal, Write};
 
 /// A command.
@@ -123,22 +123,4 @@ pub fn confirm(yes: bool, question: &str) -> Result {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Error::new(Exit::Failed, "nothing was done")),
     }
-}
-
-/// Asks for confirmation before replacing the tasks of a service whose new image may be converting data.
-///
-/// # Errors
-/// As for [`confirm`].
-pub async fn confirm_interruption(client: &Client, service: &str, yes: bool) -> Result {
-    // If there's no such service or rollout, there's nothing to interrupt. The command reports other errors itself.
-    let Ok(rollout) = crate::rollout::latest(client, service).await else { return Ok(()) };
-    if yes || !rollout.may_be_migrating {
-        return Ok(());
-    }
-
-    output::say(format_args!(
-        "{service} is still starting, and may be migrating its data: see `warren service logs {service}`. Stopping it \
-         now could leave the data half converted."
-    ));
-    confirm(false, "Interrupt it?")
 }

@@ -1,6 +1,7 @@
 //! `warren source`
 
 use crate::client::{Client, ClientArgs, change, request};
+use crate::commands::accept::{self, AcceptArgs};
 use crate::commands::{Run, deploy};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
@@ -280,7 +281,7 @@ pub struct SyncNow {
     /// Commit that must be the head of the branch
     #[arg(long, value_name = "SHA")]
     commit: Option<String>,
-    /// Let this commit start services without their data, and delete those that it no longer declares; volumes stay
+    /// Let this commit delete the services that it no longer declares; volumes stay
     #[arg(long, value_name = "SHA", conflicts_with = "commit")]
     confirm: Option<String>,
     /// Print what would change, and change nothing. The exit code is 8 if there are changes
@@ -289,6 +290,8 @@ pub struct SyncNow {
     /// Output format of the dry run
     #[arg(long, short, value_enum, default_value_t, value_name = "FORMAT", requires = "dry_run")]
     output: Format,
+    #[command(flatten)]
+    accept: AcceptArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -304,8 +307,10 @@ impl Run for SyncNow {
         let old_source = list(&client).await?.into_iter().find(|source| source.name == *name);
 
         let confirm = self.confirm.clone().unwrap_or_default();
-        let request = poll_request(v1::SyncSourceRequest { name: name.clone(), confirm })?;
-        let source = client.sources().sync_source(request).await?.into_inner();
+        let mut message =
+            v1::SyncSourceRequest { name: name.clone(), confirm, accept: self.accept.names() };
+        let call = async |message| Ok(client.sources().sync_source(poll_request(message)?).await?);
+        let source = self.accept.send(&mut message, call).await?.into_inner();
         check_poll(&source, self.commit.as_deref())?;
         if self.confirm.is_none() && !source.orphaned.is_empty() {
             print_orphans(&source);
@@ -331,7 +336,7 @@ async fn preview(client: &Client, name: &str, format: Format) -> Result {
     let request = poll_request(v1::SourceRequest { name: name.to_owned() })?;
     let plan = client.sources().plan_source(request).await?.into_inner();
 
-    let page = deploy::page(name, &plan)?;
+    let page = deploy::page(name, &plan)? + &accept::describe(&plan.hazards);
     output::ignore_broken_pipe(output::print(format, &plan, |_| page))?;
     if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
 }

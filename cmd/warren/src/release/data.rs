@@ -28,6 +28,21 @@ pub async fn preview_restore(client: &Client, rollback: &v1::RollbackAppRequest)
     Ok(format!("Stop {}, and return to release {} with this data?", rollback.app, plan.restores()))
 }
 
+/// Adds `--with-data` to the refusal of a `rollback`, if that would avoid its hazards.
+pub async fn suggest_snapshot(
+    client: &Client,
+    rollback: v1::RollbackAppRequest,
+    mut error: Error,
+) -> Error {
+    let message = request(v1::RollbackAppRequest { with_data: true, ..rollback });
+    let plan = client.apps().plan_rollback(message).await;
+    if plan.is_ok_and(|plan| plan.get_ref().hazards.is_empty()) {
+        error.hint +=
+            ". With --with-data instead, volumes return to their snapshots from before the release";
+    }
+    error
+}
+
 /// Adds the way back to the error of a release that may have changed data, if there is one.
 pub(super) async fn with_way_back(
     client: &Client,
@@ -67,6 +82,6 @@ pub(super) fn describe(release: &v1::Release, volume: &v1::ReleaseVolume) -> Opt
 }
 
 async fn plan(client: &Client, rollback: v1::RollbackAppRequest) -> Result<v1::Release> {
-    let message = request(v1::RollbackAppRequest { force: true, ..rollback });
+    let message = request(rollback);
     Ok(client.apps().plan_rollback(message).await?.into_inner().release.unwrap_or_default())
 }

@@ -4,7 +4,7 @@
 mod data;
 mod outcome;
 
-pub use data::preview_restore;
+pub use data::{preview_restore, suggest_snapshot};
 pub use outcome::warn_of_nodes;
 
 use crate::client::{Client, Update, failover_request, request};

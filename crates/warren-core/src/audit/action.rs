@@ -1,5 +1,6 @@
 //! What the audit log records about a command.
 
+use crate::hazard::Consent;
 use crate::objects::service::Actor;
 
 /// An action, as the audit log shows it.
@@ -27,6 +28,12 @@ impl AuditAction {
 
     pub(super) fn with(self, detail: impl ToString) -> Self {
         Self { detail: detail.to_string().trim_start().to_owned(), ..self }
+    }
+
+    /// Adds the hazards that the author has accepted to the details.
+    pub(crate) fn accepting(self, consent: &Consent) -> Self {
+        let detail = format!("{}{}", self.detail, quoted("accept", &consent.to_string()));
+        self.with(detail)
     }
 }
 

@@ -219,6 +219,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         // Reports, plans and bookkeeping are not actions. For a request, the command inside it is recorded.
         Command::Checkpoint
         | Command::Once { .. }
+        | Command::Accepting { .. }
         | Command::AcceptRevision { .. }
         | Command::ChangeBaseline { .. }
         | Command::Autoscale { .. }

@@ -2,6 +2,7 @@
 //! on. [`crate::State::apply`] checks this again, and refuses the command if it no longer holds.
 
 mod applied;
+mod consent;
 mod feature_level;
 mod guard;
 mod rejection;
@@ -18,6 +19,7 @@ pub use tasks::{Placing, TaskEdge};
 pub use witnessed::Witnessed;
 
 use crate::feature_level::FeatureLevel;
+use crate::hazard::Consent;
 use crate::id::{
     CopyId, Generation, HookCallId, LogIndex, NodeId, RevisionNumber, RolloutId, ServiceId, TaskId,
 };
@@ -86,6 +88,13 @@ pub enum Command {
     Once {
         /// The idempotency key.
         request: request::Request,
+        /// The command to apply.
+        command: Box<Command>,
+    },
+    /// Applies a command although it has hazards.
+    Accepting {
+        /// The hazards that its author accepts.
+        consent: Consent,
         /// The command to apply.
         command: Box<Command>,
     },

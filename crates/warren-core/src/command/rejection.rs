@@ -1,5 +1,6 @@
 //! The reasons why a command changed nothing.
 
+use crate::hazard::Hazard;
 use crate::id::{Generation, NodeId, RevisionNumber, RolloutId, ServiceId};
 use crate::objects::registry::RegistryPrefix;
 use crate::objects::service::Actor;
@@ -261,11 +262,9 @@ pub enum Rejection {
         /// What is wrong with it.
         why: Box<Self>,
     },
-    /// A rollback would give these services, which have data, an older image.
-    #[error(
-        "{0} would get an older image, which may not be able to read the data that the newer one wrote"
-    )]
-    Downgrade(String),
+    /// The command has these hazards, which its author hasn't accepted. There is at least one.
+    #[error("{}", crate::hazard::describe(.0))]
+    Unaccepted(Vec<Hazard>),
     /// The source does not exist.
     #[error("there is no source {0}: see `warren source ls`")]
     NoSource(AppName),
@@ -340,7 +339,7 @@ impl Rejection {
             Self::NoApp(_) => "no-app",
             Self::NoImage(_) => "no-image",
             Self::InMember { why, .. } => why.code(),
-            Self::Downgrade(_) => "downgrade",
+            Self::Unaccepted(_) => "unaccepted-hazard",
             Self::NoLogin(_) => "no-login",
             Self::NoChannel(_) => "no-channel",
             Self::ChannelTaken(_) => "channel-taken",

@@ -1,8 +1,10 @@
 //! Apps: services that are released and rolled back together (ADR-034).
 
 use crate::command::Guard;
+use crate::hazard::Consent;
 use crate::id::{CopyId, NodeId, RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
+use crate::objects::service::Service;
 use crate::spec::{
     AppName, HostName, IngressRoute, Mode, Mount, MountKind, PublishedPort, SafetyChecks,
     ServiceName, ServiceSpec, VolumeName,
@@ -101,6 +103,9 @@ pub struct Release {
     /// The volumes that it saves before any step or, if it's a rollback, restores.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<VolumeName, DataStep>,
+    /// The hazards that its author has accepted. Each step checks them again when it's due.
+    #[serde(default, skip_serializing_if = "Consent::is_empty")]
+    pub consent: Consent,
     /// The member that failed, and why.
     pub failure: Option<(ServiceName, String)>,
     /// Changes with each transition, so that a stale one is refused. See [`Guard`].
@@ -160,8 +165,6 @@ pub struct Step {
     pub before: Option<ServiceSpec>,
     /// Whether this release, or one that it replaced, has changed the service.
     pub is_applied: bool,
-    /// Whether a job has changed the service's mounts while it was stopped for a new image.
-    pub is_converted: bool,
     /// Whether the service gets new tasks although its template stays.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restart: bool,
@@ -240,8 +243,6 @@ pub enum AppChange {
     Rollback {
         /// That release. By default, the one that succeeded before the current one.
         to: Option<u32>,
-        /// Whether services with data may get an older image.
-        force: bool,
         /// Whether volumes return to the snapshots that later releases have taken.
         with_data: bool,
     },
@@ -335,15 +336,6 @@ impl Release {
     #[must_use]
     pub fn restores_data(&self) -> bool {
         self.restores.is_some() && !self.data.is_empty()
-    }
-
-    /// Whether it's such a rollback, and some of the data isn't back.
-    pub(crate) fn lacks_restored_data(&self) -> bool {
-        self.restores.is_some()
-            && self
-                .data
-                .values()
-                .any(|step| step.is_required && step.progress != DataProgress::Done)
     }
 
     /// Whether it has failed, and wasn't completely rolled back.
@@ -480,9 +472,9 @@ impl Step {
             .is_none_or(|old| old.publish != new.publish || old.routes != new.routes)
     }
 
-    /// Whether the service still has its old image, which must not start again after what a job has done to its data.
-    pub(crate) fn is_stranded(&self) -> bool {
-        self.is_converted && matches!(self.progress, Progress::Pending | Progress::Stopped)
+    /// Whether it stops the tasks that `service` has now, which may be those of an unfinished release.
+    pub(crate) fn replaces_tasks_of(&self, service: &Service) -> bool {
+        self.is_restart || service.spec.loses_tasks_to(&self.member.spec)
     }
 
     /// Whether the service gets other tasks.

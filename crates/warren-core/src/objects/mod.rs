@@ -6,6 +6,7 @@ pub mod backup;
 pub mod baseline;
 pub mod certificate;
 pub mod credentials;
+pub mod data_history;
 pub mod event;
 pub mod hook_call;
 pub mod image;

@@ -3,6 +3,7 @@
 pub use crate::objects::actor::Actor;
 
 use crate::analysis::checks::TaskQuery;
+use crate::hazard::Consent;
 use crate::id::{Generation, NodeId, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::baseline::Baseline;
 use crate::objects::policy::Verified;
@@ -109,6 +110,9 @@ pub struct QueuedUpdate {
     pub cause: String,
     /// The reason to ignore a freeze. Absent if a freeze applies.
     pub freeze_override: Option<String>,
+    /// The hazards that its author has accepted. They're checked again when it starts.
+    #[serde(default, skip_serializing_if = "Consent::is_empty")]
+    pub consent: Consent,
     /// Since when it has been queued.
     pub since: ClusterTime,
 }
@@ -304,8 +308,7 @@ impl Service {
 
     /// What the tasks of `revision` run. Absent if the revision is no longer kept.
     pub(crate) fn image_of(&self, revision: RevisionNumber) -> Option<ResolvedImage> {
-        let template = &self.revisions.get(&revision)?.template;
-        Some(ResolvedImage { image: template.image.clone(), pinned: template.pinned.clone() })
+        Some(ResolvedImage::of(&self.revisions.get(&revision)?.template))
     }
 
     /// The current rollout, while the requests to its new revision are analysed.

@@ -1,6 +1,7 @@
 //! Volumes: data that outlives tasks. A volume exists on one node only, so every task that mounts it runs there.
 
 use crate::id::NodeId;
+use crate::objects::data_history::DataHistory;
 use crate::objects::volume_copy::{EngineVolume, Storage};
 use crate::spec::{AppName, ServiceName, VolumeName};
 use crate::time::WallTime;
@@ -34,6 +35,9 @@ pub struct Volume {
     pub used: Option<WallTime>,
     /// How much data it has, as its node last reported. Absent if the node never did.
     pub size: Option<RecordedSize>,
+    /// The images that have written to its current copy.
+    #[serde(default, skip_serializing_if = "DataHistory::is_empty")]
+    pub history: DataHistory,
 }
 
 impl Volume {

@@ -1,6 +1,7 @@
 //! Copies of volumes (ADR-048). Tasks mount a volume's current copy, and the others never change.
 
 use crate::id::{CopyId, NodeId};
+use crate::objects::data_history::DataHistory;
 use crate::spec::{AppName, VolumeName};
 use crate::time::WallTime;
 use crate::units::Bytes;
@@ -87,6 +88,9 @@ pub struct VolumeCopy {
     pub pause: Option<Duration>,
     /// Whose data it is.
     pub owner: DataOwner,
+    /// The images that had written to it when it was taken.
+    #[serde(default, skip_serializing_if = "DataHistory::is_empty")]
+    pub history: DataHistory,
     /// How long it stays.
     pub retention: Retention,
 }
@@ -96,6 +100,11 @@ impl VolumeCopy {
     #[must_use]
     pub fn is_kept(&self) -> bool {
         self.retention != Retention::Deleting
+    }
+
+    /// Whether it stays until somebody deletes it. What a move leaves behind expires, because its data lives on.
+    pub(crate) fn is_irreplaceable(&self) -> bool {
+        self.retention == Retention::Indefinite
     }
 }
 

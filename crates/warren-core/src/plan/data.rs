@@ -25,19 +25,7 @@ pub(super) fn sees_change(
     }
 
     // A sibling with the same new image may have converted a shared volume before this service's task first saw it.
-    let Some(new_template) = service.revisions.get(&rollout.to).map(|revision| &revision.template)
-    else {
-        return false;
-    };
-    let Some(app) = &service.app else { return false };
-    state.services_of(app).any(|sibling| {
-        let template = &sibling.spec.template;
-        let has_changed =
-            sibling.latest_rollout().is_some_and(|latest| latest.data.mounts == Mounts::Changed);
-        has_changed
-            && template.has_image_of(new_template)
-            && template.shares_data_with(new_template)
-    })
+    service.revisions.get(&rollout.to).is_some_and(|new| state.has_written(&new.template))
 }
 
 /// The next step of a rollout's [`Undo`], if one is due.

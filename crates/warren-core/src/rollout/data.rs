@@ -80,6 +80,11 @@ impl DataRisk {
 }
 
 impl ServiceSpec {
+    /// Whether tasks that run with this spec are replaced or removed once the service has the `new` one.
+    pub(crate) fn loses_tasks_to(&self, new: &Self) -> bool {
+        self.template != new.template || new.mode.replicas() == Some(0)
+    }
+
     /// Whether an older image only gets this service's mounts back if they're unchanged, or on a user's request.
     #[must_use]
     pub fn guards_mounts(&self) -> bool {

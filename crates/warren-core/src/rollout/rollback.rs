@@ -134,7 +134,7 @@ fn stall_for_data(rollout: &Rollout) -> Next {
 
     let why = format!(
         "{} may have changed its data as it stopped, so Warren didn't start the old image on it. Deploy a fix or, if \
-         the old image can use the data, run `warren service rollback`",
+         the old image can use the data, run `warren service rollback --accept older-image`",
         rollout.to
     );
     Next::default().wait(RolloutWait::Stalled { why })

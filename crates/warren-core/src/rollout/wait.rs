@@ -385,7 +385,8 @@ const fn remedy(pause: Pause) -> &'static str {
         }
         Pause::ChangedData => {
             "the new image may have converted the data, so Warren didn't start the old one on it. Deploy a fix, or keep \
-             this version with `warren rollout resume`. If the old image can use the data, run `warren service rollback`"
+             this version with `warren rollout resume`. If the old image can use the data, run `warren service \
+             rollback --accept older-image`"
         }
         Pause::Migration => {
             "the task keeps running, and the rollout continues once it's ready. If its log shows no migration, deploy a \

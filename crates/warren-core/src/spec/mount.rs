@@ -10,6 +10,7 @@ use crate::variants::unknown_variant;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::fmt;
 use strum::{Display, EnumString, VariantNames};
 
 /// Paths that belong to the operating system, as opposed to an app.
@@ -64,6 +65,17 @@ impl MountKind {
             Self::Volume(name) => Some(name.clone()),
             Self::VolumePerTask(name) => Some(name.of_slot(slot)),
             Self::Bind(_) | Self::Tmpfs { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for MountKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(name) => write!(f, "the volume {name}"),
+            Self::VolumePerTask(name) => write!(f, "the per-task volume {name}"),
+            Self::Bind(path) => write!(f, "the host's {path}"),
+            Self::Tmpfs { .. } => f.write_str("a tmpfs"),
         }
     }
 }

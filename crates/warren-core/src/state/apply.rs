@@ -4,6 +4,7 @@ use super::{Cluster, Now, State};
 use crate::audit::AuditAction;
 use crate::command::{Applied, Command, Entry, Rejection};
 use crate::feature_level::FeatureLevel;
+use crate::hazard::Consent;
 use crate::objects::event::EventKind;
 use crate::time::{ClusterTime, WallTime};
 use Command::*;
@@ -29,10 +30,23 @@ impl State {
             return self.apply_once(now, request, *command);
         }
 
+        if let Accepting { consent, command } = command {
+            return self.apply_with_consent(now, *command, &consent);
+        }
+        self.apply_with_consent(now, command, &Consent::default())
+    }
+
+    fn apply_with_consent(
+        &mut self,
+        now: Now,
+        command: Command,
+        consent: &Consent,
+    ) -> Result<Applied, Rejection> {
         // Describe the action first, because the command may delete what it names.
-        let action = AuditAction::of(&command, self);
-        let applied =
-            self.check_drift(now, &command).and_then(|()| self.apply_command(now, command));
+        let action = AuditAction::of(&command, self).map(|action| action.accepting(consent));
+        let applied = self
+            .check_drift(now, &command)
+            .and_then(|()| self.apply_unless_hazardous(now, command, consent));
 
         // Warren retries its own refused actions, and clients retry outdated ones, so neither is recorded.
         let refused = applied.as_ref().err();
@@ -64,7 +78,11 @@ impl State {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the next function names every command")]
-    fn apply_command(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
+    pub(super) fn apply_command(
+        &mut self,
+        now: Now,
+        command: Command,
+    ) -> Result<Applied, Rejection> {
         match command {
             MoveRollout { service, rollout, guard, to } => {
                 self.move_rollout(now, service, rollout, guard, to)
@@ -120,7 +138,7 @@ impl State {
     /// Witnessed actions change nothing here. They are only in the audit log. `apply_and_audit` unpacks requests.
     fn apply_the_rest(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {
-            Checkpoint | Witness { .. } | Once { .. }
+            Checkpoint | Witness { .. } | Once { .. } | Accepting { .. }
             // The function above handles these.
             | InitCluster { .. } | JoinNode { .. } | UpdateCluster { .. } | SetFreeze { .. }
             | MoveRollout { .. } | SteerRollout { .. } | RollbackService { .. } | StartQueued { .. }

@@ -1,13 +1,14 @@
-//! Keeps an older image away from data that a newer one has changed, and migrations from being interrupted (ADR-042).
+//! Follows what the new image of a rollout does to its data, so that Warren's own rollbacks don't harm that (ADR-042).
 
 use super::{Now, State};
-use crate::command::Rejection;
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::app::{Progress, Release, Step};
-use crate::objects::service::{Actor, Service};
+use crate::objects::service::Service;
 use crate::objects::task::Task;
-use crate::rollout::{DataRisk, Kind, Mounts, Phase, Undo};
-use crate::spec::{AppName, Mode, OnChangedData, ServiceSpec, Template};
+use crate::rollout::{DataRisk, Kind, Mounts, Phase, Rollout, Undo};
+use crate::spec::{Mode, OnChangedData, ServiceSpec, Template};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Words in the names of environment variables that suggest a database, which may be outside the cluster.
 const DATABASE_WORDS: [&str; 9] =
@@ -31,6 +32,23 @@ impl State {
         rollout.data.exists() && is_starting && is_running()
     }
 
+    /// The service whose migration would be interrupted if the tasks of `service` stopped: itself, or a sibling that
+    /// may use it as its database.
+    pub(crate) fn migration_using<'s>(&'s self, service: &'s Service) -> Option<&'s Service> {
+        if self.may_be_migrating(service) {
+            return Some(service);
+        }
+
+        let step = self.last_release_of(service).and_then(|last| last.step(&service.spec.name));
+        self.app_services(service).into_iter().find(|sibling| {
+            let is_client =
+                step.is_some_and(|(_, step)| step.member.depends_on(&sibling.spec.name));
+            !is_client
+                && service.may_be_store_of(&sibling.spec.template)
+                && self.may_be_migrating(sibling)
+        })
+    }
+
     /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it replaces has ended.
     pub(super) fn data_risk(
         &self,
@@ -41,28 +59,31 @@ impl State {
         let service = self.service(id)?;
         let new = &service.revisions.get(&revision)?.template;
         let old = service.stable_template()?;
-        if old.has_image_of(new) {
-            return None;
-        }
+
+        // The rollout that this one replaces may leave the stable data changed, and a rollback would return to that.
+        let is_converted =
+            service.has_changed_mounts() || self.newer_writer(&service.spec.name, old).is_some();
+        let shares_data = old.shares_data_with(new);
+        let inherits_risk =
+            !shares_data && (is_converted || !self.watched_revisions(id).is_empty());
 
         // Exempt only rollbacks to an older revision. One can also lead forward, to a version that has failed before.
-        if kind == Kind::Rollback && Some(revision) < service.stable {
+        let is_back = kind == Kind::Rollback && Some(revision) < service.stable;
+        if (old.has_image_of(new) || is_back) && !inherits_risk {
             return None;
         }
 
         let spec = ServiceSpec { template: new.clone(), ..service.spec.clone() };
-        let mounts = if (service.has_changed_mounts() || self.is_converted_by_job(service))
-            && spec.update.on_changed_data != OnChangedData::Rollback
-        {
+        let mounts = if is_converted && spec.update.on_changed_data != OnChangedData::Rollback {
             Mounts::Changed
-        } else if spec.guards_mounts() && old.shares_data_with(new) {
+        } else if spec.guards_mounts() && (shares_data || inherits_risk) {
             Mounts::Watched
         } else {
             Mounts::Unguarded
         };
 
-        let has_unwatched_mounts = mounts == Mounts::Unguarded && old.shares_data_with(new);
-        let is_restorable = mounts == Mounts::Watched && spec.restores_mounts();
+        let has_unwatched_mounts = mounts == Mounts::Unguarded && shares_data;
+        let is_restorable = mounts == Mounts::Watched && shares_data && spec.restores_mounts();
         Some(DataRisk {
             mounts,
             restore_failures: 0,
@@ -74,15 +95,33 @@ impl State {
     /// Many compose files have no `depends_on`, so any other image of the app that stores data counts.
     fn may_use_database(&self, service: &Service, template: &Template) -> bool {
         let mut siblings = service.app.iter().flat_map(|app| self.services_of(app));
-        let has_store = siblings.any(|sibling| {
-            let other = &sibling.spec.template;
-            sibling.id != service.id && other.writes_data() && !other.has_image_of(template)
-        });
+        let has_store =
+            siblings.any(|sibling| sibling.id != service.id && sibling.may_be_store_of(template));
 
         has_store || names_database(template)
     }
 
-    pub(super) fn note_changed_mounts(&mut self, id: ServiceId) {
+    /// Handles a node's report that the watched mounts have changed. It doesn't say which task has done that.
+    pub(super) fn note_changed_mounts(&mut self, id: ServiceId, rollout: &Rollout) {
+        let mut revisions = self.watched_revisions(id);
+        if revisions.is_empty() {
+            revisions.insert(rollout.to);
+        }
+
+        for revision in revisions {
+            self.note_write(id, revision);
+        }
+    }
+
+    /// The revisions with live tasks whose mounts are being watched.
+    pub(super) fn watched_revisions(&self, id: ServiceId) -> BTreeSet<RevisionNumber> {
+        let Some(service) = self.service(id) else { return BTreeSet::new() };
+        let live = self.tasks_of(id).filter(|task| task.is_live());
+        live.map(|task| task.revision).filter(|number| service.watches_mounts(*number)).collect()
+    }
+
+    fn note_write(&mut self, id: ServiceId, revision: RevisionNumber) {
+        self.record_revision(id, revision);
         self.edit_rollout(id, |rollout| {
             if rollout.data.mounts == Mounts::Watched {
                 rollout.data.mounts = Mounts::Changed;
@@ -98,58 +137,69 @@ impl State {
         let is_unchanged = task.end.as_ref().is_some_and(|end| end.mounts_unchanged);
 
         if is_watched && !task.slot.is_run() && !is_unchanged {
-            self.note_changed_mounts(task.service);
+            self.note_write(task.service, task.revision);
             // A rollback that was planned without knowing this is stale.
             self.edit_rollout(task.service, |rollout| rollout.seq += 1);
         }
         if task.slot.is_run() && !is_unchanged {
-            self.note_conversion_by_job(task.service);
+            self.note_conversion_by_job(task);
         }
     }
 
-    /// Marks the services that were stopped for a release's job, and share the mounts that it has changed.
-    fn note_conversion_by_job(&mut self, id: ServiceId) {
-        let Some(job) = self.service(id).cloned() else { return };
-        let Some(release) = job.app.as_ref().and_then(|app| self.last_release_mut(app)) else {
-            return;
-        };
-        let is_running = release
-            .step(&job.spec.name)
-            .is_some_and(|(_, step)| step.progress == Progress::Running);
-        if release.end.is_some() || !is_running {
-            return;
-        }
+    /// Records the new images of the services that were stopped for a release's job, and share the mounts that it has
+    /// changed. The job has converted the data for them.
+    fn note_conversion_by_job(&mut self, task: &Task) {
+        let Some(job) = self.service(task.service).cloned() else { return };
+        let Some(template) = job.template_of(task) else { return };
+        let Some(app) = job.app.as_ref().and_then(|name| self.app(name).ok()) else { return };
 
-        for step in &mut release.steps {
+        // A later release may have superseded the one that started the job.
+        let has_started_it = |release: &&Arc<Release>| {
+            release.step(&job.spec.name).is_some_and(|(_, step)| {
+                step.progress == Progress::Running
+                    && step.member.spec.template.has_image_of(&template)
+            })
+        };
+        let Some(release) = app.releases.iter().rfind(has_started_it).cloned() else { return };
+
+        for step in release.steps.iter().filter(|step| step.progress == Progress::Stopped) {
             let spec = &step.member.spec;
-            step.is_converted |= step.progress == Progress::Stopped
-                && step.changes_image_of_data()
-                && spec.guards_mounts()
-                && spec.template.shares_data_with(&job.spec.template);
+            if spec.guards_mounts() && spec.template.shares_data_with(&template) {
+                self.record_writer(&spec.name, &spec.template);
+            }
         }
     }
 
-    /// Whether a job has converted the mounts for an image that the service hasn't accepted yet.
-    pub(super) fn is_converted_by_job(&self, service: &Service) -> bool {
-        let release = self
-            .last_release_of(service)
-            .filter(|release| release.restores.is_none() || release.lacks_restored_data());
-        let step = release.and_then(|release| release.step(&service.spec.name));
-        step.is_some_and(|(_, step)| step.is_stranded())
+    /// Whether the service of a step still has its old image, which must not start again after what a job has done to
+    /// its data.
+    pub(crate) fn is_stranded(&self, step: &Step) -> bool {
+        let Some(service) = self.service_named(&step.member.spec.name) else { return false };
+        matches!(step.progress, Progress::Pending | Progress::Stopped)
+            && !service.has_changed_mounts()
+            && self.newer_writer(&service.spec.name, &service.spec.template).is_some()
     }
 
-    /// Lets a rollback start the old image on whatever the mounts contain, if a person has asked for it.
-    pub(super) fn release_mounts(&mut self, now: Now, id: ServiceId, by: &Actor) {
+    /// Whether Warren must not undo a step of a release, because that could give changed data to an older image.
+    pub(crate) fn forbids_undoing(&self, service: &Service, step: &Step) -> bool {
+        let Some(before) = &step.before else { return false };
+        let is_older = service.spec.guards_mounts()
+            && !service.may_revoke_to(&before.template)
+            && self.older_image(Some(service), before).is_some();
+        service.spec.mode != Mode::Job && (is_older || service.has_changed_mounts())
+    }
+
+    /// Lets a rollback start the old image on whatever the mounts contain. Returns whether they were guarded.
+    pub(super) fn release_mounts(&mut self, now: Now, id: ServiceId) -> bool {
         let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
-            return;
+            return false;
         };
-        if !by.is_person() || !rollout.phase.is_back() || rollout.data.mounts == Mounts::Unguarded {
-            return;
+        if !rollout.phase.is_back() || rollout.data.mounts == Mounts::Unguarded {
+            return false;
         }
 
         // The old image is about to get its own data back.
         if rollout.data.can_undo() {
-            return;
+            return false;
         }
 
         self.edit_rollout(id, |rollout| {
@@ -158,47 +208,7 @@ impl State {
             rollout.seq += 1;
         });
         self.enter_phase(now, id, Phase::RollingBack);
-    }
-
-    /// Refuses a release that would put an old image back on changed data. Only a rollback may, which asks first.
-    pub(super) fn check_downgrades(
-        &self,
-        app: &AppName,
-        release: &Release,
-    ) -> Result<(), Rejection> {
-        for Step { member, is_converted, .. } in &release.steps {
-            if let Some(service) = self.service_named(&member.spec.name) {
-                if *is_converted {
-                    service.check_not_stable_image(&member.spec, Some(app))?;
-                }
-
-                service.check_downgrade(&member.spec, Some(app))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses a commit that would interrupt a migration or a restore. Its source tries again at the next poll.
-    pub(super) fn check_interruptions(&self, release: &Release) -> Result<(), Rejection> {
-        let services =
-            release.steps.iter().filter_map(|step| self.service_named(&step.member.spec.name));
-        let mut current = services.filter_map(|service| self.last_release_of(service));
-        if current.any(|last| last.end.is_none() && last.restores_data()) {
-            return Err(Rejection::NotNow(
-                "the app's data is being rolled back, so this commit waits".to_owned(),
-            ));
-        }
-
-        for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
-            let ServiceSpec { name, template, .. } = &step.member.spec;
-            let Some(service) = self.service_named(name) else { continue };
-            if service.spec.template != *template && self.may_be_migrating(service) {
-                return Err(Rejection::NotNow(format!(
-                    "{name} may be migrating its data, so this commit waits: see `warren rollout status {name}`"
-                )));
-            }
-        }
-        Ok(())
+        true
     }
 }
 
@@ -220,20 +230,6 @@ impl Service {
         })
     }
 
-    /// Whether undoing a step of a release could give changed data to an older image. Mounts aren't watched after a
-    /// probation, so from then on they count as changed.
-    pub(crate) fn forbids_undoing(&self, step: &Step) -> bool {
-        let Some(before) = step.before.as_ref().map(|before| &before.template) else {
-            return false;
-        };
-        let is_newer =
-            |stable: &Template| !stable.has_image_of(before) && stable.shares_data_with(before);
-        let has_accepted = self.spec.guards_mounts()
-            && self.stable_template().is_some_and(is_newer)
-            && !self.may_revoke_to(before);
-        self.spec.mode != Mode::Job && (has_accepted || self.has_changed_mounts())
-    }
-
     /// Whether the service is on probation after an update from `old`, and hasn't changed any guarded mounts.
     pub(super) fn may_revoke_to(&self, old: &Template) -> bool {
         let Some(rollout) = self.on_probation() else { return false };
@@ -241,37 +237,12 @@ impl Service {
         rollout.data.mounts != Mounts::Changed && from.is_some_and(|from| from.template == *old)
     }
 
-    /// Refuses an update back to the stable image while the mounts are changed. `app` is set in a release.
-    pub(super) fn check_downgrade(
-        &self,
-        new: &ServiceSpec,
-        app: Option<&AppName>,
-    ) -> Result<(), Rejection> {
-        if self.has_changed_mounts() { self.check_not_stable_image(new, app) } else { Ok(()) }
+    /// Whether it stores data, and runs another image than `client`.
+    fn may_be_store_of(&self, client: &Template) -> bool {
+        self.spec.template.writes_data() && !self.spec.template.has_image_of(client)
     }
 
-    fn check_not_stable_image(
-        &self,
-        new: &ServiceSpec,
-        app: Option<&AppName>,
-    ) -> Result<(), Rejection> {
-        let is_old =
-            self.stable_template().is_some_and(|stable| stable.has_image_of(&new.template));
-        if !is_old {
-            return Ok(());
-        }
-
-        let rollback = match app {
-            Some(app) => format!("warren app rollback {app}"),
-            None => format!("warren service rollback {}", self.spec.name),
-        };
-        Err(Rejection::NotNow(format!(
-            "a newer image may have converted the data of {}. If {} can use that data, run `{rollback}`",
-            new.name, new.template.image
-        )))
-    }
-
-    fn stable_template(&self) -> Option<&Template> {
+    pub(super) fn stable_template(&self) -> Option<&Template> {
         Some(&self.revisions.get(&self.stable?)?.template)
     }
 }

@@ -21,6 +21,7 @@ mod data;
 mod disturbances;
 mod epoch;
 mod freezes;
+mod hazards;
 mod image_facts;
 mod images;
 mod levels;
@@ -57,6 +58,7 @@ mod transfers;
 mod undo;
 mod virtual_addresses;
 mod volumes;
+mod writers;
 
 pub use backups::BackupStatus;
 pub use changes::Changes;

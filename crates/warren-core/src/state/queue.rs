@@ -3,6 +3,7 @@
 use super::service_edit::{Effect, busy, result_with_rollout, service_result, touch};
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
+use crate::hazard::Consent;
 use crate::id::{Generation, RolloutId, ServiceId};
 use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, QueuedUpdate, Service};
@@ -103,6 +104,7 @@ impl State {
             by: by.clone(),
             cause,
             freeze_override,
+            consent: Consent::default(),
             since: now.at,
         };
         service.queued = Some(Box::new(queued));
@@ -130,8 +132,7 @@ impl State {
         // Check the update again, because the image policy or the data may have changed while it waited.
         let service = service.clone();
         let check = |queued: &QueuedUpdate| {
-            let releasing_app = None;
-            service.check_downgrade(&queued.spec, releasing_app)?;
+            queued.consent.check(self.hazards_of_spec(Some(&service), &queued.spec))?;
             self.check_image_policy(Some(&service), &queued.spec.template)
         };
         if let Some(Err(why)) = service.queued.as_deref().map(check) {
@@ -151,12 +152,15 @@ impl State {
             freeze_override: queued.freeze_override,
         };
 
-        if update.spec.template == service.spec.template {
+        let applied = if update.spec.template == service.spec.template {
             let service = self.set_spec(now, id, update.spec)?;
             touch(service, now, &update.by);
-            return Ok(service_result(service, Effect::Changed));
-        }
-        self.roll_out(now, id, update, reserved_id)
+            service_result(service, Effect::Changed)
+        } else {
+            self.roll_out(now, id, update, reserved_id)?
+        };
+        self.apply_consent(now, &queued.spec.name, &queued.consent);
+        Ok(applied)
     }
 
     /// Drops the queued update, and records this in the events and in the timeline of the current rollout. Returns the

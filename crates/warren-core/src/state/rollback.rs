@@ -56,7 +56,6 @@ impl State {
             }
         };
 
-        self.release_mounts(now, id, &by);
         self.drop_queued(now, id, &by, "the service was rolled back");
         if let Applied::Rollout { dropped, .. } = &mut applied {
             *dropped = queued_by;

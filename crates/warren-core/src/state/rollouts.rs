@@ -142,6 +142,7 @@ impl State {
         let what = RolloutEvent::Ended { outcome, reason: reason.clone() };
         self.record_rollout(now, id, by.clone(), what);
         self.notify_of_rollout(now, id, outcome);
+        self.record_writer_of_rollout(id, outcome);
 
         let Ok(service) = self.service_mut(id) else { return };
         let Some(mut ended) = service.rollout.take() else { return };
@@ -231,7 +232,7 @@ impl State {
             Transition::FailSlot { slot, why } => self.fail_slot(now, id, rollout, slot, why)?,
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
             Transition::Unpause { pause, reason } => self.unpause(now, id, pause, reason),
-            Transition::MountsChanged => self.note_changed_mounts(id),
+            Transition::MountsChanged => self.note_changed_mounts(id, rollout),
             Transition::SaveMounts => self.save_mounts(now, id, rollout)?,
             Transition::RestoreMounts => self.restore_mounts(now, id, rollout),
             Transition::ForgoUndo => self.forgo_undo(id),

@@ -87,8 +87,6 @@ impl State {
         if update.spec.name != service.spec.name {
             return Err(Rejection::NameFixed(service.spec.name.clone()));
         }
-        let releasing_app = None;
-        service.check_downgrade(&update.spec, releasing_app)?;
         service.adapt(&mut update.spec);
         if update.spec == service.spec {
             return Ok(result_with_rollout(service, Effect::Unchanged));
@@ -317,6 +315,7 @@ impl State {
         service.accept(number, Kind::Deploy, now.at);
         let by = service.changed_by.clone();
         let applied = service_result(service, Effect::Changed);
+        self.record_revision(id, number);
         self.record_service(now, id, by, ServiceChange::Accepted(number));
         Ok(applied)
     }

@@ -257,6 +257,13 @@ impl State {
             )));
         }
 
+        let active = self.app(name).ok().and_then(|app| app.active_release());
+        if active.is_some_and(|release| release.restores_data()) {
+            return Err(Rejection::NotNow(
+                "the app's data is being rolled back, so this commit waits".to_owned(),
+            ));
+        }
+
         let mut release = self.draft_release(now, name, members.clone(), None, by.clone())?;
         if let Some(restores) = self.revert_target(name, &release) {
             release = self.draft_release(now, name, members, Some(restores), by)?;
@@ -267,14 +274,7 @@ impl State {
             release.removed.clear();
         }
 
-        self.check_downgrades(name, &release)?;
-        self.check_interruptions(&release)?;
-
         let commit = source.applied.as_ref().map_or("", |applied| &applied.commit);
-        if !is_confirmed {
-            check_keeps_data(name, &release, commit)?;
-        }
-
         let reason = format!("commit {commit:.12}");
         self.begin_release(now, name, Release { reason, ..release }, node)
     }
@@ -317,19 +317,4 @@ impl Source {
         }
         Err(Rejection::Stale(format!("source {} has changed in the meantime", self.name)))
     }
-}
-
-/// `warren deploy` asks before a service starts without its data. A commit waits for a confirmation instead.
-fn check_keeps_data(app: &AppName, release: &Release, commit: &str) -> Result<(), Rejection> {
-    for step in &release.steps {
-        let Some(before) = &step.before else { continue };
-        if let Some(mount) = before.template.data_left_behind(&step.member.spec.template).next() {
-            return Err(Rejection::NotNow(format!(
-                "{} would start without its data at {}. If that's intended, run `warren source sync {app} \
-                 --confirm {commit:.12}`, which also deletes orphaned services",
-                before.name, mount.target
-            )));
-        }
-    }
-    Ok(())
 }

@@ -9,6 +9,7 @@ use crate::objects::app::App;
 use crate::objects::backup::{BackupTarget, Catalog};
 use crate::objects::certificate::{AcmeAccount, HostCertificate};
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
+use crate::objects::data_history::DataHistory;
 use crate::objects::event::Event;
 use crate::objects::hook_call::HookCall;
 use crate::objects::image::{ImageFacts, PushedImage};
@@ -66,6 +67,9 @@ pub(super) struct Stored {
     pub(super) volumes: OrdMap<VolumeName, Arc<Volume>>,
     /// The copies that tasks don't mount, oldest first. No list is empty.
     pub(super) copies: OrdMap<VolumeName, Vec<VolumeCopy>>,
+    /// The histories of bind mounts, by path.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(super) binds: OrdMap<String, Arc<BindHistory>>,
     /// The active transfers, and the last that have ended.
     pub(super) transfers: OrdMap<CopyId, Arc<Transfer>>,
     pub(super) backups: Backups,
@@ -92,6 +96,15 @@ pub(super) struct Stored {
     #[serde(default, skip_serializing_if = "Vector::is_empty")]
     pub(super) images: Vector<Arc<PushedImage>>,
     pub(super) image_facts: OrdMap<PinnedImage, Arc<ImageFacts>>,
+}
+
+/// The history of a path on the nodes. Warren doesn't know on which of them it has data, so they all share it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BindHistory {
+    pub(super) history: DataHistory,
+    /// When it was last changed.
+    pub(super) changed: ClusterTime,
 }
 
 /// The certificates by hostname, and the account.

@@ -11,7 +11,7 @@ use warren_core::command::Command;
 use warren_core::objects::app::{AppChange, DataProgress, MEMBERS_MAX, Progress, Step};
 use warren_core::objects::service::Actor;
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
-use warren_wire::convert::{spec, text};
+use warren_wire::convert::{hazard, spec, text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, PlannedAction};
 
@@ -54,8 +54,9 @@ impl Apps for Api {
         let apply = |request: v1::RollbackAppRequest, author: Author| async move {
             let name = self.app_named(&request.app).await?;
             let command = rollback_command(&name, &request, author.by.clone());
-            self.check_rollback(&author.principal, &name, &command)?;
-            self.commit_as(&author, command).await
+            let consent = hazard::consent(&request.accept)?;
+            self.check_rollback(&author.principal, &name, &command, &consent)?;
+            self.commit_as(&author, command.accepting(consent)).await
         };
         let respond = |written: &Written| Ok(response(&written.applied));
         self.write("RollbackApp", CALL_TIMEOUT, request, apply, respond).await
@@ -70,13 +71,12 @@ impl Apps for Api {
         let work = Box::pin(async move {
             let snapshot = self.linearizable_read().await?;
             let name = &snapshot.state.app(&text("app", &request.app)?)?.name;
-            let release = self.check_rollback(
-                &principal,
-                name,
-                &rollback_command(name, &request, principal.actor()),
-            )?;
+            let command = rollback_command(name, &request, principal.actor());
+            let consent = hazard::consent(&request.accept)?;
+            let plan = self.check_rollback(&principal, name, &command, &consent)?;
             Ok(v1::PlanRollbackResponse {
-                release: release.map(|release| snapshot.sources().release(&release)),
+                release: plan.release.map(|release| snapshot.sources().release(&release)),
+                hazards: hazard::render(&plan.hazards),
             })
         });
         self.call("PlanRollback", CALL_TIMEOUT, work).await
@@ -174,17 +174,13 @@ impl Api {
 }
 
 fn rollback_command(app: &AppName, request: &v1::RollbackAppRequest, by: Actor) -> Command {
-    let v1::RollbackAppRequest { to, force, with_data, .. } = *request;
-    Command::ChangeApp {
-        name: app.clone(),
-        change: AppChange::Rollback { to, force, with_data },
-        by,
-    }
+    let v1::RollbackAppRequest { to, with_data, .. } = *request;
+    Command::ChangeApp { name: app.clone(), change: AppChange::Rollback { to, with_data }, by }
 }
 
 /// Compares a release with the services as they are. Starting it has changed nothing but their `advance`.
 pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiError> {
-    let Prepared { app, before, state, result, mut warnings, .. } = prepared;
+    let Prepared { app, before, state, result, mut warnings, hazards, .. } = prepared;
     let may_deploy = true;
     let planned_service =
         |name: &ServiceName, action: PlannedAction, new: Option<&ServiceSpec>| v1::PlannedService {
@@ -244,6 +240,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         services,
         warnings,
         newer_images: Vec::new(),
+        hazards: hazard::render(&hazards),
     })
 }
 

@@ -15,7 +15,7 @@ pub(super) fn check(
     state: &State,
     command: &Command,
 ) -> Result<(), ApiError> {
-    match changed_service(state, command) {
+    match changed_service(state, command.inner()) {
         Some(name) if name.is_dashboard() => refuse(principal, "changing it"),
         Some(_) | None => Ok(()),
     }

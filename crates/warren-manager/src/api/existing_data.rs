@@ -1,13 +1,13 @@
 //! Looks for data that nodes already have for a release, such as the volumes of a compose project.
 
 use super::Api;
-use super::admission::Origin;
 use super::release::LOOKUPS_AT_ONCE;
 use crate::access::{Permission, Principal};
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_core::State;
+use warren_core::hazard::Hazard;
 use warren_core::objects::app::Member;
 use warren_core::spec::{AppName, MountKind};
 use warren_wire::convert::text;
@@ -17,17 +17,24 @@ use warren_wire::{internal, v1};
 /// How long a node may take to say which data it has.
 const FIND_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The nodes that didn't say which data they have.
+#[derive(Default)]
+pub(super) struct Unchecked {
+    /// One for each of them, if the release creates volumes.
+    pub(super) hazards: Vec<Hazard>,
+    /// Otherwise, one of these: such a node could only have containers of the compose project.
+    pub(super) warnings: Vec<String>,
+}
+
 impl Api {
-    /// Refuses to start with empty volumes while a node has data that the user may expect to find in them. Returns a
-    /// warning for each node that couldn't be asked.
+    /// Refuses to start with empty volumes while a node has data that the user may expect to find in them.
     pub(super) async fn check_data(
         &self,
         principal: &Principal,
         state: &State,
-        origin: Origin<'_>,
         request: &v1::ReleaseRequest,
         members: &[Member],
-    ) -> Result<Vec<String>, ApiError> {
+    ) -> Result<Unchecked, ApiError> {
         let app: &AppName = &text("app", &request.app)?;
         let volumes = new_volumes(state, members);
         // Only an app's first release looks for the containers of its compose project.
@@ -37,9 +44,10 @@ impl Api {
             &request.project
         };
         if volumes.is_empty() && project.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Unchecked::default());
         }
 
+        let creates_volumes = !volumes.is_empty();
         let query = internal::FindData { volumes, project: project.to_owned() };
         let request = &internal::relay::Request::FindData(query);
         let relay = &self.manager.relay();
@@ -50,12 +58,17 @@ impl Api {
         });
         let responses: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
 
-        let mut warnings = Vec::new();
+        let mut unchecked = Unchecked::default();
         let mut problems = Vec::new();
         for (id, response) in responses {
             let node = state.host(id);
             let Ok(Ok(items)) = response else {
-                warnings.push(format!("{node} didn't say whether it has data of {app} already"));
+                if creates_volumes {
+                    unchecked.hazards.push(Hazard::UncheckedNode { node });
+                } else {
+                    let warning = format!("{node} didn't say whether it has data of {app} already");
+                    unchecked.warnings.push(warning);
+                }
                 continue;
             };
             for item in &items {
@@ -77,29 +90,12 @@ impl Api {
             }
         }
 
-        if matches!(origin, Origin::Commit(_)) {
-            refuse_unchecked_volumes(state, members, &warnings)?;
-        }
         if problems.is_empty() {
-            Ok(warnings)
+            Ok(unchecked)
         } else {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
     }
-}
-
-/// Turns the warnings of [`Api::check_data`] into an error, for a commit, since nobody would read them.
-fn refuse_unchecked_volumes(
-    state: &State,
-    members: &[Member],
-    warnings: &[String],
-) -> Result<(), ApiError> {
-    let (Some(warning), Some(name)) = (warnings.first(), new_volumes(state, members).pop()) else {
-        return Ok(());
-    };
-    Err(ApiError::unavailable(format!(
-        "{warning}: wait until that node responds, or run `warren volume create {name} --node NODE`"
-    )))
 }
 
 /// The volumes that `members` mount but the cluster doesn't have yet, sorted by name. Data that a user has given

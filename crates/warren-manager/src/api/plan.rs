@@ -1,9 +1,10 @@
 //! Shows the update profiles, and previews what an update would do.
 
+use super::trial::try_on;
 use super::{Api, lookup, update};
 use crate::access::Principal;
 use warren_core::State;
-use warren_core::command::Rejection;
+use warren_core::command::{Command, Rejection};
 use warren_core::id::Generation;
 use warren_core::objects::service::Service;
 use warren_core::rollout::{Preview, preview};
@@ -51,10 +52,26 @@ impl Api {
             preview.notes.push(format!("it will next run at {}", next.join(", ")));
         }
 
+        let update = Command::UpdateService {
+            service: service.id,
+            expect: service.generation,
+            spec: Box::new(spec.clone()),
+            by: principal.actor(),
+            cause: String::new(),
+            freeze_override: None,
+        };
+        // The preview has notes for other refusals, which may well be over by the time of the update.
+        let update = update.accepting(convert::hazard::consent(&request.accept)?);
+        let hazards = match try_on(&mut State::clone(&state), update) {
+            Err(Rejection::Unaccepted(hazards)) => convert::hazard::render(&hazards),
+            Ok(_) | Err(_) => Vec::new(),
+        };
+
         let may_deploy = true;
         Ok(v1::PlanUpdateResponse {
             spec: Some(convert::spec::redacted(&spec, may_deploy)),
             differs: spec != service.spec,
+            hazards,
             ..render(&preview)
         })
     }

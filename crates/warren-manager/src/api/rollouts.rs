@@ -220,6 +220,7 @@ impl Api {
             return Err(ApiError::field("gradual", problem));
         }
 
+        let consent = convert::hazard::consent(&request.accept)?;
         let state = self.linearizable_read().await?.state;
         let service = lookup::service(&state, &request.service_id)?;
         let to = (request.to_version != 0).then_some(RevisionNumber(request.to_version));
@@ -233,9 +234,10 @@ impl Api {
                 );
                 return Err(ApiError::field("gradual", problem));
             }
-            return self
-                .update_to_revision(&state, &service, revision, request.reason, author)
-                .await;
+            let update = self
+                .update_to_revision(&state, &service, revision, request.reason, &author)
+                .await?;
+            return self.commit_as(&author, update.accepting(consent)).await;
         }
 
         let command = Command::RollbackService {
@@ -245,18 +247,19 @@ impl Api {
             by: author.by.clone(),
             reason: request.reason,
         };
-        self.commit_as(&author, command).await
+        self.commit_as(&author, command.accepting(consent)).await
     }
 
-    /// Releases a kept revision that was never accepted. That's no way back but an update, with its role and its gates.
+    /// The command that releases a kept revision that was never accepted. That's no way back but an update, with its
+    /// role and its gates.
     async fn update_to_revision(
         &self,
         state: &State,
         service: &Service,
         revision: &Revision,
         reason: String,
-        author: Author,
-    ) -> Result<Written, ApiError> {
+        author: &Author,
+    ) -> Result<Command, ApiError> {
         // A token that's scoped to apps only changes them through releases.
         if !author.principal.may(Permission::Deploy) || author.principal.scope().is_some() {
             let why = format!(
@@ -280,15 +283,14 @@ impl Api {
         self.check_policy(Some(service), &spec.template).await?;
         self.authorize_new_secrets(&author.principal, state, Some(&service.spec), &spec).await?;
 
-        let command = Command::UpdateService {
+        Ok(Command::UpdateService {
             service: service.id,
             expect: service.generation,
             spec: Box::new(spec),
             by: author.by.clone(),
             cause: reason,
             freeze_override: None,
-        };
-        self.commit_as(&author, command).await
+        })
     }
 
     async fn freeze(

@@ -24,6 +24,7 @@ use warren_core::objects::service::Service;
 use warren_core::rollout::preview;
 use warren_core::scheduler;
 use warren_core::spec::{Mode, REPLICAS_MAX, SPAN_MAX, ServiceSpec};
+use warren_wire::convert::hazard;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -73,7 +74,9 @@ impl Services for Api {
             let service =
                 lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
             let by = author.by.clone();
-            self.commit_as(&author, Command::RestartService { service, by }).await
+            let consent = hazard::consent(&request.accept)?;
+            self.commit_as(&author, Command::RestartService { service, by }.accepting(consent))
+                .await
         };
         let respond = |written: &Written| {
             Ok(v1::RestartServiceResponse { service: Some(written.service()?) })
@@ -256,13 +259,14 @@ impl Api {
         request: v1::CreateServiceRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
+        let consent = hazard::consent(&request.accept)?;
         let state = self.linearizable_read().await?.state;
         let spec = self.new_spec(&author.principal, &state, request).await?;
         self.check_policy(None, &spec.template).await?;
         self.record_platforms(&spec.template).await?;
         self.authorize_new_secrets(&author.principal, &state, None, &spec).await?;
-        let by = author.by.clone();
-        self.commit_as(&author, Command::CreateService { spec: Box::new(spec), by }).await
+        let command = Command::CreateService { spec: Box::new(spec), by: author.by.clone() };
+        self.commit_as(&author, command.accepting(consent)).await
     }
 
     /// Returns the spec of a new service, with its image resolved.
@@ -305,6 +309,7 @@ impl Api {
     ) -> Result<Written, ApiError> {
         check_reason("reason", &request.reason)?;
         check_reason("override_freeze", &request.override_freeze)?;
+        let consent = hazard::consent(&request.accept)?;
         let id = lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
 
         // Unless the caller expects a generation, a conflict is retried on top of the other writer's change.
@@ -349,7 +354,7 @@ impl Api {
                 freeze_override,
             };
             let may_retry = is_unconditional && attempt < CONFLICTS_MAX;
-            match self.commit_as(&author, command).await {
+            match self.commit_as(&author, command.accepting(consent.clone())).await {
                 Err(error) if error.code == Code::Aborted && may_retry => {
                     attempt += 1;
                 }
@@ -484,7 +489,8 @@ impl Api {
             let change = ScaleChange::Fixed { replicas, span, by };
             return self.commit_as(&author, Command::Autoscale { service, change }).await;
         }
-        self.commit_as(&author, Command::ScaleService { service, expect, replicas, by }).await
+        let command = Command::ScaleService { service, expect, replicas, by };
+        self.commit_as(&author, command.accepting(hazard::consent(&request.accept)?)).await
     }
 }
 

@@ -266,8 +266,10 @@ impl Api {
         let snapshot = self.linearizable_read().await?;
         let source = snapshot.state.source(&name)?;
 
-        if !request.confirm.is_empty() && !principal.may(Permission::Deploy) {
-            let message = "deleting services needs the permission `deploy`";
+        let consent = warren_wire::convert::hazard::consent(&request.accept)?;
+        let decides = !request.confirm.is_empty() || !consent.is_empty();
+        if decides && !principal.may(Permission::Deploy) {
+            let message = "deleting services and accepting hazards need the permission `deploy`";
             return Err(ApiError::new(Code::PermissionDenied, message));
         }
         if source.is_paused {
@@ -281,7 +283,7 @@ impl Api {
             let by = principal.actor();
             self.commit(Command::ChangeSource { name: name.clone(), change, by }).await?;
         }
-        self.manager.source_poller.sync(self, &name, &request.confirm).await?;
+        self.manager.source_poller.sync(self, &name, &request.confirm, &request.accept).await?;
 
         let snapshot = self.local_read();
         Ok(self.render_source(&snapshot, snapshot.state.source(&name)?))

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tonic::Request;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection};
+use warren_core::hazard::Consent;
 use warren_core::id::{CopyId, NodeId};
 use warren_core::objects::app::Release;
 use warren_core::objects::transfer::{DataSource, ITEMS_MAX, TransferChange, TransferRequest};
@@ -70,13 +71,25 @@ impl Api {
         request: Request<M>,
         parse: fn(&Caller<'_>, M) -> Result<TransferChange, ApiError>,
     ) -> RpcResult<v1::TransferResponse> {
+        self.change_transfer_accepting(method, request, parse, Consent::default()).await
+    }
+
+    /// The same for a change that can have hazards.
+    pub(super) async fn change_transfer_accepting<M: Message + Send>(
+        &self,
+        method: &'static str,
+        request: Request<M>,
+        parse: fn(&Caller<'_>, M) -> Result<TransferChange, ApiError>,
+        consent: Consent,
+    ) -> RpcResult<v1::TransferResponse> {
         let apply = |request: M, author: Author| async move {
             let state = self.linearizable_read().await?.state;
             let change = parse(
                 &Caller { api: self, principal: &author.principal, visible: &state },
                 request,
             )?;
-            self.commit_as(&author, Command::ChangeTransfer { change, by: author.by.clone() }).await
+            let command = Command::ChangeTransfer { change, by: author.by.clone() };
+            self.commit_as(&author, command.accepting(consent)).await
         };
 
         let respond = |written: &Written| {

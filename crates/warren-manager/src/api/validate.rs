@@ -6,6 +6,7 @@ use crate::wall_clock::wall_now;
 use warren_core::State;
 use warren_core::command::{Command, Entry};
 use warren_core::id::LogIndex;
+use warren_wire::convert::hazard;
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
@@ -18,6 +19,7 @@ impl Api {
         principal: &Principal,
         last: &mut String,
     ) -> Result<v1::ValidateServicesResponse, ApiError> {
+        let consent = hazard::consent(&request.accept)?;
         let snapshot = self.linearizable_read().await?;
         let mut state = State::clone(&snapshot.state);
         let skip_resolve = request.skip_resolve;
@@ -38,6 +40,7 @@ impl Api {
             {
                 self.check_policy_on(&mut state, spec).await?;
             }
+            let command = command.accepting(consent.clone());
             state.apply(Entry { index, at: snapshot.now, wall: wall_now(), command })?;
 
             // A large file must not starve other tasks on this thread.
@@ -57,7 +60,8 @@ impl Api {
         let by = principal.actor();
         let existing = spec.name.parse().ok().and_then(|name| state.service_named(&name)).cloned();
         let Some(service) = existing else {
-            let request = v1::CreateServiceRequest { spec: Some(spec), skip_resolve };
+            let request =
+                v1::CreateServiceRequest { spec: Some(spec), skip_resolve, accept: Vec::new() };
             let spec = self.new_spec(principal, state, request).await?;
             return Ok(Command::CreateService { spec: Box::new(spec), by });
         };

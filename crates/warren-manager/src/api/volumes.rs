@@ -206,7 +206,9 @@ impl Volumes for Api {
         &self,
         request: Request<v1::RestoreVolumeRequest>,
     ) -> RpcResult<v1::TransferResponse> {
-        self.change_transfer("RestoreVolume", request, transfers::restore).await
+        let consent = warren_wire::convert::hazard::consent(&request.get_ref().accept);
+        let consent = consent.map_err(ApiError::from)?;
+        self.change_transfer_accepting("RestoreVolume", request, transfers::restore, consent).await
     }
 
     async fn import_volume(

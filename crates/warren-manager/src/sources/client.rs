@@ -13,7 +13,7 @@ pub struct SourceCommit {
     pub seq: u64,
     /// What the commit declares.
     pub declaration: Declaration,
-    /// Whether a user has confirmed that the commit may delete services and unmount data.
+    /// Whether a user has confirmed that the commit may delete services.
     pub is_confirmed: bool,
 }
 

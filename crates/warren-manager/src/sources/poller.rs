@@ -45,10 +45,16 @@ pub struct SourcePoller {
 #[derive(Clone, Copy)]
 enum Trigger<'a> {
     Schedule,
-    /// A user's request. `confirm` is a prefix of the commit whose deletions they confirm, or empty.
-    User {
-        confirm: &'a str,
-    },
+    User(Decision<'a>),
+}
+
+/// What a user has decided about the head of the branch. By default, nothing.
+#[derive(Clone, Copy, Default)]
+struct Decision<'a> {
+    /// A prefix of the commit whose deletions they confirm, or empty.
+    confirm: &'a str,
+    /// The hazards that they accept.
+    accept: &'a [String],
 }
 
 /// Why a commit couldn't be turned into a release request.
@@ -112,14 +118,16 @@ impl SourcePoller {
         }
     }
 
-    /// Polls a source now, even if its head was skipped before. The outcome is in [`Self::last_poll`].
+    /// Polls a source now, even if its head was skipped before. The outcome is in [`Self::last_poll`], but a
+    /// hazard is also returned, so that the caller can accept it.
     pub(crate) async fn sync(
         &self,
         client: &dyn ReleaseClient,
         name: &AppName,
         confirm: &str,
+        accept: &[String],
     ) -> Result<(), ApiError> {
-        self.poll(client, name, Trigger::User { confirm }).await
+        self.poll(client, name, Trigger::User(Decision { confirm, accept })).await
     }
 
     /// Previews what the head of a source's branch would change.
@@ -187,30 +195,31 @@ impl SourcePoller {
 
         // A skipped commit gets another chance if the source has changed, or if a user asks.
         let mut poll = self.polls.get(name);
-        if poll.seq != source.seq || matches!(trigger, Trigger::User { .. }) {
+        if poll.seq != source.seq || matches!(trigger, Trigger::User(_)) {
             poll.skipped = None;
         }
 
-        let confirm = match trigger {
-            Trigger::Schedule => "",
-            Trigger::User { confirm } => confirm,
+        let decision = match trigger {
+            Trigger::Schedule => Decision::default(),
+            Trigger::User(decision) => decision,
         };
-        let attempt = Box::pin(self.apply_head(client, &source, &mut poll, confirm));
+        let attempt = Box::pin(self.apply_head(client, &source, &mut poll, decision));
         let result = timeout(POLL_TIMEOUT, attempt)
             .await
             .unwrap_or_else(|_| Err(failed_precondition("its images took longer than 15m")));
 
         poll.ended_at = Some(Instant::now());
         poll.seq = source.seq;
-        // Sanitize and shorten the error, because it may quote the repository.
-        poll.error = result.err().map(|error| {
-            format!("{:.500}", warren_core::safe_text::line(&error.message.replace('\n', "; ")))
-        });
+        poll.error = result.as_ref().err().map(|error| describe_failure(name, error));
         if poll.error.is_none() {
             poll.succeeded_at = poll.ended_at;
         }
         self.polls.set(name, poll);
-        Ok(())
+
+        match (trigger, result) {
+            (Trigger::User(_), Err(error)) if !error.hazards.is_empty() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     async fn apply_head(
@@ -218,8 +227,9 @@ impl SourcePoller {
         client: &dyn ReleaseClient,
         source: &Arc<Source>,
         poll: &mut Poll,
-        confirm: &str,
+        decision: Decision<'_>,
     ) -> Result<(), ApiError> {
+        let Decision { confirm, accept } = decision;
         // A stale source or a confirmation needs a release even if the commit has been applied.
         let is_confirmed = !confirm.is_empty();
         let applied = if source.is_stale || is_confirmed { None } else { source.applied.as_ref() };
@@ -266,6 +276,7 @@ impl SourcePoller {
         if is_unchanged {
             client.record_commit(&source.name, &principal, commit).await
         } else {
+            let request = v1::ReleaseRequest { accept: accept.to_vec(), ..request };
             client.release_commit(request, &principal, commit).await
         }
     }
@@ -349,6 +360,18 @@ impl SourcePoller {
     fn state(&self) -> Arc<State> {
         Arc::clone(&self.raft.state().borrow())
     }
+}
+
+/// Why a poll has failed, as its source shows it.
+fn describe_failure(name: &AppName, error: &ApiError) -> String {
+    // Sanitize and shorten the error, because it may quote the repository.
+    let why = format!("{:.500}", warren_core::safe_text::line(&error.message.replace('\n', "; ")));
+    if error.hazards.is_empty() {
+        return why;
+    }
+
+    let names = warren_wire::convert::hazard::acceptances(&error.hazards);
+    format!("{why}. To go ahead, run `warren source sync {name} --accept {names}`")
 }
 
 fn deployed(state: &State, app: &AppName) -> Deployed {

@@ -261,7 +261,8 @@ impl Scenario {
             }
         };
 
-        match self.cluster.request(command) {
+        let consent = flags.parsed("accept")?.into_iter().collect();
+        match self.cluster.request(command.accepting(consent)) {
             Ok(applied) => Ok(describe_result(&applied)),
             Err(Rejection::Conflict { .. }) => Err("somebody else has changed it since".to_owned()),
             Err(refusal) => Err(refusal.to_string()),

@@ -113,12 +113,13 @@ impl World {
         self.changes += 1;
         let result = self.state.apply(entry);
 
-        let checked = self.check_entry(&before, &command, result.as_ref().err());
+        let checked = self.check_entry(&before, command.inner(), result.as_ref().err());
         self.expect(checked);
         if result.is_ok() {
-            let checked = self.track_data(&command);
+            let checked = self.track_data(command.inner());
             self.expect(checked);
-            self.conversions.note(&command);
+            let checked = self.track_consent(&before, &command);
+            self.expect(checked);
         }
         result
     }

@@ -75,6 +75,7 @@ impl World {
     pub(super) fn track_data(&mut self, command: &Command) -> Checked {
         if let Command::ChangeVolume { name, change: VolumeChange::Forgotten, .. } = command {
             self.give_up(name);
+            self.conversions.format.remove(name);
         }
 
         if let Command::ChangeTransfer { change: TransferChange::Advance { id, .. }, .. } = command

@@ -2,7 +2,7 @@
 
 use crate::history::secs;
 use crate::managers::draw_plain;
-use crate::releases::{change, deploy, finish, last, member};
+use crate::releases::{accepting, change, deploy, finish, last, member, refused_hazards, rollback};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
@@ -85,9 +85,8 @@ fn changed_data_only_goes_back_on_request() {
         assert!(is_held(&cluster), "{moment}");
         cluster.request(release(1, &[web(moment)])).unwrap_err();
 
-        let rollback = |force| change(AppChange::Rollback { to: None, force, with_data: false });
-        cluster.request(rollback(false)).unwrap_err();
-        cluster.request(rollback(true)).unwrap();
+        assert_eq!(refused_hazards(&mut cluster, rollback()), "older-image:web");
+        cluster.request(accepting("older-image:web", rollback())).unwrap();
         assert_eq!(finish(&mut cluster), Outcome::Succeeded, "{moment}");
     }
 }
@@ -112,7 +111,7 @@ fn good_version_ends_up_serving_from_any_state() {
         for round in 0..6 {
             cluster.advance(secs(pick(&mut rng, &[2, 10, 30, 200])));
             if round == 2 {
-                cluster.submit(release(3, &manifests));
+                cluster.submit(accepting("interrupts-migration", release(3, &manifests)));
             } else if rng.between(0, 2) == 0 {
                 cluster.inject(&draw_plain(&mut rng));
             }
@@ -130,7 +129,7 @@ fn good_version_ends_up_serving_from_any_state() {
         {
             cluster.disturb(&format!("healthy:v{number}").parse().unwrap()).unwrap();
         }
-        cluster.request(release(4, &manifests)).unwrap();
+        cluster.request(accepting("interrupts-migration", release(4, &manifests))).unwrap();
 
         assert_eq!(
             finish(&mut cluster),
@@ -173,13 +172,12 @@ fn updating_with_job(tag: u32, converts_at: &str) -> Cluster {
 fn old_image_does_not_start_on_what_a_failed_job_has_changed() {
     assert_eq!(finish(&mut updating_with_job(13, "never")), Outcome::RolledBack);
 
-    let rollback = |force| change(AppChange::Rollback { to: None, force, with_data: false });
-    for way_out in [with_job(3, "start"), rollback(true)] {
+    for way_out in [with_job(3, "start"), accepting("older-image", rollback())] {
         let mut cluster = updating_with_job(13, "start");
         assert_eq!(finish(&mut cluster), Outcome::Failed);
         assert_eq!(service(&cluster).spec.mode.replicas(), Some(0));
         cluster.request(with_job(1, "start")).unwrap_err();
-        cluster.request(rollback(false)).unwrap_err();
+        assert_eq!(refused_hazards(&mut cluster, rollback()), "older-image:web");
 
         cluster.request(way_out).unwrap();
         assert_eq!(finish(&mut cluster), Outcome::Succeeded);
@@ -200,7 +198,7 @@ fn version_that_fails_after_its_job_has_converted_the_data_is_held() {
 }
 
 fn rollback_with_data() -> Command {
-    change(AppChange::Rollback { to: None, force: false, with_data: true })
+    accepting("interrupts-migration", change(AppChange::Rollback { to: None, with_data: true }))
 }
 
 fn serves_first_version(cluster: &Cluster) -> bool {
@@ -324,7 +322,7 @@ fn data_can_follow_a_plain_rollback_to_the_same_release() {
     let mut cluster = updating(&[web("start")], Behaviour::Healthy, 1);
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
 
-    let plain = change(AppChange::Rollback { to: None, force: true, with_data: false });
+    let plain = accepting("older-image", rollback());
     for command in [release(3, &[web("start")]), plain, rollback_with_data()] {
         cluster.request(command).unwrap();
         assert_eq!(finish(&mut cluster), Outcome::Succeeded);

@@ -327,9 +327,9 @@ pub(crate) fn live(managers: usize, seed: u64, ops: &[Op]) -> Ended {
 
 /// Describes the first time that Warren found fault with a version. A missed progress deadline isn't that: it also
 /// follows if no node has room.
-fn find_blame(cluster: &Cluster) -> Option<String> {
-    let service = web(cluster)?;
-    for rollout in service.past.iter().chain(&service.rollout) {
+pub(crate) fn find_blame(cluster: &Cluster) -> Option<String> {
+    let services = cluster.state().services();
+    for rollout in services.flat_map(|service| service.past.iter().chain(&service.rollout)) {
         for entry in &rollout.timeline {
             let blames = matches!(
                 entry.what,
@@ -536,13 +536,10 @@ pub(crate) fn user_action(live: &Rollout, service: &Service, round: u32) -> Opti
     let failed = live.is_paused_by_failure() || live.is_held_for_data();
     if live.from.is_some() && (round >= 20 || failed) {
         let (service, back) = (service.id, Back::Immediate);
-        return Some(Command::RollbackService {
-            service,
-            to: None,
-            back,
-            by: by(),
-            reason: String::new(),
-        });
+        let reason = String::new();
+        let rollback = Command::RollbackService { service, to: None, back, by: by(), reason };
+        let hazards = ["older-image", "interrupts-migration"].map(|name| name.parse().unwrap());
+        return Some(rollback.accepting(hazards.into_iter().collect()));
     }
     if service.spec.advance != Advance::Finished {
         return command(service, None, &Op::Declare(Advance::Finished));

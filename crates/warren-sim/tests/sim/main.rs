@@ -12,6 +12,7 @@ mod away;
 mod data;
 mod disturbances;
 mod events;
+mod hazards;
 mod histories;
 mod history;
 mod losses;

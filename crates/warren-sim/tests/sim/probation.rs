@@ -445,7 +445,7 @@ fn users_rollback_clears_the_alert_of_a_failed_probation() {
         by: Actor::named("ann".to_owned()),
         reason: String::new(),
     };
-    app.cluster.request(rollback).unwrap();
+    app.cluster.request(crate::releases::accepting("older-image", rollback)).unwrap();
     assert_eq!(app.service("web").latest_rollout().unwrap().alert, None, "{}", app.story());
 }
 
@@ -511,9 +511,7 @@ fn port_moves_to_another_service_and_back() {
         app.stays();
         assert_eq!(app.service(name).spec.publish.len(), 1);
 
-        app.cluster
-            .request(change(AppChange::Rollback { to: None, force: false, with_data: false }))
-            .unwrap();
+        app.cluster.request(change(AppChange::Rollback { to: None, with_data: false })).unwrap();
         assert_eq!(finish(&mut app.cluster), Outcome::Succeeded, "{}", app.story());
         assert_eq!(app.service("web").spec.publish.len(), 1);
     }

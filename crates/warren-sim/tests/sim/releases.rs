@@ -5,6 +5,7 @@ use crate::managers::draw_plain;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use warren_core::command::{Applied, Command, Entry, Guard, Rejection};
+use warren_core::hazard::Consent;
 use warren_core::id::{LogIndex, RevisionNumber, TaskId};
 use warren_core::objects::app::{
     AppChange, Condition, Member, Outcome, Progress, Release, Transition,
@@ -55,6 +56,24 @@ pub(crate) fn change(change: AppChange) -> Command {
 
 pub(crate) fn deploy(members: Vec<Member>) -> Command {
     change(AppChange::Release { members, node: None, prune: false, reason: String::new() })
+}
+
+pub(crate) fn rollback() -> Command {
+    change(AppChange::Rollback { to: None, with_data: false })
+}
+
+/// `names` is a list as for `--accept`.
+pub(crate) fn accepting(names: &str, command: Command) -> Command {
+    command.accepting(names.split(',').map(|name| name.parse().unwrap()).collect())
+}
+
+/// The hazards for which a command is refused, as a list for `--accept`. Empty if it's applied.
+pub(crate) fn refused_hazards(cluster: &mut Cluster, command: Command) -> String {
+    match cluster.request(command) {
+        Ok(_) => String::new(),
+        Err(Rejection::Unaccepted(hazards)) => Consent::to(&hazards).to_string(),
+        Err(other) => panic!("{other}"),
+    }
 }
 
 pub(crate) fn last(cluster: &Cluster) -> Release {
@@ -146,9 +165,8 @@ fn database_with_a_new_image_stays_when_the_rest_goes_back() {
     cluster.request(deploy(shop(2, 13))).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::PartlyRolledBack);
     assert_eq!(images(&cluster), ["pg:2", "shop:1", "shop:1"]);
-    let rollback = |force| change(AppChange::Rollback { to: None, force, with_data: false });
-    assert_eq!(cluster.request(rollback(false)), Err(Rejection::Downgrade("db".to_owned())));
-    cluster.request(rollback(true)).unwrap();
+    assert_eq!(refused_hazards(&mut cluster, rollback()), "older-image:db");
+    cluster.request(accepting("older-image:db", rollback())).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
     assert!(last(&cluster).steps.iter().all(|step| step.run.is_none()));
     assert_eq!(images(&cluster), ["pg:1", "shop:1", "shop:1"]);
@@ -164,7 +182,7 @@ fn rollback_keeps_an_approval_that_a_later_release_added() {
         assert_eq!(finish(&mut cluster), Outcome::Succeeded);
     }
 
-    let rollback = AppChange::Rollback { to: Some(1), force: false, with_data: false };
+    let rollback = AppChange::Rollback { to: Some(1), with_data: false };
     cluster.request(change(rollback)).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
 

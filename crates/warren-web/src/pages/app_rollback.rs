@@ -1,4 +1,4 @@
-//! Rolls an app back. Whatever puts data at risk is left to the CLI, which can restore that too.
+//! Rolls an app back. Restoring its data too is left to the CLI.
 
 use crate::api::read;
 use crate::caller::Permission;
@@ -41,7 +41,12 @@ pub(super) async fn submit(
 ) -> Response {
     match roll_back(&visit, &app).await {
         Ok(()) => visit.redirect(&format!("apps/{app}")),
-        Err(failure) => refuse(&visit, &app, failure),
+        Err(failure) if failure.hazards.is_empty() => refuse(&visit, &app, failure),
+        // The hazard is newer than the form. A new form has checkboxes for all of them.
+        Err(failure) => match confirmation(&visit, &app).await {
+            Ok(form) => form.respond(&visit, Err(Failure::new(failure.status, failure.message))),
+            Err(failure) => refuse(&visit, &app, failure),
+        },
     }
 }
 
@@ -55,7 +60,6 @@ fn refuse(visit: &Visit, app: &str, failure: Failure) -> Response {
 }
 
 async fn confirmation(visit: &Visit, app: &str) -> Result<Confirmation, Failure> {
-    check_no_migration(visit, app).await?;
     let request = v1::RollbackAppRequest { app: app.to_owned(), ..Default::default() };
     let plan = visit.api().apps().plan_rollback(read(request)).await?.into_inner();
     let release = plan.release.ok_or_else(unchanged)?;
@@ -73,6 +77,9 @@ async fn confirmation(visit: &Visit, app: &str) -> Result<Confirmation, Failure>
         effects.push(format!("{service} is deleted."));
     }
     effects.push("Data stays as it is, so migrations aren't undone.".to_owned());
+    if !plan.hazards.is_empty() {
+        effects.push(format!("`warren app rollback {app} --with-data` can restore snapshots too."));
+    }
 
     Ok(Confirmation {
         title: format!("Roll {app} back to release {target}"),
@@ -81,16 +88,19 @@ async fn confirmation(visit: &Visit, app: &str) -> Result<Confirmation, Failure>
         permission: Permission::Rollback,
         has_reason: false,
         name_to_type: None,
-        choices: html! { input type="hidden" name=(TARGET) value=(target); },
+        choices: html! {
+            input type="hidden" name=(TARGET) value=(target);
+            (form::hazard_checkboxes(&plan.hazards))
+        },
         back: format!("apps/{app}"),
     })
 }
 
 async fn roll_back(visit: &Visit, app: &str) -> Result<(), Failure> {
-    check_no_migration(visit, app).await?;
     let request = v1::RollbackAppRequest {
         app: app.to_owned(),
         to: Some(visit.fields.number(TARGET)?),
+        accept: form::accepted(visit),
         ..Default::default()
     };
     let response = visit.api().apps().rollback_app(visit.change(request)?).await?;
@@ -99,20 +109,4 @@ async fn roll_back(visit: &Visit, app: &str) -> Result<(), Failure> {
 
 fn unchanged() -> Failure {
     Failure::new(StatusCode::CONFLICT, "the app already runs as in its last good release")
-}
-
-async fn check_no_migration(visit: &Visit, app: &str) -> Result<(), Failure> {
-    let listed = visit.api().services().list_services(read(v1::ListServicesRequest {})).await?;
-    let members = listed.into_inner().services.into_iter().filter(|service| service.app == app);
-    let Some(rollout) =
-        members.filter_map(|service| service.rollout).find(|rollout| rollout.may_be_migrating)
-    else {
-        return Ok(());
-    };
-
-    let why = format!(
-        "{} may be migrating its data, and stopping it could leave that half converted",
-        rollout.service
-    );
-    Err(Failure::new(StatusCode::CONFLICT, why))
 }

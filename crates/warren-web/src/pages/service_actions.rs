@@ -77,7 +77,8 @@ impl Action {
         let mut services = visit.api().services();
         match self {
             Self::Restart => {
-                let request = v1::RestartServiceRequest { service_id };
+                let request =
+                    v1::RestartServiceRequest { service_id, accept: form::accepted(visit) };
                 services.restart_service(visit.change(request)?).await?;
             }
             Self::Scale => {
@@ -87,6 +88,7 @@ impl Action {
                     replicas,
                     expect_generation: 0,
                     for_ms: 0,
+                    accept: form::accepted(visit),
                 };
                 services.scale_service(visit.change(request)?).await?;
             }

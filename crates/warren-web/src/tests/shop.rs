@@ -101,7 +101,7 @@ impl Shop {
                     .releases
                     .pop()
                     .map(|release| v1::Release { restores: Some(16), ..release });
-                v1::PlanRollbackResponse { release }.encode_to_vec()
+                v1::PlanRollbackResponse { release, hazards: Vec::new() }.encode_to_vec()
             }
             "ListAudit" => self.audit().encode_to_vec(),
             _ => return Err(Status::unimplemented(format!("the shop has no answer to {call}"))),

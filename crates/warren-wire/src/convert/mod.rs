@@ -7,6 +7,7 @@ pub mod audit;
 mod enums;
 pub mod event;
 pub mod file;
+pub mod hazard;
 pub mod managers;
 pub mod node;
 pub mod node_problem;

@@ -10,6 +10,7 @@ mod deploy;
 mod docker_run;
 mod engines;
 mod forward;
+mod hazards;
 mod images;
 mod interruptions;
 mod isolation;

@@ -55,7 +55,7 @@ async fn run() -> anyhow::Result<()> {
     let retired = "retired: {external: true, name: pics_retired}";
     let file = file.replace("retired: {}", retired).replace(", 'retired:/g'", "");
     project.write("compose.yaml", &file)?;
-    project.expect(0, "warren deploy --yes").await?;
+    project.expect(0, "warren deploy --accept leaves-data").await?;
 
     // Without a task, only its spec shows that this service needs the volume.
     let flags = format!("--image {image} --replicas 0 --mount source=pics_shared,target=/data");

@@ -50,7 +50,8 @@ impl Person {
     }
 
     async fn create(&self, spec: v1::ServiceSpec) -> Result<(), Status> {
-        let asked = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: true };
+        let asked =
+            v1::CreateServiceRequest { spec: Some(spec), skip_resolve: true, accept: Vec::new() };
         self.services().create_service(self.asks(asked)).await.map(drop)
     }
 

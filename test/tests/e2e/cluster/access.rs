@@ -40,7 +40,8 @@ async fn refused() -> anyhow::Result<()> {
         let looked = services.list_services(v1::ListServicesRequest {}).await;
         ensure!(looked.as_ref().err().map(tonic::Status::code) == Some(code), "{looked:?}");
         let mut nodes = v1::nodes_client::NodesClient::new(channel.clone());
-        let removed = v1::RemoveNodeRequest { node_id: "n1".to_owned(), force: true };
+        let removed =
+            v1::RemoveNodeRequest { node_id: "n1".to_owned(), force: true, accept: Vec::new() };
         let removed = nodes.remove_node(removed).await;
         ensure!(removed.as_ref().err().map(tonic::Status::code) == Some(code), "{removed:?}");
         let mut raft = internal::raft_client::RaftClient::new(channel);

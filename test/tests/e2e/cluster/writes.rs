@@ -99,7 +99,7 @@ async fn create(api: &Api, name: &str) -> Result<(), Status> {
         placement: Some(nowhere),
         ..Default::default()
     };
-    let request = CreateServiceRequest { spec: Some(spec), skip_resolve: true };
+    let request = CreateServiceRequest { spec: Some(spec), skip_resolve: true, accept: Vec::new() };
     api.services.clone().create_service(request).await.map(drop)
 }
 
@@ -119,7 +119,10 @@ async fn restart_once(managers: [&Api; 2]) -> anyhow::Result<()> {
     let id = RequestId::generate()?.to_string();
     let mut ways = managers.into_iter().cycle();
     wait::until("the restart returns", SOON, async || {
-        let mut request = Request::new(RestartServiceRequest { service_id: "again".to_owned() });
+        let mut request = Request::new(RestartServiceRequest {
+            service_id: "again".to_owned(),
+            accept: Vec::new(),
+        });
         request.metadata_mut().insert(REQUEST_ID, id.parse()?);
         request.set_timeout(Duration::from_secs(5));
         let api = ways.next().context("a manager")?;
@@ -163,7 +166,13 @@ async fn own_writes() -> anyhow::Result<()> {
     // first response.
     let writes = (2..=REPLICAS_MAX).zip(apis.iter().cycle()).map(|(replicas, api)| async move {
         let service_id = "web".to_owned();
-        let request = ScaleServiceRequest { service_id, replicas, expect_generation: 0, for_ms: 0 };
+        let request = ScaleServiceRequest {
+            service_id,
+            replicas,
+            expect_generation: 0,
+            for_ms: 0,
+            accept: Vec::new(),
+        };
         let response = api.services.clone().scale_service(request).await?.into_inner();
         let shown = response.service.context("the service")?;
         let shown_replicas = shown.spec.context("its spec")?.replicas;

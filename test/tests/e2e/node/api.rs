@@ -32,7 +32,7 @@ async fn connect(node: &Node) -> Channel {
 fn spec(image: &str, env: BTreeMap<String, String>) -> v1::CreateServiceRequest {
     let spec =
         v1::ServiceSpec { name: "web".into(), image: image.to_owned(), env, ..Default::default() };
-    v1::CreateServiceRequest { spec: Some(spec), skip_resolve: false }
+    v1::CreateServiceRequest { spec: Some(spec), skip_resolve: false, accept: Vec::new() }
 }
 
 // Any program can read the schema of a canary and of the service that it changes.

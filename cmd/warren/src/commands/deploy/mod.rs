@@ -8,8 +8,9 @@ pub use plan::page;
 
 use self::adopt::Adoption;
 use self::refresh::RefreshArgs;
-use crate::client::{Client, ClientArgs, change, read_spec};
-use crate::commands::{Run, confirm, confirm_interruption};
+use crate::client::{Client, ClientArgs, change};
+use crate::commands::accept::{self, AcceptArgs};
+use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
 use crate::output::{self, Format};
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 use warren_compose::{
     Deployed, ImageConfigs, Inputs, Options, Plan, Project, Release, UnsetReplicas,
 };
-use warren_core::spec::{Analysis, FailureAction, IngressRoute, MountKind};
+use warren_core::spec::{Analysis, FailureAction, IngressRoute};
 use warren_wire::convert;
 use warren_wire::v1::{self, PlannedAction, ServiceStatus};
 
@@ -84,7 +85,7 @@ pub struct Deploy {
     /// For this release only: what to do when a rollout fails [default: rollback]
     #[arg(long, value_name = "ACTION", value_parser = parse::word::<FailureAction>())]
     failure_action: Option<FailureAction>,
-    /// Don't ask before stopping Compose, interrupting a possible migration, or starting a service without its data
+    /// Don't ask before stopping Compose or leaving local files out; hazards then need --accept
     #[arg(long, short)]
     yes: bool,
     /// Reason to record in the history
@@ -96,6 +97,8 @@ pub struct Deploy {
     /// Output format of the plan
     #[arg(long, short, value_enum, default_value_t, value_name = "FORMAT")]
     output: Format,
+    #[command(flatten)]
+    accept: AcceptArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -125,7 +128,7 @@ fn route(text: &str) -> Result<(String, String), String> {
 impl Run for Deploy {
     async fn run(self, client: &ClientArgs) -> Result {
         let data_dir = client.data_dir();
-        let PreparedRelease { client, request, notes, adoption } = self.prepare(client).await?;
+        let PreparedRelease { client, mut request, notes, adoption } = self.prepare(client).await?;
         let app = request.app.clone();
 
         let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
@@ -144,11 +147,17 @@ impl Run for Deploy {
             page(&app, &plan)?
         };
         page += &self.describe_newer_images(&request, &plan)?;
+        if self.dry_run {
+            page += &accept::describe(&plan.hazards);
+        }
         output::ignore_broken_pipe(output::print(self.output, &plan, |_| page))?;
 
         if self.dry_run {
             return if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) };
         }
+
+        let accept = self.accept.with_yes(self.yes);
+        accept.ask(&mut request, &plan.hazards)?;
         if let Some(adoption) = adoption {
             return Box::pin(adoption.hand_over(&client, request, &self.wait, self.yes, &data_dir))
                 .await;
@@ -161,8 +170,8 @@ impl Run for Deploy {
         }
 
         let number = if plan.changed {
-            self.confirm_risks(&client, &plan).await?;
-            client.apps().apply_release(change(request)?).await?.into_inner().number
+            let call = async |request| Ok(client.apps().apply_release(change(request)?).await?);
+            accept.send(&mut request, call).await?.into_inner().number
         } else {
             plan.number
         };
@@ -194,6 +203,7 @@ impl Deploy {
         prepared.request.reason = self.reason.clone().unwrap_or_default();
         prepared.request.once = self.overrides();
         prepared.request.prune = self.prune;
+        prepared.request.accept = self.accept.names();
         prepared.request.refresh = self.refresh.members(&prepared.request)?;
         Ok(prepared)
     }
@@ -216,15 +226,6 @@ impl Deploy {
         for warning in &plan.warnings {
             output::say(format_args!("warning: {warning}"));
         }
-    }
-
-    /// Asks before each change that puts a service's data at risk.
-    async fn confirm_risks(&self, client: &Client, plan: &v1::PlanReleaseResponse) -> Result {
-        for service in plan.services.iter().filter(|service| service.old != service.new) {
-            confirm_interruption(client, &service.name, self.yes).await?;
-            confirm_data_left_behind(service, self.yes)?;
-        }
-        Ok(())
     }
 
     /// The node that the app is to be tied to. Empty if that stays as it is.
@@ -411,43 +412,6 @@ fn conversion_notes(plan: &Plan) -> Vec<Note> {
 async fn has_unfinished_release(client: &Client, app: &str) -> Result<bool> {
     let releases = release::get(client, app).await?.releases;
     Ok(releases.iter().any(|release| release.ended_unix_ms == 0))
-}
-
-/// Asks before a service loses sight of its data. After a typo in the volume's name, a database starts
-/// empty and passes every check.
-fn confirm_data_left_behind(service: &v1::PlannedService, yes: bool) -> Result {
-    if yes || service.old.is_none() || service.new.is_none() {
-        return Ok(());
-    }
-    let old = read_spec(service.old.clone())?.template;
-    let new = read_spec(service.new.clone())?.template;
-
-    for mount in old.data_left_behind(&new) {
-        let successor = new.mounts.iter().find(|other| other.target == mount.target);
-        let replacement = match successor.map(|successor| &successor.kind) {
-            Some(kind) => describe_source(kind),
-            None if new.has_mount_at(&mount.target) => "uploaded files".to_owned(),
-            None => "nothing".to_owned(),
-        };
-
-        output::say(format_args!(
-            "{} keeps its data in {}, but this release mounts {replacement} at {}.",
-            service.name,
-            describe_source(&mount.kind),
-            mount.target
-        ));
-        confirm(false, "Start it without that data?")?;
-    }
-    Ok(())
-}
-
-fn describe_source(source: &MountKind) -> String {
-    match source {
-        MountKind::Volume(name) => format!("the volume {name}"),
-        MountKind::VolumePerTask(name) => format!("the per-task volume {name}"),
-        MountKind::Bind(path) => path.clone(),
-        MountKind::Tmpfs { .. } => "a tmpfs".to_owned(),
-    }
 }
 
 /// Checks the services of an app that needs no release, before it's called up to date.

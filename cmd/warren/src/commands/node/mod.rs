@@ -9,6 +9,7 @@ pub mod label;
 pub mod ls;
 
 use crate::client::{Client, ClientArgs, change, node_error};
+use crate::commands::accept::AcceptArgs;
 use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::output;
@@ -108,6 +109,8 @@ pub struct Rm {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    accept: AcceptArgs,
 }
 
 impl Run for Rm {
@@ -116,8 +119,15 @@ impl Run for Rm {
         if self.force {
             confirm(self.yes, &format!("Remove {} and give up its tasks?", self.name))?;
         }
-        let message = v1::RemoveNodeRequest { node_id: self.name.clone(), force: self.force };
-        let removed = client.nodes().remove_node(change(message)?).await.map_err(node_error)?;
+        let mut message = v1::RemoveNodeRequest {
+            node_id: self.name.clone(),
+            force: self.force,
+            accept: self.accept.names(),
+        };
+        let call =
+            async |message| client.nodes().remove_node(change(message)?).await.map_err(node_error);
+        let removed = self.accept.with_yes(self.yes).send(&mut message, call).await?;
+
         output::say(format_args!("removed {} from the cluster", self.name));
         warn(&removed.into_inner().warning);
         Ok(())

@@ -2,6 +2,7 @@
 
 use crate::client::{ClientArgs, change};
 use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::commands::service::shared_volumes;
 use crate::error::{Error, Result};
 use crate::flags::SpecFlags;
@@ -30,6 +31,8 @@ pub struct Create {
     #[command(flatten)]
     spec: SpecFlags,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -37,9 +40,13 @@ impl Run for Create {
     async fn run(self, client: &ClientArgs) -> Result {
         let (spec, note) = self.spec()?;
         let client = client.connect().await?;
-        let message =
-            v1::CreateServiceRequest { spec: Some(spec), skip_resolve: self.skip_resolve };
-        let response = client.services().create_service(change(message)?).await?;
+        let mut message = v1::CreateServiceRequest {
+            spec: Some(spec),
+            skip_resolve: self.skip_resolve,
+            accept: self.accept.names(),
+        };
+        let call = async |message| Ok(client.services().create_service(change(message)?).await?);
+        let response = self.accept.send(&mut message, call).await?;
         let service = response.into_inner().service.unwrap_or_default();
 
         if !std::io::stdout().is_terminal() {

@@ -17,7 +17,8 @@ pub mod shared_volumes;
 pub mod traffic;
 pub mod update;
 
-use crate::client::{ClientArgs, change, service_error};
+use crate::client::{Client, ClientArgs, change, service_error};
+use crate::commands::accept::AcceptArgs;
 use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::progress::{self, Goal, WaitArgs};
@@ -61,18 +62,27 @@ pub struct Restart {
     /// Name or ID of the service
     name: String,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
 impl Run for Restart {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let message = v1::RestartServiceRequest { service_id: self.name.clone() };
-        let response =
-            client.services().restart_service(change(message)?).await.map_err(service_error)?;
-        let service = response.into_inner().service.unwrap_or_default();
+        let service = restart(&client, &self.name, &self.accept).await?;
         progress::wait(&client, &self.name, Goal::of(&service), &self.wait).await
     }
+}
+
+/// Begins to restart a service, and returns it as it is then.
+pub async fn restart(client: &Client, name: &str, accept: &AcceptArgs) -> Result<v1::Service> {
+    let mut message =
+        v1::RestartServiceRequest { service_id: name.to_owned(), accept: accept.names() };
+    let call = async |message| {
+        client.services().restart_service(change(message)?).await.map_err(service_error)
+    };
+    Ok(accept.send(&mut message, call).await?.into_inner().service.unwrap_or_default())
 }
 
 /// Delete services and their tasks

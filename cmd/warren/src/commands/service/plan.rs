@@ -2,6 +2,7 @@
 
 use super::diff;
 use crate::client::{Client, read_spec, request, service_error};
+use crate::commands::accept;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
 use crate::rollout::span;
@@ -23,7 +24,8 @@ pub async fn preview(
     let plan = response.into_inner();
 
     let image = service.spec.as_ref().map_or("", |spec| &spec.image);
-    let text = changed_settings(service, &plan)? + &page(&plan, image);
+    let text =
+        changed_settings(service, &plan)? + &page(&plan, image) + &accept::describe(&plan.hazards);
     output::ignore_broken_pipe(output::print(format, &plan, |_| text))?;
     if plan.changes || plan.differs { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
 }

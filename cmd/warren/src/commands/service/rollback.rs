@@ -2,7 +2,8 @@
 
 use super::inspect::version;
 use crate::client::{Client, ClientArgs, change, service_error};
-use crate::commands::{Run, confirm_interruption};
+use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::error::Result;
 use crate::output;
 use crate::progress::WaitArgs;
@@ -18,6 +19,9 @@ use warren_wire::v1;
 /// the current one stays; if it fails later, the rollback pauses. To reverse a rollback, name the version with --to. A
 /// version that was never accepted is released like any update instead: with its steps and approvals, and only by those
 /// who may deploy.
+///
+/// If the current image may have converted the service's data, Warren asks before it starts the older one on it. In a
+/// script, add --accept older-image.
 ///
 /// The exit code is 0 once the earlier version has all traffic. In a script, use --to: if Warren has just rolled back
 /// by itself, the service would otherwise go back one version further.
@@ -38,12 +42,14 @@ pub struct Rollback {
     /// Move traffic back by 20 percentage points per minute
     #[arg(long)]
     gradual: bool,
-    /// Don't ask before interrupting a version that may be migrating its data
+    /// Don't ask any questions; a hazard that --accept doesn't name is then an error
     #[arg(long, short)]
     yes: bool,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    #[command(flatten)]
+    accept: AcceptArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -51,29 +57,31 @@ pub struct Rollback {
 impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        confirm_interruption(&client, &self.name, self.yes).await?;
         let request = v1::RollbackServiceRequest {
             service_id: self.name,
             to_version: self.to.unwrap_or_default(),
             now: self.now,
             reason: self.reason.unwrap_or_default(),
             gradual: self.gradual,
+            accept: self.accept.names(),
         };
-        start_and_follow(&client, request, &self.wait).await
+        start_and_follow(&client, request, &self.accept.with_yes(self.yes), &self.wait).await
     }
 }
 
 /// Starts a rollback and follows it.
 async fn start_and_follow(
     client: &Client,
-    message: v1::RollbackServiceRequest,
+    mut message: v1::RollbackServiceRequest,
+    accept: &AcceptArgs,
     wait: &WaitArgs,
 ) -> Result {
     let name = message.service_id.clone();
     let to_version = message.to_version;
-    let response =
-        client.rollouts().rollback_service(change(message)?).await.map_err(service_error)?;
-    let response = response.into_inner();
+    let call = async |message| {
+        client.rollouts().rollback_service(change(message)?).await.map_err(service_error)
+    };
+    let response = accept.send(&mut message, call).await?.into_inner();
     let rollout = response.rollout.unwrap_or_default();
 
     if !response.dropped.is_empty() {

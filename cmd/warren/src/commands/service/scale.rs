@@ -2,6 +2,7 @@
 
 use crate::client::{Client, ClientArgs, change, service_error};
 use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::commands::service::shared_volumes;
 use crate::error::{Error, Result};
 use crate::output;
@@ -21,6 +22,8 @@ pub struct Scale {
     #[arg(long = "for", value_name = "TIME", value_parser = crate::flags::parse::duration)]
     span: Option<std::time::Duration>,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -31,7 +34,7 @@ impl Run for Scale {
 
         let mut goals = Vec::new();
         for (name, replicas) in wanted {
-            let goal = scale(&client, name, replicas, self.span.map_or(0, millis)).await?;
+            let goal = self.scale(&client, name, replicas).await?;
             goals.push((name, goal));
         }
 
@@ -43,21 +46,26 @@ impl Run for Scale {
     }
 }
 
-async fn scale(client: &Client, name: &str, replicas: u32, for_ms: u64) -> Result<Goal> {
-    let message = v1::ScaleServiceRequest {
-        service_id: name.to_owned(),
-        replicas,
-        expect_generation: 0,
-        for_ms,
-    };
-    let response =
-        client.services().scale_service(change(message)?).await.map_err(service_error)?;
-    let service = response.into_inner().service.unwrap_or_default();
+impl Scale {
+    async fn scale(&self, client: &Client, name: &str, replicas: u32) -> Result<Goal> {
+        let mut message = v1::ScaleServiceRequest {
+            service_id: name.to_owned(),
+            replicas,
+            expect_generation: 0,
+            for_ms: self.span.map_or(0, millis),
+            accept: self.accept.names(),
+        };
+        let call = async |message| {
+            client.services().scale_service(change(message)?).await.map_err(service_error)
+        };
+        let response = self.accept.send(&mut message, call).await?;
+        let service = response.into_inner().service.unwrap_or_default();
 
-    if let Some(warning) = shared_volumes::warning(None, Some(&service)) {
-        output::say(warning);
+        if let Some(warning) = shared_volumes::warning(None, Some(&service)) {
+            output::say(warning);
+        }
+        Ok(Goal::of(&service))
     }
-    Ok(Goal::of(&service))
 }
 
 fn wanted(args: &[String]) -> Result<Vec<(&str, u32)>> {

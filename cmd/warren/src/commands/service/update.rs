@@ -1,8 +1,9 @@
 //! `warren service update`
 
 use crate::client::{Client, ClientArgs, change, read_spec};
+use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::commands::service::{plan, shared_volumes};
-use crate::commands::{Run, confirm_interruption};
 use crate::error::Result;
 use crate::flags::ChangeFlags;
 use crate::output::{self, Format};
@@ -40,7 +41,7 @@ use warren_wire::v1::{self, DeploymentStrategy, RolloutOutcome};
 pub struct Update {
     /// Name or ID of the service
     name: String,
-    /// Don't ask before interrupting a version that may be migrating its data
+    /// Don't ask any questions; a hazard that --accept doesn't name is then an error
     #[arg(long, short)]
     yes: bool,
     /// Print what would change, and change nothing. The exit code is 8 if there are changes
@@ -54,6 +55,8 @@ pub struct Update {
     #[command(flatten)]
     change: ChangeFlags,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -63,7 +66,8 @@ impl Run for Update {
         let service = client.service(&self.name).await?.service.unwrap_or_default();
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
 
-        let (message, note) = self.change.request(&service)?;
+        let (mut message, note) = self.change.request(&service)?;
+        message.accept = self.accept.names();
         if self.dry_run {
             if let Some(note) = note {
                 output::say(note);
@@ -71,8 +75,8 @@ impl Run for Update {
             return Box::pin(plan::preview(&client, &service, message, self.output)).await;
         }
 
-        confirm_interruption(&client, &name, self.yes).await?;
-        let response = client.services().update_service(change(message)?).await?.into_inner();
+        let call = async |message| Ok(client.services().update_service(change(message)?).await?);
+        let response = self.accept.with_yes(self.yes).send(&mut message, call).await?.into_inner();
 
         if !response.changed {
             output::say(format_args!("{name}: no changes"));

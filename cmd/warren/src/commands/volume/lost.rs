@@ -186,6 +186,7 @@ async fn restore_group(
         new_name: String::new(),
         node_id: options.node.clone().unwrap_or_default(),
         accept_loss: options.consent.accept_loss,
+        accept: Vec::new(),
     };
     let started = client.volumes().restore_volume(change(message)?).await?;
     await_success(client, &started.into_inner().transfer.unwrap_or_default()).await

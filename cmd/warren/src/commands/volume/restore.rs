@@ -3,6 +3,7 @@
 use super::follow::FollowArgs;
 use super::{companions, history, lost};
 use crate::client::{Client, ClientArgs, change, request};
+use crate::commands::accept::AcceptArgs;
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Result};
 use crate::output;
@@ -41,6 +42,8 @@ pub struct Restore {
     #[command(flatten)]
     replace: ReplaceArgs,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     follow: FollowArgs,
 }
 
@@ -66,13 +69,15 @@ impl Run for Restore {
             self.replace.confirm(&client, &names).await?;
         }
 
-        let message = v1::RestoreVolumeRequest {
+        let mut message = v1::RestoreVolumeRequest {
             copy_ids: copies.into_iter().map(|copy| (copy.volume, copy.id)).collect(),
             new_name: self.new_name.map(String::from).unwrap_or_default(),
             node_id: self.node.unwrap_or_default(),
             accept_loss: self.replace.accept_loss,
+            accept: self.accept.names(),
         };
-        let started = client.volumes().restore_volume(change(message)?).await?;
+        let call = async |message| Ok(client.volumes().restore_volume(change(message)?).await?);
+        let started = self.accept.with_yes(self.replace.yes).send(&mut message, call).await?;
         self.follow.follow(&client, started).await?;
 
         if self.replace.accept_loss {

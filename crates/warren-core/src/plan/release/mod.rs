@@ -11,6 +11,7 @@ use super::task_view::TaskView;
 use super::verify::verify;
 use super::{Planner, baseline};
 use crate::command::{Command, Guard};
+use crate::hazard::HazardKind;
 use crate::objects::app::{
     App, AppChange, Condition, Outcome, Progress, Release, Step, Transition,
 };
@@ -75,7 +76,10 @@ impl<'a> ReleasePlanner<'_, 'a> {
 
             let next = match step.progress {
                 Progress::Pending | Progress::Stopped => {
-                    let hold = hold.clone().or_else(|| self.await_peer(step, &transitions));
+                    let hold = hold
+                        .clone()
+                        .or_else(|| self.await_peer(step, &transitions))
+                        .or_else(|| self.await_migration(step));
                     self.start_update(index, blocker, hold.as_deref())
                 }
                 Progress::Updating => self.check_update(index, hold.as_deref()),
@@ -198,6 +202,30 @@ impl<'a> ReleasePlanner<'_, 'a> {
             }
         }
         None
+    }
+
+    /// Holds a step that would interrupt a migration which wasn't running when the release was checked.
+    fn await_migration(&self, step: &Step) -> Option<String> {
+        let service = self.service(step)?;
+        let name = &service.spec.name;
+        let is_accepted =
+            self.release.consent.covers(HazardKind::InterruptsMigration, name.as_str());
+        if is_accepted || !step.replaces_tasks_of(&service) {
+            return None;
+        }
+
+        // Within one release, `depends_on` decides the order: the other service may need this step to finish starting.
+        let migrating = self.planner.state.migration_using(&service)?;
+        let rollout = migrating.rollout.as_ref().map(|rollout| rollout.id);
+        if self.release.steps.iter().any(|other| other.rollout == rollout) {
+            return None;
+        }
+
+        let migrating = &migrating.spec.name;
+        Some(format!(
+            "waiting until {migrating} has started, because it may be migrating data; to go on anyway, repeat the \
+             command with `--accept interrupts-migration:{name}`"
+        ))
     }
 
     /// Gives a member its new spec, unless it has to wait.

@@ -61,7 +61,8 @@ impl ReleasePlanner<'_, '_> {
         let job_pauses = failed.is_some_and(|step| {
             step.run.is_some() && step.member.spec.update.failure_action == FailureAction::Pause
         });
-        has_good_release && !job_pauses && !self.release.steps.iter().any(Step::is_stranded)
+        let is_stranded = |step: &Step| self.planner.state.is_stranded(step);
+        has_good_release && !job_pauses && !self.release.steps.iter().any(is_stranded)
     }
 
     /// Starts or follows the rollback of one member.
@@ -82,7 +83,7 @@ impl ReleasePlanner<'_, '_> {
         if let Some(why) = self.reason_to_keep(step, &service, failed) {
             return Some(Transition::Keep(index, why));
         }
-        if let Some(name) = self.migrating_with_image_of(step) {
+        if let Some(name) = self.migration_in_the_way(step, &service) {
             let why = format!("waiting until {name} has started, because it may be migrating data");
             return self.wait(step, why);
         }
@@ -128,7 +129,8 @@ impl ReleasePlanner<'_, '_> {
         if rollout.is_some_and(|rollout| rollout.phase.is_back()) && service.has_changed_mounts() {
             return Some(STOPPED_WITH_CHANGES.to_owned());
         }
-        if service.forbids_undoing(step) || self.is_upgraded_store(step, service, failed) {
+        let state = self.planner.state;
+        if state.forbids_undoing(service, step) || self.is_upgraded_store(step, service, failed) {
             return Some(
                 "it has started with a new image, which may have converted its data".to_owned(),
             );
@@ -146,7 +148,7 @@ impl ReleasePlanner<'_, '_> {
         let template = &service.spec.template;
         let is_tied = |other: &&Step| {
             self.service(other).is_some_and(|kept| {
-                kept.forbids_undoing(other) && kept.spec.template.has_image_of(template)
+                state.forbids_undoing(&kept, other) && kept.spec.template.has_image_of(template)
             })
         };
         let tied = self.release.steps.iter().find(is_tied)?;
@@ -160,8 +162,8 @@ impl ReleasePlanner<'_, '_> {
             let Some(backend) = self.service(step) else { continue };
 
             let has_port = front.spec.publish.iter().any(|own| own.port == moved.port.port);
-            let is_kept =
-                backend.forbids_undoing(step) || self.is_upgraded_store(step, &backend, failed);
+            let is_kept = self.planner.state.forbids_undoing(&backend, step)
+                || self.is_upgraded_store(step, &backend, failed);
             if has_port && is_kept && front.stable == Some(front.current) {
                 return Some(&moved.from);
             }
@@ -197,15 +199,18 @@ impl ReleasePlanner<'_, '_> {
         Some(restoring.spec.name.clone())
     }
 
-    /// A service with the step's new image that may be migrating, within its deadline. It may be the step's own.
-    fn migrating_with_image_of(&self, step: &Step) -> Option<ServiceName> {
+    /// A service that may be migrating, within its deadline, and has the step's new image or may use its `service` as a
+    /// database. It may be that service itself.
+    fn migration_in_the_way(&self, step: &Step, service: &Service) -> Option<ServiceName> {
+        let state = self.planner.state;
+        let client = if step.changes_template() { state.migration_using(service) } else { None };
+
         let mut services = self.release.steps.iter().filter_map(|other| self.service(other));
-        let migrating = services.find(|service| {
-            let is_overdue =
-                service.rollout.as_ref().is_some_and(|rollout| !rollout.pauses.is_empty());
-            !is_overdue
-                && service.spec.template.has_image_of(&step.member.spec.template)
-                && self.planner.state.may_be_migrating(service)
+        let migrating = services.find(|other| {
+            let is_overdue = other.rollout.as_ref().is_some_and(|live| !live.pauses.is_empty());
+            let is_affected = other.spec.template.has_image_of(&step.member.spec.template)
+                || client.is_some_and(|client| client.id == other.id);
+            !is_overdue && is_affected && state.may_be_migrating(other)
         })?;
         Some(migrating.spec.name.clone())
     }

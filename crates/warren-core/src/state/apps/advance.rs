@@ -131,10 +131,10 @@ impl State {
         }
 
         let mut why = why.to_owned();
-        if let Some(stranded) = release.steps.iter().find(|step| step.is_stranded()) {
+        if let Some(stranded) = release.steps.iter().find(|step| self.is_stranded(step)) {
             why += &format!(
                 "; {} stays stopped, because a job has changed its data: deploy a fix or, if the old image can use \
-                 the data, run `warren app rollback {name}`",
+                 the data, run `warren app rollback {name} --accept older-image`",
                 stranded.member.spec.name
             );
         }
@@ -240,7 +240,7 @@ impl State {
                 let service = self.service(service.id);
                 step.run = service.and_then(|service| Some(service.runs.kept.last()?.number));
             }
-            (Progress::Reverting, Some(service)) if service.forbids_undoing(step) => {
+            (Progress::Reverting, Some(service)) if self.forbids_undoing(&service, step) => {
                 return Err(Rejection::Stale("its data has changed".to_owned()));
             }
             (Progress::Reverting, Some(service)) if !service.deleting => {
@@ -276,12 +276,19 @@ impl State {
         let mut update =
             Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
         update.spec.update.once = step.once;
-        self.with_handover(now, app, &step.member.spec, |state| match service.as_deref() {
+
+        // The data may have changed since the release began.
+        let spec = &step.member.spec;
+        let consent = &self.consent_for(release, step);
+        consent.check(self.older_image(service.as_deref(), spec).into_iter().collect())?;
+
+        self.with_handover(now, app, spec, |state| match service.as_deref() {
             Some(old) if release.restores.is_some() && has_accepted(old, &update.spec) => {
                 state.revert_to(now, old, &update.spec, update.by, update.cause)
             }
             service => state.put_service(now, app, service, update),
         })?;
+        self.apply_consent(now, &spec.name, consent);
 
         // A new round replaces the tasks although their template stays.
         if step.is_restart
@@ -385,7 +392,6 @@ impl State {
         if service.may_revoke_to(&old_spec.template) {
             self.revoke_acceptance(now, id)?;
         }
-        self.release_mounts(now, id, &by);
         if old_revision.number != service.current {
             let to = Some(old_revision.number);
             self.rollback_service(now, id, to, Back::Immediate, by, reason)?;

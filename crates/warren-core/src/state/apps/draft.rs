@@ -2,6 +2,7 @@
 
 use super::handover::check_distinct_ports;
 use crate::command::Rejection;
+use crate::hazard::Consent;
 use crate::objects::app::{Condition, MEMBERS_MAX, Member, Progress, Release, Step};
 use crate::objects::service::{Actor, Service};
 use crate::spec::{AppName, Mode, ServiceName, ServiceSpec};
@@ -81,6 +82,7 @@ impl State {
             removed,
             moved_ports,
             data,
+            consent: Consent::default(),
             failure: None,
             seq: 0,
             changed: now.at,
@@ -142,7 +144,6 @@ impl State {
             before,
             is_restart,
             is_applied: unfinished.is_some(),
-            is_converted: service.is_some_and(|service| self.is_converted_by_job(service)),
             progress: if is_unchanged { Progress::Unchanged } else { Progress::Pending },
             since: now.at,
             revision: None,

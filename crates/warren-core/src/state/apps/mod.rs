@@ -18,7 +18,7 @@ use crate::objects::app::{
 use crate::objects::event::EventKind;
 use crate::objects::secret::StoredFile;
 use crate::objects::service::{Actor, Service};
-use crate::spec::{Advance, AppName, HostName, IngressRoute, Mode, ServiceName, ServiceSpec};
+use crate::spec::{Advance, AppName, HostName, IngressRoute, ServiceName, ServiceSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -85,14 +85,10 @@ impl State {
                     )));
                 }
 
-                self.check_downgrades(name, &release)?;
                 self.begin_release(now, name, release, node)
             }
-            AppChange::Rollback { to, force, with_data } => {
+            AppChange::Rollback { to, with_data } => {
                 let rollback = self.draft_rollback(now, name, to, with_data, by)?;
-                if !force {
-                    self.check_no_downgrade(&rollback)?;
-                }
                 self.begin_rollback(now, name, rollback)
             }
             AppChange::Advance { release, guard, to } => {
@@ -161,19 +157,6 @@ impl State {
         Ok(rollback)
     }
 
-    fn check_no_downgrade(&self, release: &Release) -> Result<(), Rejection> {
-        let downgraded_services: Vec<_> = release
-            .steps
-            .iter()
-            .filter(|step| self.is_downgrade(step) && !self.covers_mounts(release, step))
-            .map(|step| step.member.spec.name.as_str())
-            .collect();
-        if !downgraded_services.is_empty() {
-            return Err(Rejection::Downgrade(downgraded_services.join(", ")));
-        }
-        Ok(())
-    }
-
     fn begin_rollback(
         &mut self,
         now: Now,
@@ -196,17 +179,6 @@ impl State {
         let applied = self.begin_release(now, name, release, node)?;
         self.hold_services(name, holds, &why);
         Ok(applied)
-    }
-
-    /// Whether a step of a rollback would run an older image on data that a newer one may have changed.
-    fn is_downgrade(&self, step: &Step) -> bool {
-        let spec = &step.member.spec;
-        let Some(service) = self.service_named(&spec.name) else { return false };
-
-        let current = &service.spec.template;
-        let changes_image = current.writes_data() && !current.has_image_of(&spec.template);
-        spec.mode != Mode::Job
-            && (changes_image || step.is_converted || service.has_changed_mounts())
     }
 
     pub(super) fn begin_release(

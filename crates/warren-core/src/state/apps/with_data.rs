@@ -49,7 +49,7 @@ impl State {
         self.check_whole_tasks(rollback)?;
 
         // If this fails, the next release still has to know that they're only scaled down for a migration.
-        for step in rollback.steps.iter_mut().filter(|step| step.is_converted) {
+        for step in rollback.steps.iter_mut().filter(|step| self.is_stranded(step)) {
             step.progress = Progress::Stopped;
         }
         Ok(())
@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Whether a rollback restores everything that a step's service writes to.
-    pub(super) fn covers_mounts(&self, rollback: &Release, step: &Step) -> bool {
+    pub(in crate::state) fn covers_mounts(&self, rollback: &Release, step: &Step) -> bool {
         let is_covered = |mount: &Mount| {
             let mut volumes =
                 self.volumes().filter(|volume| mount.kind.may_be(&volume.name)).peekable();

@@ -260,6 +260,8 @@ impl State {
             volume.used.get_or_insert(now.wall);
         }
 
+        self.restore_histories(transfer);
+
         for service in self.services_mounting(transfer) {
             // A rollout must not replace the data that a user has just chosen.
             if !matches!(transfer.parent, Some(Parent::Rollout(..))) {
@@ -340,6 +342,7 @@ impl State {
         retention: Retention,
     ) {
         for (index, item) in transfer.items.iter().enumerate() {
+            let history = self.volume(&item.volume).map(|volume| volume.history.clone());
             self.add_copy(VolumeCopy {
                 id: transfer.id,
                 node: transfer.to,
@@ -349,6 +352,7 @@ impl State {
                 size: transfer.report.sizes.get(index).copied(),
                 pause: transfer.report.pause,
                 owner: item.owner.clone(),
+                history: history.unwrap_or_default(),
                 retention,
             });
         }

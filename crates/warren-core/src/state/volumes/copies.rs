@@ -120,6 +120,7 @@ impl State {
             size: volume.size.map(|recorded| recorded.size.bytes),
             pause: None,
             owner: self.data_owner(name),
+            history: volume.history.clone(),
             retention,
         };
 

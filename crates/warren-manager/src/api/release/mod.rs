@@ -6,7 +6,7 @@ use self::images::{Reference, Refresh};
 use super::admission::Origin;
 use super::app_node::pin_to_node;
 use super::services::check_capabilities;
-use super::trial::try_on;
+use super::trial::{Trial, try_despite_hazards, try_on};
 use super::update::safety_checks;
 use super::{Api, adoption, dashboard, files, scoped, update};
 use crate::access::Principal;
@@ -18,15 +18,18 @@ use std::str::FromStr;
 use std::sync::Arc;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection};
+use warren_core::hazard::{Consent, Hazard};
 use warren_core::id::Slot;
 use warren_core::objects::app::{APP_LABEL, AppChange, MEMBERS_MAX, Member, Progress, Release};
 use warren_core::objects::secret::NewVersion;
+use warren_core::objects::service::Actor;
 use warren_core::objects::source::SourceChange;
 use warren_core::scheduler::{check_constraints, choose_homes};
 use warren_core::spec::{
-    AppName, FileKind, FileName, FileVersion, Mode, ROUTES_MAX, ServiceSpec, Template, VolumeName,
+    AppName, FileKind, FileName, FileVersion, HostName, Mode, ROUTES_MAX, ServiceSpec, Template,
+    VolumeName,
 };
-use warren_wire::convert::{file, text, validate_text};
+use warren_wire::convert::{file, hazard, text, validate_text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -37,7 +40,7 @@ const UPLOADS_MAX: usize = 500;
 /// The maximum number of external volumes that a member names. Each release stores them.
 const EXTERNAL_VOLUMES_MAX: usize = 100;
 
-/// A release that the cluster would accept.
+/// A release that the cluster would start, apart from its `hazards`.
 pub(super) struct Prepared {
     pub(super) app: AppName,
     /// The commands that store new files, and adopt volumes.
@@ -50,8 +53,18 @@ pub(super) struct Prepared {
     /// The number of the release, and whether it's new.
     pub(super) result: v1::ReleaseResponse,
     pub(super) warnings: Vec<String>,
+    /// The hazards that the request doesn't accept.
+    pub(super) hazards: Vec<Hazard>,
     /// The references that keep their digests, although their registry may have a newer image.
     pub(super) kept_images: Vec<Reference>,
+}
+
+/// What a rollback would do.
+pub(super) struct PlannedRollback {
+    /// The release that it would start. Absent if the app already is like that.
+    pub(super) release: Option<Arc<Release>>,
+    /// The hazards that the request doesn't accept.
+    pub(super) hazards: Vec<Hazard>,
 }
 
 /// The version of each uploaded file that has the uploaded content.
@@ -67,6 +80,7 @@ impl Api {
         commit: Option<SourceCommit>,
     ) -> Result<Prepared, ApiError> {
         let app = check_request(&request, principal)?;
+        let consent = hazard::consent(&request.accept)?;
         let snapshot = self.linearizable_read().await?;
         let before = self.state();
         let mut state = State::clone(&before);
@@ -116,30 +130,24 @@ impl Api {
             override_checks(&mut members, once)?;
         }
 
-        let warnings = self.check_data(principal, &state, origin, &request, &members).await?;
+        let unchecked = self.check_data(principal, &state, &request, &members).await?;
         choose_homes(&state, snapshot.sources().observed, &mut members);
 
-        let name = app.clone();
-        let by = principal.actor();
-        let release = match commit {
-            None => {
-                let change = AppChange::Release {
-                    members,
-                    node,
-                    prune: request.prune,
-                    reason: request.reason,
-                };
-                Command::ChangeApp { name, change, by }
-            }
-            Some(SourceCommit { seq, declaration, is_confirmed }) => {
-                let members = Some(members);
-                let change = SourceChange::Sync { seq, declaration, members, node, is_confirmed };
-                Command::ChangeSource { name, change: Box::new(change), by }
-            }
-        };
+        let release = release_command(&app, request, commit, members, node, principal.actor());
+        let Trial { applied, mut hazards } = try_despite_hazards(&mut state, &release, &consent)?;
+        hazards.extend(unchecked.hazards.into_iter().filter(|hazard| !consent.accepts(hazard)));
 
-        let result = response(&try_on(&mut state, release.clone())?);
-        Ok(Prepared { app, uploads, release, before, state, result, warnings, kept_images })
+        Ok(Prepared {
+            app,
+            uploads,
+            release: release.accepting(consent),
+            before,
+            state,
+            result: response(&applied),
+            warnings: unchecked.warnings,
+            hazards,
+            kept_images,
+        })
     }
 
     /// Commits what a release needs first, and returns the command that starts it.
@@ -148,7 +156,10 @@ impl Api {
         prepared: Prepared,
         principal: &Principal,
     ) -> Result<Command, ApiError> {
-        let Prepared { app, before, state, .. } = &prepared;
+        // The release's command checks its hazards too, but by then the uploads would have been stored.
+        let Prepared { app, before, state, hazards, .. } = &prepared;
+        Consent::default().check(hazards.clone())?;
+
         if let Some(release) = state.app(app)?.active_release() {
             for step in &release.steps {
                 let spec = &step.member.spec;
@@ -199,17 +210,20 @@ impl Api {
     }
 
     /// Refuses a rollback that does what the caller couldn't do with a release. The old specs may have access to nodes,
-    /// and the caller may have changed their volumes since. Returns the release that it would start.
+    /// and the caller may have changed their volumes since. Returns what it would do.
     pub(super) fn check_rollback(
         &self,
         principal: &Principal,
         app: &AppName,
         rollback: &Command,
-    ) -> Result<Option<Arc<Release>>, ApiError> {
+        consent: &Consent,
+    ) -> Result<PlannedRollback, ApiError> {
         let before = self.state();
         let mut after = State::clone(&before);
-        try_on(&mut after, rollback.clone())?;
-        let Some(release) = after.app(app)?.active_release() else { return Ok(None) };
+        let Trial { hazards, .. } = try_despite_hazards(&mut after, rollback, consent)?;
+        let Some(release) = after.app(app)?.active_release() else {
+            return Ok(PlannedRollback { release: None, hazards });
+        };
         if release.restores_data() {
             self.may_restore_data(principal, &before, release)?;
         }
@@ -227,7 +241,7 @@ impl Api {
         for removed in release.removed.iter().filter_map(current_service) {
             self.may_change(principal, removed)?;
         }
-        Ok(Some(Arc::clone(release)))
+        Ok(PlannedRollback { release: Some(Arc::clone(release)), hazards })
     }
 
     /// Finds the version of a file that has this content, or returns the command that creates it.
@@ -323,6 +337,27 @@ impl Api {
 
         files::pin(state, &mut spec.template)
     }
+}
+
+/// The command that starts a user's release, or that of a source's `commit`.
+fn release_command(
+    app: &AppName,
+    request: v1::ReleaseRequest,
+    commit: Option<SourceCommit>,
+    members: Vec<Member>,
+    node: Option<HostName>,
+    by: Actor,
+) -> Command {
+    let name = app.clone();
+    let Some(SourceCommit { seq, declaration, is_confirmed }) = commit else {
+        let v1::ReleaseRequest { prune, reason, .. } = request;
+        let change = AppChange::Release { members, node, prune, reason };
+        return Command::ChangeApp { name, change, by };
+    };
+
+    let members = Some(members);
+    let change = SourceChange::Sync { seq, declaration, members, node, is_confirmed };
+    Command::ChangeSource { name, change: Box::new(change), by }
 }
 
 fn override_checks(members: &mut [Member], once: &v1::SafetyChecks) -> Result<(), ApiError> {

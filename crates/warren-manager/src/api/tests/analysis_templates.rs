@@ -42,7 +42,8 @@ async fn template_lists_its_services_and_cannot_be_deleted_while_in_use() {
     let used = v1::TemplateUse { name: "jobs".to_owned(), ..Default::default() };
     let metrics = Some(v1::MetricSettings { templates: vec![used], ..Default::default() });
     web.analysis = metrics;
-    let request = v1::CreateServiceRequest { spec: Some(web), skip_resolve: true };
+    let request =
+        v1::CreateServiceRequest { spec: Some(web), skip_resolve: true, accept: Vec::new() };
     cluster.services().create_service(request).await.unwrap();
 
     let listed = templates.list_analysis_templates(v1::ListAnalysisTemplatesRequest {}).await;

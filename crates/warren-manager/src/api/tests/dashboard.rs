@@ -31,7 +31,11 @@ fn with_route(name: &str, route: &str) -> v1::ServiceSpec {
 }
 
 fn create_with(name: &str, route: &str) -> v1::CreateServiceRequest {
-    v1::CreateServiceRequest { spec: Some(with_route(name, route)), skip_resolve: true }
+    v1::CreateServiceRequest {
+        spec: Some(with_route(name, route)),
+        skip_resolve: true,
+        accept: Vec::new(),
+    }
 }
 
 fn update_with(name: &str, route: &str) -> v1::UpdateServiceRequest {
@@ -66,7 +70,7 @@ async fn only_admins_can_change_the_dashboard_service() {
         ..Default::default()
     };
     needs_admin(api.scale_service(by("deployer", scale)).await);
-    let restart = v1::RestartServiceRequest { service_id: service_id.clone() };
+    let restart = v1::RestartServiceRequest { service_id: service_id.clone(), accept: Vec::new() };
     needs_admin(api.restart_service(by("deployer", restart)).await);
     let pause = v1::PauseRolloutRequest { service_id: service_id.clone(), ..Default::default() };
     needs_admin(api.pause_rollout(by("deployer", pause)).await);

@@ -40,6 +40,7 @@ async fn concurrent_calls_are_linearizable() {
                     replicas: value,
                     expect_generation,
                     for_ms: 0,
+                    accept: Vec::new(),
                 };
                 let (wrote, seen) = match i % 3 {
                     0 => {

@@ -191,8 +191,11 @@ impl Cluster {
 
     /// Creates a service without resolving its image.
     async fn service(&self, name: &str) -> v1::Service {
-        let request =
-            v1::CreateServiceRequest { spec: Some(spec(name, "web:v1")), skip_resolve: true };
+        let request = v1::CreateServiceRequest {
+            spec: Some(spec(name, "web:v1")),
+            skip_resolve: true,
+            accept: Vec::new(),
+        };
         self.services().create_service(request).await.unwrap().into_inner().service.unwrap()
     }
 
@@ -297,7 +300,11 @@ fn spec(name: &str, image: &str) -> v1::ServiceSpec {
 }
 
 fn create(name: &str, image: &str) -> v1::CreateServiceRequest {
-    v1::CreateServiceRequest { spec: Some(spec(name, image)), skip_resolve: false }
+    v1::CreateServiceRequest {
+        spec: Some(spec(name, image)),
+        skip_resolve: false,
+        accept: Vec::new(),
+    }
 }
 
 fn refusal<T: std::fmt::Debug>(result: Result<T, Status>) -> ApiError {

@@ -348,7 +348,7 @@ async fn explain_reports_a_route_that_shadows_virtual_addresses() {
     let mut web = crate::api::update::parse(&spec("web", "web:v1")).unwrap();
     web.address = AddressMode::Tasks;
     let spec = Some(warren_wire::convert::spec::render(&web));
-    let create = v1::CreateServiceRequest { spec, skip_resolve: true };
+    let create = v1::CreateServiceRequest { spec, skip_resolve: true, accept: Vec::new() };
     cluster.services().create_service(create).await.unwrap();
     cluster.service("api").await;
     let hidden = "another route covers the virtual addresses".to_owned();
@@ -376,7 +376,7 @@ async fn explain_reports_nodes_that_reach_no_task_only_per_service() {
     let mut web = crate::api::update::parse(&spec("web", "web:v1")).unwrap();
     web.publish = vec!["8080:80".parse().unwrap()];
     let spec = Some(warren_wire::convert::spec::render(&web));
-    let create = v1::CreateServiceRequest { spec, skip_resolve: true };
+    let create = v1::CreateServiceRequest { spec, skip_resolve: true, accept: Vec::new() };
     let created = cluster.services().create_service(create).await.unwrap();
     let web = created.into_inner().service.unwrap();
     let closed = async |name: &str| {

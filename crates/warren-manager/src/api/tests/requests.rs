@@ -17,6 +17,7 @@ fn scale(replicas: u32) -> v1::ScaleServiceRequest {
         replicas,
         expect_generation: 0,
         for_ms: 0,
+        accept: Vec::new(),
     }
 }
 

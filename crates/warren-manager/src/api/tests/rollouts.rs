@@ -381,7 +381,8 @@ async fn impossible_strategy_is_rejected_with_an_alternative() {
     let cluster = Cluster::start().await;
     let mut global = spec("everywhere", "web:v1");
     global.mode = "global".into();
-    let request = v1::CreateServiceRequest { spec: Some(global), skip_resolve: true };
+    let request =
+        v1::CreateServiceRequest { spec: Some(global), skip_resolve: true, accept: Vec::new() };
     cluster.services().create_service(request).await.unwrap();
     let error = cluster.refused(canary("everywhere", "web:v2", v1::UpdateConfig::default())).await;
     assert_eq!(error.code, Code::InvalidArgument);
@@ -392,7 +393,8 @@ async fn impossible_strategy_is_rejected_with_an_alternative() {
     let mut holder = spec("web", "web:v1");
     let port = v1::Port { container: Some(80), host: Some(8080), ..Default::default() };
     holder.ports = vec![port];
-    let request = v1::CreateServiceRequest { spec: Some(holder), skip_resolve: true };
+    let request =
+        v1::CreateServiceRequest { spec: Some(holder), skip_resolve: true, accept: Vec::new() };
     let made = cluster.services().create_service(request).await.unwrap().into_inner();
     cluster.accepted(&made.service.unwrap()).await;
     let error = cluster.refused(update("web", "web:v2")).await;

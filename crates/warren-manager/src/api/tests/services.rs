@@ -44,10 +44,11 @@ async fn service_is_created_read_updated_and_deleted() {
         replicas: 5,
         expect_generation: 0,
         for_ms: 0,
+        accept: Vec::new(),
     };
     let scaled = services.scale_service(scale).await.unwrap().into_inner().service.unwrap();
     assert_eq!(scaled.desired, 5);
-    let restart = v1::RestartServiceRequest { service_id: "web".into() };
+    let restart = v1::RestartServiceRequest { service_id: "web".into(), accept: Vec::new() };
     let restarted = services.restart_service(restart).await.unwrap().into_inner().service.unwrap();
     assert_eq!(generation(&restarted).0, generation(&scaled).0 + 1);
 
@@ -100,6 +101,7 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() {
         replicas,
         expect_generation: 0,
         for_ms: 0,
+        accept: Vec::new(),
     };
     let error = refusal(services.scale_service(scale(REPLICAS_MAX + 1)).await);
     assert_eq!(error.field.as_deref(), Some("replicas"));
@@ -179,7 +181,7 @@ async fn the_last_node_of_a_running_service_keeps_its_label() {
     let constraints = vec!["node.labels.disk==ssd".to_owned()];
     let placement = Some(v1::Placement { constraints, ..Default::default() });
     let spec = Some(v1::ServiceSpec { placement, ..spec("db", "web:v1") });
-    let create = v1::CreateServiceRequest { spec, skip_resolve: true };
+    let create = v1::CreateServiceRequest { spec, skip_resolve: true, accept: Vec::new() };
     let made = cluster.services().create_service(create).await.unwrap().into_inner();
     nodes.label_node(label("one", "hdd")).await.expect("nothing runs yet");
     nodes.label_node(label("one", "ssd")).await.unwrap();

@@ -22,7 +22,8 @@ async fn database(cluster: &Cluster) -> v1::Service {
     let mut spec = spec("db", "web:v1");
     spec.mounts =
         vec![v1::Mount { target: "/data".into(), volume: "data".into(), ..Default::default() }];
-    let request = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: true };
+    let request =
+        v1::CreateServiceRequest { spec: Some(spec), skip_resolve: true, accept: Vec::new() };
     cluster.services().create_service(request).await.unwrap().into_inner().service.unwrap()
 }
 
@@ -97,7 +98,8 @@ async fn a_service_is_not_scaled_to_a_single_writer_beside_another_version() {
         vec![v1::Mount { target: "/data".into(), volume: "data".into(), ..Default::default() }];
     spec.update.get_or_insert_default().strategy = "canary".into();
     spec.replicas = Some(3);
-    let request = v1::CreateServiceRequest { spec: Some(spec), skip_resolve: true };
+    let request =
+        v1::CreateServiceRequest { spec: Some(spec), skip_resolve: true, accept: Vec::new() };
     cluster.services().create_service(request).await.unwrap();
     let scale = v1::ScaleServiceRequest {
         service_id: "db".into(),

@@ -85,6 +85,7 @@ async fn slow_watcher_skips_to_the_latest_state() {
             replicas,
             expect_generation: 0,
             for_ms: 0,
+            accept: Vec::new(),
         };
         services.scale_service(request).await.unwrap();
     }

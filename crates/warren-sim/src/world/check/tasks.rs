@@ -54,6 +54,7 @@ impl World {
             | Command::RaiseLevel { .. }
             | Command::UpdateCluster { .. }
             | Command::Once { .. }
+            | Command::Accepting { .. }
             | Command::BeginEpoch { .. }
             | Command::CreateFile { .. }
             | Command::UpdateFile { .. }

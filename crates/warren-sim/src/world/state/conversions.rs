@@ -1,45 +1,59 @@
-//! Which revisions have converted the mounts of each service.
+//! What images have done to the data in volumes, and which hazards users have accepted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_core::assignment::Assignment;
-use warren_core::command::Command;
-use warren_core::id::{CopyId, RevisionNumber, ServiceId};
-use warren_core::objects::app::AppChange;
+use warren_core::hazard::Consent;
+use warren_core::id::{CopyId, ServiceId, TaskId};
+use warren_core::spec::{Image, ServiceName, VolumeName};
 
-/// What has happened to the mounts of each service.
+/// The true format of each volume, whatever Warren has recorded.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Conversions {
     pub(in crate::world) writes: BTreeMap<ServiceId, u64>,
-    /// The revision that converted them last.
-    pub(in crate::world) format: BTreeMap<ServiceId, RevisionNumber>,
-    /// What `format` was when each snapshot was taken.
-    pub(in crate::world) saved: BTreeMap<CopyId, BTreeMap<ServiceId, RevisionNumber>>,
-    /// Whether the last thing that a user asked for was a rollback without data.
-    pub(in crate::world) is_allowed: bool,
+    /// The image that converted each volume last.
+    pub(in crate::world) format: BTreeMap<VolumeName, Image>,
+    /// The images that have converted each volume, in the order of their first time.
+    pub(in crate::world) succession: BTreeMap<VolumeName, Vec<Image>>,
+    /// What `format` was when each copy was made.
+    pub(in crate::world) saved: BTreeMap<CopyId, BTreeMap<VolumeName, Image>>,
+    /// The tasks whose latest start found another format. They're migrating until they are ready.
+    pub(in crate::world) migrations: BTreeSet<TaskId>,
+    /// What users have accepted for each service, since it last had nothing in progress.
+    pub(in crate::world) accepted: BTreeMap<ServiceName, Consent>,
+    /// All that they have ever accepted. A retry repeats an earlier change, with the consent that this had.
+    pub(in crate::world) ever_accepted: Consent,
 }
 
 impl Conversions {
-    pub(crate) fn note(&mut self, command: &Command) {
-        if let Command::RollbackService { .. }
-        | Command::ChangeApp { change: AppChange::Rollback { with_data: false, .. }, .. } =
-            command
-        {
-            self.is_allowed = true;
-        } else if let Command::UpdateService { .. }
-        | Command::ChangeApp {
-            change: AppChange::Release { .. } | AppChange::Rollback { .. },
-            ..
-        } = command
-        {
-            self.is_allowed = false;
+    /// Lets a container convert its mounts, if it does so at this `moment`.
+    pub(crate) fn convert(&mut self, assignment: &Assignment, moment: &str) {
+        self.migrations.remove(&assignment.task);
+        let template = &assignment.template;
+        if template.env.get("CONVERTS_AT").is_none_or(|when| when != moment) {
+            return;
+        }
+
+        *self.writes.entry(assignment.service).or_default() += 1;
+        for volume in template.volumes(assignment.slot) {
+            let succession = self.succession.entry(volume.clone()).or_default();
+            if !succession.contains(&template.image) {
+                succession.push(template.image.clone());
+            }
+
+            let found = self.format.insert(volume, template.image.clone());
+            if moment == "start" && found.is_some_and(|found| found != template.image) {
+                self.migrations.insert(assignment.task);
+            }
         }
     }
 
-    /// Lets a container convert its mounts, if it does so at this `moment`.
-    pub(crate) fn convert(&mut self, assignment: &Assignment, moment: &str) {
-        if assignment.template.env.get("CONVERTS_AT").is_some_and(|when| when == moment) {
-            *self.writes.entry(assignment.service).or_default() += 1;
-            self.format.insert(assignment.service, assignment.revision);
-        }
+    /// Whether `volume` has the format of a successor of `image`.
+    pub(crate) fn is_too_new_for(&self, volume: &VolumeName, image: &Image) -> bool {
+        let (Some(format), Some(succession)) =
+            (self.format.get(volume), self.succession.get(volume))
+        else {
+            return false;
+        };
+        succession.iter().skip_while(|earlier| *earlier != image).skip(1).any(|next| next == format)
     }
 }

@@ -163,6 +163,7 @@ impl Action {
                     service_id,
                     to_version: fields.number(TO)?,
                     reason,
+                    accept: form::accepted(visit),
                     ..Default::default()
                 };
                 rollouts.rollback_service(visit.change(request)?).await?;

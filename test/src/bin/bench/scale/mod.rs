@@ -110,7 +110,11 @@ async fn schedule(
 async fn create(api: &Api, spec: ServiceSpec) -> anyhow::Result<()> {
     let mut services = api.services.clone();
     wait::until("a service is created", STEP_TIME_MAX, async || {
-        let request = CreateServiceRequest { spec: Some(spec.clone()), skip_resolve: true };
+        let request = CreateServiceRequest {
+            spec: Some(spec.clone()),
+            skip_resolve: true,
+            accept: Vec::new(),
+        };
         match services.create_service(request).await {
             // An earlier attempt created the service, but its response was lost.
             Err(status) if status.code() != tonic::Code::AlreadyExists => Err(status.into()),

@@ -43,17 +43,17 @@ async fn relative_paths_keep_their_data() {
         project.says(0, "warren service exec db -- sh -c 'cat /db/$HOSTNAME'", "queue").await?;
 
         project.write("compose.yaml", &(file(NESTED) + "x-warren: {paths: {./data/db: files}}"))?;
-        project.says(2, "warren deploy", "keeps its data in the volume").await?;
+        project.says(2, "warren deploy", "/db is the volume").await?;
 
         project.write("compose.yaml", &file(NESTED))?;
-        project.says(2, "warren deploy --in-place", "keeps its data in the volume").await?;
-        project.expect(0, "warren deploy --in-place --yes").await?;
+        project.says(2, "warren deploy --in-place", "/db is the volume").await?;
+        project.expect(0, "warren deploy --in-place --accept leaves-data").await?;
         project.expect(0, "warren service exec db -- sh -c 'echo edited >>/db/README'").await?;
         ensure!(std::fs::read_to_string(project.path("data/db/README"))? == "localedited\n");
         project.says(0, "warren deploy", "up to date").await?;
 
         let second_checkout = super::project(&fleet, NESTED)?;
-        second_checkout.says(2, "warren deploy --in-place", "keeps its data in /").await?;
+        second_checkout.says(2, "warren deploy --in-place", "/db is the host's /").await?;
 
         project.write(".env", "VERSION=3")?;
         project.says(8, "warren deploy --dry-run", "variables from .env").await
@@ -118,11 +118,11 @@ async fn source_mounts_paths_like_deploy_and_keeps_their_data() {
             )
             .await?;
 
-        let commit =
-            repository.commit(&[("compose.yaml", &file(&NESTED.replace("data/db", "typo")))])?;
-        let advice = format!("warren source sync shop --confirm {commit:.12}");
-        project.says(1, "warren source sync shop", &advice).await?;
-        project.expect(0, &advice).await.map(drop)
+        repository.commit(&[("compose.yaml", &file(&NESTED.replace("data/db", "typo")))])?;
+        project.says(2, "warren source sync shop", "--accept leaves-data:shop-db").await?;
+        let advice = "warren source sync shop --accept leaves-data:shop-db";
+        project.says(0, "warren source ls", advice).await?;
+        project.expect(0, advice).await.map(drop)
     };
     testbed::or_skip(
         concat!(module_path!(), "::source_mounts_paths_like_deploy_and_keeps_their_data"),

@@ -52,7 +52,7 @@ async fn changed_data_waits_for_a_fix() {
     let run = async {
         let site = live_site().await?;
         site.deploy("v2", "converts crashes", FAILED, "paused to protect its data").await?;
-        site.deploy("v1", "converts", FAILED, "`warren app rollback site`").await?;
+        site.deploy("v1", "converts", NEEDS_CONFIRMATION, "--accept older-image:site-web").await?;
         site.deploy("v3", "crashes", FAILED, "paused to protect its data").await?;
         site.deploy("v3", "converts", 0, "is live").await?;
 
@@ -77,7 +77,7 @@ async fn only_task_serves_until_the_user_rolls_back() {
         site.deploy("v2", "converts no-script", FAILED, "paused to protect its data").await?;
         site.serves("200 v2").await?;
         site.project.says(NEEDS_CONFIRMATION, "warren app rollback site", "older image").await?;
-        site.project.expect(0, "warren app rollback site --yes").await?;
+        site.project.expect(0, "warren app rollback site --accept older-image").await?;
         site.serves("200 v1").await
     };
     testbed::or_skip(test, Box::pin(run).await);
@@ -106,9 +106,9 @@ async fn renamed_volume_needs_confirmation() {
         site.deploy("v1", "", 0, "is live").await?;
 
         site.project.write("compose.yaml", &format!("{}{}", super::COMPOSE, volume("dta")))?;
-        site.deploy("v2", "", 2, "keeps its data in the volume site_data").await?;
+        site.deploy("v2", "", 2, "/data is the volume site_data now").await?;
         site.serves("200 v1").await?;
-        site.project.says(0, "warren deploy --yes", "is live").await
+        site.project.says(0, "warren deploy --accept leaves-data", "is live").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
@@ -122,7 +122,7 @@ async fn naming_an_anonymous_volume_needs_confirmation() {
 
         let named = "    volumes: ['data:/data']\nvolumes: {data: {}}\n";
         site.project.write("compose.yaml", &format!("{}{named}", super::COMPOSE))?;
-        site.deploy("v2", "", 2, "mounts the volume site_data at /data").await?;
+        site.deploy("v2", "", 2, "would be the volume site_data").await?;
         site.serves("200 v1").await
     };
     testbed::or_skip(test, Box::pin(run).await);

@@ -1,0 +1,420 @@
+//! Finds the [`Hazard`]s of a command, and refuses it unless its author has accepted them (ADR-054).
+//!
+//! A command is tried on a copy of the state. That shows which specs it leads to, whether it's an update, a rollback, a
+//! release or a commit, so the rules here don't depend on how the user has asked.
+
+use super::writers::DataRef;
+use super::{Now, State};
+use crate::command::{Applied, Command, Rejection};
+use crate::hazard::{Acceptance, Consent, Hazard, HazardKind};
+use crate::id::{CopyId, NodeId, ServiceId};
+use crate::objects::app::{AppChange, Progress, Release, Step};
+use crate::objects::service::Service;
+use crate::objects::source::SourceChange;
+use crate::objects::transfer::{TransferChange, TransferRequest};
+use crate::spec::{
+    AppName, Mode, Mount, MountKind, OnChangedData, ServiceName, ServiceSpec, Template,
+};
+
+/// The kinds of commands that can have hazards.
+enum Change {
+    /// Gives a service a spec: its first, a new one or an earlier one.
+    Spec,
+    /// Stops or starts the tasks of a service, and keeps their template.
+    Tasks(ServiceId),
+    /// Starts a release.
+    Release(AppName),
+    /// Replaces the data of volumes.
+    Restore,
+    /// Removes a node.
+    Removal(NodeId),
+}
+
+impl Change {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most commands touch no tasks and no data")]
+    fn of(command: &Command) -> Option<Self> {
+        Some(match command {
+            Command::CreateService { .. }
+            | Command::UpdateService { .. }
+            | Command::RollbackService { .. } => Self::Spec,
+            Command::ScaleService { service, .. } | Command::RestartService { service, .. } => {
+                Self::Tasks(*service)
+            }
+            Command::ChangeApp {
+                name,
+                change: AppChange::Release { .. } | AppChange::Rollback { .. },
+                ..
+            } => Self::Release(name.clone()),
+            Command::ChangeSource { name, change, .. }
+                if matches!(**change, SourceChange::Sync { members: Some(_), .. }) =>
+            {
+                Self::Release(name.clone())
+            }
+            Command::ChangeTransfer {
+                change: TransferChange::Start(TransferRequest::Restore { .. }),
+                ..
+            } => Self::Restore,
+            Command::RemoveNode { node, .. } => Self::Removal(*node),
+            _ => return None,
+        })
+    }
+}
+
+impl State {
+    /// Applies a command, unless it has a hazard that `consent` doesn't cover.
+    pub(super) fn apply_unless_hazardous(
+        &mut self,
+        now: Now,
+        command: Command,
+        consent: &Consent,
+    ) -> Result<Applied, Rejection> {
+        let Some(change) = Change::of(&command) else { return self.apply_command(now, command) };
+
+        let mut after = self.clone();
+        let mut applied = after.apply_command(now, command)?;
+        consent.check(self.hazards(&after, &change, &applied))?;
+
+        let has_effect = after.pass_on_consent(now, &change, &applied, consent);
+        if let Applied::Service { changed, .. } | Applied::Release { changed, .. } = &mut applied {
+            *changed |= has_effect;
+        }
+        *self = after;
+        Ok(applied)
+    }
+
+    /// The hazards of a change that leads from this state to `after`.
+    fn hazards(&self, after: &Self, change: &Change, applied: &Applied) -> Vec<Hazard> {
+        let hazards = match change {
+            Change::Spec => self.hazards_of_update(after, applied),
+            Change::Tasks(id) => self.hazards_of_scaling(after, *id),
+            Change::Release(app) => self.hazards_of_release(after, app, applied),
+            Change::Restore => {
+                let Applied::Transfer(id) = applied else { return Vec::new() };
+                after.hazards_of_restore(*id)
+            }
+            Change::Removal(node) => Some(self.lost_copies(*node).into_iter().collect()),
+        };
+        hazards.unwrap_or_default()
+    }
+
+    fn hazards_of_update(&self, after: &Self, applied: &Applied) -> Option<Vec<Hazard>> {
+        let (id, _) = applied.service()?;
+        let old = self.service(id).map(AsRef::as_ref);
+        let new = after.service(id)?;
+
+        // A queued update stops no task before the rollout ahead of it has ended.
+        if matches!(applied, Applied::Queued { .. }) {
+            return Some(self.hazards_of_spec(old, &new.queued.as_ref()?.spec));
+        }
+
+        let stopped = old.filter(|old| old.spec.loses_tasks_to(&new.spec));
+        let mut hazards = Vec::from_iter(stopped.and_then(|old| self.interruption(old)));
+        hazards.extend(self.hazards_of_spec(old, &new.spec));
+        Some(hazards)
+    }
+
+    fn hazards_of_scaling(&self, after: &Self, id: ServiceId) -> Option<Vec<Hazard>> {
+        let old = self.service(id)?;
+        let new = after.service(id)?;
+
+        let mut hazards = Vec::new();
+        if new.round != old.round || old.spec.loses_tasks_to(&new.spec) {
+            hazards.extend(self.interruption(old));
+        }
+        // A release leaves a service at 0 replicas if its job has converted the data. A rollout guards that itself.
+        if new.spec.mode.replicas() > old.spec.mode.replicas() && !old.has_changed_mounts() {
+            hazards.extend(self.older_image(Some(old), &new.spec));
+        }
+        Some(hazards)
+    }
+
+    fn hazards_of_release(
+        &self,
+        after: &Self,
+        app: &AppName,
+        applied: &Applied,
+    ) -> Option<Vec<Hazard>> {
+        let release = after.app(app).ok()?.active_release()?;
+        let is_repeat = matches!(applied, Applied::Release { changed: false, .. });
+
+        let mut hazards = Vec::new();
+        for step in &release.steps {
+            let in_snapshot = self.older_image_of_snapshots(release, step);
+            hazards.extend(in_snapshot.filter(|hazard| !release.consent.accepts(hazard)));
+        }
+
+        for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
+            // A repeat changes nothing, except that it can let a rollback that's held for its data go on.
+            if is_repeat && step.progress != Progress::Updating {
+                continue;
+            }
+
+            let old = self.own_service(app, &step.member.spec.name).filter(|old| !old.deleting);
+            let stopped = old.as_ref().filter(|old| step.replaces_tasks_of(old));
+            let mut of_step = Vec::from_iter(stopped.and_then(|old| self.interruption(old)));
+            of_step.extend(self.hazards_of_spec(old.as_deref(), &step.member.spec));
+
+            let earlier_consent = self.consent_for(release, step);
+            hazards.extend(of_step.into_iter().filter(|hazard| !earlier_consent.accepts(hazard)));
+        }
+        Some(hazards)
+    }
+
+    /// The hazard of a rollback with data whose snapshots a newer image has written to. That takes an update of the
+    /// service between two releases.
+    fn older_image_of_snapshots(&self, release: &Release, step: &Step) -> Option<Hazard> {
+        let ServiceSpec { name, template, .. } = &step.member.spec;
+        if !release.restores_data() || runs_on_any_data(&step.member.spec) {
+            return None;
+        }
+
+        let mut snapshots = release.data.iter().filter(|(volume, _)| template.may_mount(volume));
+        let newer = snapshots.find_map(|(volume, saved)| {
+            let copy = self.kept_copy(volume, saved.snapshot?).ok()?;
+            copy.history.newer_than(name, template)
+        })?;
+        Some(Hazard::OlderImage {
+            service: name.clone(),
+            image: template.image.clone(),
+            newer: newer.image.clone(),
+        })
+    }
+
+    fn hazards_of_restore(&self, id: CopyId) -> Option<Vec<Hazard>> {
+        let transfer = self.transfer(id)?;
+
+        let mut hazards = Vec::new();
+        for service in self.services_mounting(transfer) {
+            let ServiceSpec { name, template, .. } = &service.spec;
+            let items = transfer.items.iter().filter(|item| template.may_mount(&item.volume));
+            let mut histories = items.filter_map(|item| self.restored_history(item));
+
+            if let Some(newer) = histories.find_map(|history| history.newer_than(name, template))
+                && !runs_on_any_data(&service.spec)
+            {
+                hazards.push(Hazard::OlderImage {
+                    service: name.clone(),
+                    image: template.image.clone(),
+                    newer: newer.image.clone(),
+                });
+            }
+        }
+        Some(hazards)
+    }
+
+    /// The hazards of giving a service the spec `new`, apart from stopping its tasks. `old` is absent if it's new.
+    pub(super) fn hazards_of_spec(&self, old: Option<&Service>, new: &ServiceSpec) -> Vec<Hazard> {
+        let mut hazards = old.map(|old| self.data_left_behind(old, new)).unwrap_or_default();
+        hazards.extend(self.older_image(old, new));
+        hazards
+    }
+
+    fn interruption(&self, service: &Service) -> Option<Hazard> {
+        let migrating = self.migration_using(service)?.spec.name.clone();
+        Some(Hazard::InterruptsMigration { service: service.spec.name.clone(), migrating })
+    }
+
+    fn data_left_behind(&self, old: &Service, new: &ServiceSpec) -> Vec<Hazard> {
+        let current = &old.spec.template;
+        let has_data = |mount: &Mount| {
+            matches!(mount.kind, MountKind::Bind(_))
+                || self.volumes_of_mount(&mount.kind).iter().any(|volume| volume.used.is_some())
+        };
+        // Undoing or correcting an unaccepted update leaves nothing behind, and neither does repeating it.
+        let is_established = |mount: &Mount| {
+            let stable = old.stable_template().unwrap_or(current);
+            stable.data_left_behind(&new.template).any(|left| left.kind == mount.kind)
+        };
+
+        let mut hazards = Vec::new();
+        for mount in current.data_left_behind(&new.template) {
+            if has_data(mount) && is_established(mount) {
+                let successor = new.template.mounts.iter().find(|new| new.target == mount.target);
+                hazards.push(Hazard::LeavesData {
+                    service: new.name.clone(),
+                    source: mount.kind.clone(),
+                    target: mount.target.clone(),
+                    replacement: successor.map(|successor| successor.kind.clone()),
+                });
+            }
+        }
+        hazards
+    }
+
+    /// The hazard of running `new` on its data, if its image is too old for that. `old` is absent for a new service.
+    pub(super) fn older_image(&self, old: Option<&Service>, new: &ServiceSpec) -> Option<Hazard> {
+        let is_allowed = runs_on_any_data(new)
+            || old
+                .is_some_and(|old| runs_on_any_data(&old.spec) || old.restores_for(&new.template));
+        if is_allowed {
+            return None;
+        }
+
+        let mut unrecorded = old.map(|old| self.unrecorded_writers(old, new)).unwrap_or_default();
+        unrecorded.extend(old.and_then(|old| self.awaits_conversion(old)));
+        for data in self.data_of(&new.template) {
+            let mut history = self.history(&data).cloned().unwrap_or_default();
+            for writer in unrecorded.iter().filter(|writer| writes_to(writer, &data)) {
+                history.record(&new.name, writer);
+            }
+
+            if let Some(newer) = history.newer_than(&new.name, &new.template) {
+                return Some(Hazard::OlderImage {
+                    service: new.name.clone(),
+                    image: new.template.image.clone(),
+                    newer: newer.image.clone(),
+                });
+            }
+        }
+        None
+    }
+
+    /// What runs in `old` without being in the history yet, and would go unwatched during a change to `new`.
+    fn unrecorded_writers<'s>(&self, old: &'s Service, new: &ServiceSpec) -> Vec<&'s Template> {
+        let Some(rollout) = &old.rollout else { return Vec::new() };
+        if old.spec.template.has_image_of(&new.template) {
+            return Vec::new();
+        }
+
+        if rollout.phase.is_accepted() {
+            // After a blue/green switch, the old tasks keep running on the same data for a while.
+            let is_still_running = self.tasks_of(old.id).any(|task| {
+                let template = old.template_of(task);
+                task.is_routable() && template.is_some_and(|own| own.has_image_of(&new.template))
+            });
+            return if is_still_running { Vec::new() } else { vec![&old.spec.template] };
+        }
+
+        // A return to the stable revision reverses the rollout, which watches the new tasks until they have exited.
+        if old.stable_template() == Some(&new.template) {
+            return Vec::new();
+        }
+        let watched = self.watched_revisions(old.id);
+        let revisions = watched.iter().filter_map(|number| old.revisions.get(number));
+        revisions.map(|revision| &revision.template).collect()
+    }
+
+    /// The template that `service` is about to get, while a job of its release may be converting its data for that.
+    fn awaits_conversion(&self, service: &Service) -> Option<&Template> {
+        let release = self.last_release_of(service).filter(|release| release.end.is_none())?;
+        let (_, own) = release.step(&service.spec.name)?;
+        let template = &own.member.spec.template;
+
+        let converts = |job: &Step| {
+            job.progress == Progress::Running && job.member.spec.template.shares_data_with(template)
+        };
+        let is_waiting = own.progress == Progress::Stopped && own.member.spec.guards_mounts();
+        let is_running = release.failure.is_none() && release.steps.iter().any(converts);
+        (is_waiting && is_running).then_some(template)
+    }
+
+    fn lost_copies(&self, node: NodeId) -> Option<Hazard> {
+        let count =
+            self.copies().filter(|copy| copy.node == node && copy.is_irreplaceable()).count();
+        (count > 0).then(|| Hazard::LosesCopies { node: self.host(node), count })
+    }
+
+    /// What a release has consent for in one of its steps. If it replaces all the data, only the snapshots matter.
+    pub(super) fn consent_for(&self, release: &Release, step: &Step) -> Consent {
+        let mut consent = release.consent.clone();
+        if self.covers_mounts(release, step) {
+            let subject = Some(step.member.spec.name.to_string());
+            let own_data = Acceptance { kind: HazardKind::OlderImage, subject };
+            consent.merge(&Consent::from_iter([own_data]));
+        }
+        consent
+    }
+
+    /// Acts on the consent of a change that was just applied, or stores it for the part that comes later. Returns
+    /// whether that ends a wait.
+    fn pass_on_consent(
+        &mut self,
+        now: Now,
+        change: &Change,
+        applied: &Applied,
+        consent: &Consent,
+    ) -> bool {
+        if let Change::Release(app) = change {
+            return self.add_consent_to_release(now, app, consent);
+        }
+
+        let Some(service) = applied.service().and_then(|(id, _)| self.service(id)).cloned() else {
+            return false;
+        };
+        if matches!(applied, Applied::Queued { .. }) {
+            if let Ok(Service { queued: Some(queued), .. }) = self.service_mut(service.id) {
+                queued.consent = consent.clone();
+            }
+            return false;
+        }
+        if matches!(change, Change::Tasks(_)) && consent.is_empty() {
+            return false;
+        }
+        self.apply_consent(now, &service.spec.name, consent)
+    }
+
+    fn add_consent_to_release(&mut self, now: Now, app: &AppName, consent: &Consent) -> bool {
+        let active = self.app(app).ok().and_then(|app| app.active_release());
+        if consent.is_empty() || active.is_none() {
+            return false;
+        }
+        let Some(release) = self.last_release_mut(app) else { return false };
+        let mut merged = release.consent.clone();
+        merged.merge(consent);
+        let is_new = merged != release.consent;
+        release.consent = merged;
+
+        let updating = release.steps.iter().filter(|step| step.progress == Progress::Updating);
+        let names: Vec<_> = updating.map(|step| step.member.spec.name.clone()).collect();
+        for name in names {
+            self.apply_consent(now, &name, consent);
+        }
+        is_new
+    }
+
+    /// Lets a service run its current image, after its user's change has passed the check with `consent`. Returns
+    /// whether its rollback was guarded until now.
+    pub(super) fn apply_consent(
+        &mut self,
+        now: Now,
+        name: &ServiceName,
+        consent: &Consent,
+    ) -> bool {
+        let Some(service) = self.service_named(name).cloned() else { return false };
+        let template = &service.spec.template;
+        let is_older = self.newer_writer(name, template).is_some();
+
+        // Without consent, mounts that are unchanged so far stay watched: the new tasks may convert them as they stop.
+        let is_accepted = consent.covers(HazardKind::OlderImage, name.as_str());
+        let is_harmless = service.has_changed_mounts() && !is_older;
+        if !is_accepted && !is_harmless && !runs_on_any_data(&service.spec) {
+            return false;
+        }
+
+        if is_older && !service.restores_for(template) {
+            self.hand_data_to(name, template);
+        }
+        self.release_mounts(now, service.id)
+    }
+}
+
+impl Service {
+    /// Whether its rollout restores a snapshot before `template` runs again (`on_changed_data: restore`).
+    fn restores_for(&self, template: &Template) -> bool {
+        let can_undo = self.rollout.as_ref().is_some_and(|rollout| rollout.data.can_undo());
+        can_undo && self.stable_template() == Some(template)
+    }
+}
+
+/// Whether older images need no consent. `on_changed_data: rollback` gives it in advance, and a job runs with whichever
+/// image matches its app.
+fn runs_on_any_data(spec: &ServiceSpec) -> bool {
+    spec.mode == Mode::Job || spec.update.on_changed_data == OnChangedData::Rollback
+}
+
+fn writes_to(template: &Template, data: &DataRef) -> bool {
+    template.mounts.iter().filter(|mount| mount.holds_data()).any(|mount| match data {
+        DataRef::Volume(name) => mount.kind.may_be(name),
+        DataRef::Bind(path) => matches!(&mount.kind, MountKind::Bind(own) if own == path),
+    })
+}

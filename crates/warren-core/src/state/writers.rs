@@ -1,0 +1,189 @@
+//! Keeps the [`DataHistory`] of volumes and bind mounts, and answers which images are too old for them.
+//!
+//! An image is recorded when a node sees it change the data, or when nobody watches it any longer.
+
+use super::State;
+use super::stored::BindHistory;
+use crate::id::{RevisionNumber, ServiceId, Slot};
+use crate::objects::data_history::DataHistory;
+use crate::objects::service::Service;
+use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
+use crate::objects::volume::Volume;
+use crate::rollout::{Mounts, Outcome, ResolvedImage};
+use crate::spec::{MountKind, ServiceName, Template, VolumeName};
+use std::sync::Arc;
+
+/// The number of bind mounts with a history. Nothing tells Warren that a directory is gone, so the oldest are dropped.
+const BINDS_MAX: usize = 10_000;
+
+/// Data that a template writes to.
+pub(super) enum DataRef {
+    Volume(VolumeName),
+    Bind(String),
+}
+
+impl State {
+    /// A successor of the image of `template` in `service` that may have converted the data that `template` mounts.
+    pub(crate) fn newer_writer(
+        &self,
+        service: &ServiceName,
+        template: &Template,
+    ) -> Option<&ResolvedImage> {
+        let data = self.data_of(template);
+        data.iter().find_map(|data| self.history(data)?.newer_than(service, template))
+    }
+
+    /// Whether any service has written to the data of `template` with its image.
+    pub(crate) fn has_written(&self, template: &Template) -> bool {
+        let data = self.data_of(template);
+        data.iter().filter_map(|data| self.history(data)).any(|known| known.has_image_of(template))
+    }
+
+    /// The existing volumes and the bind mounts that `template` may write to.
+    pub(super) fn data_of(&self, template: &Template) -> Vec<DataRef> {
+        let mut data = Vec::new();
+        for mount in template.mounts.iter().filter(|mount| mount.holds_data()) {
+            if let MountKind::Bind(path) = &mount.kind {
+                data.push(DataRef::Bind(path.clone()));
+            }
+            let volumes = self.volumes_of_mount(&mount.kind);
+            data.extend(volumes.iter().map(|volume| DataRef::Volume(volume.name.clone())));
+        }
+        data
+    }
+
+    /// The existing volumes that tasks get for a mount, in any slot.
+    pub(super) fn volumes_of_mount(&self, source: &MountKind) -> Vec<&Arc<Volume>> {
+        match source {
+            MountKind::VolumePerTask(prefix) => {
+                // Slots are appended to the name, so their volumes are adjacent in the map.
+                let following = self.stored.volumes.range(prefix.clone()..).map(|(_, found)| found);
+                following
+                    .take_while(|volume| volume.name.as_str().starts_with(prefix.as_str()))
+                    .filter(|volume| source.may_be(&volume.name))
+                    .collect()
+            }
+            MountKind::Volume(_) | MountKind::Bind(_) | MountKind::Tmpfs { .. } => {
+                source.volume(Slot(1)).and_then(|name| self.volume(&name)).into_iter().collect()
+            }
+        }
+    }
+
+    pub(super) fn history(&self, data: &DataRef) -> Option<&DataHistory> {
+        match data {
+            DataRef::Volume(name) => Some(&self.volume(name)?.history),
+            DataRef::Bind(path) => Some(&self.stored.binds.get(path)?.history),
+        }
+    }
+
+    /// Records that `service` may have converted the data of `template` with its image.
+    pub(super) fn record_writer(&mut self, service: &ServiceName, template: &Template) {
+        self.edit_histories(template, |history| history.record(service, template));
+    }
+
+    /// The same for a kept revision.
+    pub(super) fn record_revision(&mut self, id: ServiceId, revision: RevisionNumber) {
+        let Some(service) = self.service(id).cloned() else { return };
+        if let Some(revision) = service.revisions.get(&revision) {
+            self.record_writer(&service.spec.name, &revision.template);
+        }
+    }
+
+    /// Records the image of a new task if nodes no longer watch it. A restore may have taken it out of the history, and
+    /// it's about to convert the restored data again.
+    pub(super) fn record_unwatched_writer(&mut self, service: &Service, revision: RevisionNumber) {
+        if service.stable == Some(revision) || service.has_changed_mounts() {
+            self.record_revision(service.id, revision);
+        }
+    }
+
+    /// Makes the image of `template` the last writer of its data, so that `service` may run it.
+    pub(super) fn hand_data_to(&mut self, service: &ServiceName, template: &Template) {
+        self.edit_histories(template, |history| {
+            history.record(service, template);
+            history.rewind_to(service, template);
+        });
+    }
+
+    /// Records who has the data once the current rollout has ended with `outcome`. Its nodes stop watching then.
+    pub(super) fn record_writer_of_rollout(&mut self, id: ServiceId, outcome: Outcome) {
+        let Some(service) = self.service(id).cloned() else { return };
+        let Some(rollout) = &service.rollout else { return };
+
+        if rollout.phase.is_accepted() || outcome == Outcome::RolledBack {
+            if let Some(stable) = service.stable_template() {
+                self.hand_data_to(&service.spec.name, stable);
+            }
+            return;
+        }
+
+        // A rollout that supersedes this one goes on watching, but nothing does for a deleted service.
+        let is_abandoned = outcome == Outcome::Cancelled && rollout.data.mounts == Mounts::Watched;
+        if rollout.has_placed_task && (rollout.data.mounts == Mounts::Changed || is_abandoned) {
+            self.record_revision(id, rollout.to);
+        }
+    }
+
+    /// The history of the data that an item of a restore puts in place. `None` for a backup or an import, whose
+    /// writers are unknown.
+    pub(super) fn restored_history(&self, item: &TransferItem) -> Option<&DataHistory> {
+        let DataSource::Volume(source) = &item.source else { return None };
+        let mut copies = self.copies_of(&source.volume).iter();
+        Some(&copies.rfind(|copy| copy.location == *source)?.history)
+    }
+
+    /// Gives the volumes of a restore the histories of their copies. Where that's unknown, the volume keeps its own,
+    /// which errs on the side of asking.
+    pub(super) fn restore_histories(&mut self, transfer: &Transfer) {
+        if transfer.kind != TransferKind::Restore {
+            return;
+        }
+
+        for item in &transfer.items {
+            let Some(mut history) = self.restored_history(item).cloned() else { continue };
+            // The user has accepted it if a running image is too old for this copy. A rollback's own restore comes
+            // before the older image instead.
+            if transfer.parent.is_none() {
+                for service in self.services_mounting(transfer) {
+                    history.rewind_to(&service.spec.name, &service.spec.template);
+                }
+            }
+
+            if let Some(volume) = self.stored.volumes.get_mut(&item.volume) {
+                Arc::make_mut(volume).history.restore(&history);
+            }
+        }
+    }
+
+    fn edit_histories(&mut self, template: &Template, edit: impl Fn(&mut DataHistory)) {
+        for data in self.data_of(template) {
+            let mut history = self.history(&data).cloned().unwrap_or_default();
+            edit(&mut history);
+            if self.history(&data) == Some(&history) {
+                continue;
+            }
+
+            match data {
+                DataRef::Volume(name) => {
+                    if let Some(volume) = self.stored.volumes.get_mut(&name) {
+                        Arc::make_mut(volume).history = history;
+                    }
+                }
+                DataRef::Bind(path) => self.store_bind_history(path, history),
+            }
+        }
+    }
+
+    fn store_bind_history(&mut self, path: String, history: DataHistory) {
+        let changed = self.time();
+        let binds = &mut self.stored.binds;
+        binds.insert(path, Arc::new(BindHistory { history, changed }));
+
+        if binds.len() > BINDS_MAX {
+            let oldest = binds.iter().min_by_key(|(_, bind)| bind.changed);
+            if let Some(path) = oldest.map(|(path, _)| path.clone()) {
+                binds.remove(&path);
+            }
+        }
+    }
+}
