@@ -40,8 +40,6 @@ pub struct Observed {
     pub standings: OrdMap<RolloutId, Standing>,
     /// How the revisions in gradual rollbacks respond.
     pub rollbacks: OrdMap<RolloutId, RollbackResponses>,
-    /// Alerts about recently accepted revisions that aren't committed yet.
-    pub alerts: OrdMap<RolloutId, String>,
     /// The newest measurements of the metrics of rollouts, which are not part of the state yet.
     pub measurements: OrdMap<RolloutId, Measurements>,
     /// What the autoscaler says about each of its services.
@@ -383,7 +381,6 @@ impl Observed {
         !self.tasks.ptr_eq(&before.tasks)
             || !self.runs.ptr_eq(&before.runs)
             || self.network_faults != before.network_faults
-            || self.alerts != before.alerts
             || self.past_requests != before.past_requests
             || !self.scaling().eq(before.scaling())
             || self.since != before.since

@@ -370,8 +370,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         | Transition::ForgoUndo
         | Transition::OldTasksCrash
         | Transition::Disturb(_)
-        | Transition::Recover
-        | Transition::Alert { .. } => return None,
+        | Transition::Recover => return None,
     })
 }
 

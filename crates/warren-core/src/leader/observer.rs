@@ -171,7 +171,6 @@ impl Observer {
         self.measurer.add_requests(view, service, &counts);
         if service.analysed_rollout().is_some()
             || service.judged_rollback().is_some()
-            || service.watched_rollout(now).is_some()
             || service.baseline.is_some()
         {
             self.judges.add(node, counts);
@@ -257,10 +256,6 @@ impl Observer {
             self.judges.rollback_responses(LeaderView { state, observed: &self.observed, now });
         self.changed |= rollbacks != self.observed.rollbacks;
         self.observed.rollbacks = rollbacks;
-
-        let alerts = self.judges.alerts(LeaderView { state, observed: &self.observed, now });
-        self.changed |= alerts != self.observed.alerts;
-        self.observed.alerts = alerts;
 
         let judgements = self.judges.end_cell(LeaderView { state, observed: &self.observed, now });
         // The evidence itself is stored on a timer, so a change in it doesn't count as news.

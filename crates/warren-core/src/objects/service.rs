@@ -396,19 +396,6 @@ impl Service {
         latest.alert.as_deref()
     }
 
-    /// The latest rollout, from the end of its probation until 15 minutes after it has accepted an update, or until it
-    /// has raised an alert.
-    #[must_use]
-    pub fn watched_rollout(&self, now: ClusterTime) -> Option<&Arc<Rollout>> {
-        const WATCHED: Duration = Duration::from_secs(15 * 60);
-        let latest = self.latest_rollout()?;
-        let is_recent = self.judged_after_acceptance().is_none()
-            && latest.accepted.is_some_and(|at| now < at.after(WATCHED));
-        let is_judged =
-            latest.kind == Kind::Update && latest.settings.analysis.mode != Analysis::Off;
-        (is_recent && is_judged && latest.alert.is_none() && !self.deleting).then_some(latest)
-    }
-
     /// The current rollout, while Warren measures the metrics of its new revision. They also count during a gradual
     /// rollback, which may have to become an immediate one.
     #[must_use]

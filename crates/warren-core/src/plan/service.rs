@@ -48,7 +48,6 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
     super::baseline::plan(planner, service, tasks);
     super::runs::plan(planner, service, &mut report);
     super::autoscale::plan(planner, service, tasks, &mut report);
-    store_alert(planner, service);
 
     complete_report(planner, service, tasks, &mut report);
     planner.plan.report.services.insert(service.id, report);
@@ -57,15 +56,6 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
 fn start_queued(planner: &mut Planner<'_>, service: &Service) {
     let command = Command::StartQueued { service: service.id, expect: service.generation };
     planner.plan.commands.push(command);
-}
-
-/// Stores the leader's alert about a recent release, if it has one.
-fn store_alert(planner: &mut Planner<'_>, service: &Service) {
-    if let Some(release) = service.watched_rollout(planner.now)
-        && let Some(text) = planner.observed.alerts.get(&release.id).cloned()
-    {
-        transitions::propose(planner, service, release, [Transition::Alert { text }]);
-    }
 }
 
 /// Adds what every service reports: a queued update, its task counts and its status.

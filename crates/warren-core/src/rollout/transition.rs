@@ -128,11 +128,6 @@ pub enum Transition {
     },
     /// Store new measurements of metrics.
     Measure(Box<Measurements>),
-    /// Record that the accepted revision has gone wrong. This also applies to the latest rollout after its end.
-    Alert {
-        /// What went wrong, and how to roll back.
-        text: String,
-    },
     /// Stop a gradual rollback where it is, and raise an alert, because the old revision fails its requests.
     SuspendRollback,
     /// End that hold.

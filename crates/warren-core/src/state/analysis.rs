@@ -2,10 +2,10 @@
 
 use super::{Now, State};
 use crate::analysis::checks::{Measurements, Tallies, Tally, Verdict};
-use crate::command::{Applied, Rejection};
-use crate::id::{RevisionNumber, RolloutId, ServiceId};
-use crate::objects::service::{Actor, Service};
-use crate::rollout::{Back, Evidence, MetricFacts, Phase, Rollout, RolloutEvent, TimelineEntry};
+use crate::command::Rejection;
+use crate::id::{RevisionNumber, ServiceId};
+use crate::objects::service::Actor;
+use crate::rollout::{Back, Evidence, MetricFacts, Phase, Rollout, RolloutEvent};
 use crate::smoke::{self, Report};
 use crate::spec::METRIC_SPAN_MIN;
 use crate::units::span;
@@ -78,34 +78,6 @@ impl State {
                 self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
             }
         }
-    }
-
-    /// Records that a release has gone wrong, once.
-    pub(super) fn alert_once(
-        &mut self,
-        now: Now,
-        id: ServiceId,
-        rollout_id: RolloutId,
-        text: String,
-    ) -> Result<Applied, Rejection> {
-        let is_watched = |service: &&Arc<Service>| {
-            service.watched_rollout(now.at).is_some_and(|released| released.id == rollout_id)
-        };
-        let stale = || Rejection::Stale(format!("{rollout_id} is no longer watched"));
-        let old_service = Arc::clone(self.service(id).filter(is_watched).ok_or_else(stale)?);
-
-        let service = self.service_mut(id)?;
-        let rollout =
-            service.rollout.as_mut().or_else(|| service.past.last_mut()).ok_or_else(stale)?;
-        let what = RolloutEvent::Alerted { text: text.clone() };
-        let entry = TimelineEntry { at: now.at, wall: now.wall, by: Actor::warren(), what };
-        Arc::make_mut(rollout).alert = Some(text.clone());
-        Arc::make_mut(rollout).note(entry.clone());
-
-        let rollout = Arc::clone(rollout);
-        self.announce(now, &old_service, &rollout, entry);
-        self.notify_of_alert(now, id, &text);
-        Ok(Applied::Done)
     }
 
     /// Records a suspicion. If the rollout was paused because of it, users have already been told.

@@ -167,11 +167,6 @@ impl State {
         guard: Guard,
         to: Transition,
     ) -> Result<Applied, Rejection> {
-        // An alert may be about a rollout that has ended, so it has a guard of its own.
-        if let Transition::Alert { text } = to {
-            return self.alert_once(now, id, rollout_id, text);
-        }
-
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
         let rollout = service
             .rollout
@@ -254,9 +249,6 @@ impl State {
             Transition::Hasten { reason } => self.hasten_rollback(now, id, &reason),
             Transition::SuspendRollback => self.hold_rollback(now, id, rollout),
             Transition::ResumeRollback => self.resume_rollback(now, id),
-            Transition::Alert { text } => {
-                self.alert_once(now, id, rollout.id, text)?;
-            }
             Transition::Measure(measured) => self.store_measurements(now, id, rollout, *measured),
             Transition::SmokeTested { revision, report } => {
                 self.store_report(id, rollout, revision, report)?

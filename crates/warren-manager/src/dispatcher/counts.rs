@@ -9,7 +9,6 @@ use tokio::time::Instant;
 use warren_core::analysis::judge::CELL;
 use warren_core::analysis::request_counts::ServiceCounts;
 use warren_core::id::NodeId;
-use warren_core::objects::service::Service;
 use warren_wire::convert::request_counts::SERVICES_MAX;
 use warren_wire::convert::task_metrics::render_query;
 use warren_wire::internal;
@@ -30,11 +29,7 @@ impl Dispatcher {
         let state = Arc::clone(&self.state);
         let now = self.raft.now();
         let analysed = state.services().filter(|service| service.needs_counts());
-        let is_released = |service: &&Arc<Service>| {
-            service.spec.is_proxied() && service.watched_rollout(now).is_some()
-        };
-        let counted = analysed.chain(state.services().filter(is_released)).take(ANALYSED_MAX);
-        let counted = counted.map(|service| service.spec.name.to_string());
+        let counted = analysed.take(ANALYSED_MAX).map(|service| service.spec.name.to_string());
 
         let mut counted_services = BTreeMap::new();
         // Nodes send a service's history whenever its number changes. Start from the time, to get a number that no

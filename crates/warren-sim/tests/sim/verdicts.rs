@@ -4,7 +4,7 @@
 //! `make test` plays each case with a few seeds. `test/run verdicts` plays 20, requires 19 right verdicts, and prints
 //! the table for `docs/reference/statistics.md`.
 
-use Expect::{Accept, Alert, Flag, Pause, RollBack};
+use Expect::{Accept, Flag, Pause, RollBack};
 use warren_sim::play_with_seed;
 
 const ALL: &[&str] = &["rolling", "canary", "blue-green", "recreate", "stop-first"];
@@ -26,8 +26,6 @@ enum Expect {
     /// Rolled back in time, for a reason that contains this text.
     RollBack(u64, &'static str),
     Pause,
-    /// Accepted, and then reported with this text.
-    Alert(&'static str),
 }
 
 /// A name, the strategies, the verdict, and the scenario. In it, `update` is the update command, and commands are
@@ -106,9 +104,6 @@ const SICK: &[Case] = &[
         "requests 0; remember; fault metric:v2:queue_depth=500; update with threshold"),
     ("only 404 at 1/s", ALL, RollBack(EVER, "got a 4xx"), "requests 1; history; fault 404:v2=100%; update"),
     ("V19 exits every 60s", ROLLING, RollBack(EVER, "on probation"), "requests 0; fault crash:v2@60s; update"),
-    ("V19 exits every 9m", ROLLING, Alert("have exited 2 times"), "remember; fault crash:v2@9m; update"),
-    ("V19 fails after acceptance", ROLLING, Alert("requests failed in a minute"),
-        "remember; update; wait web verdict; advance 5m; fault errors:v2=10%"),
     ("V20 fails while nodes don't report", ALL, RollBack(60, "failed"),
         "fault errors:v2=100%; update; wait web traffic; mute; advance 10m; unmute; now"),
 ];
@@ -167,8 +162,7 @@ fn clock(line: &str) -> Option<u64> {
 }
 
 fn release(strategy: &str, (_, _, expect, story): Case, seed: u64) -> Outcome {
-    let after = if matches!(expect, Alert(_)) { "> advance 5m\n" } else { "" };
-    let text = play_with_seed(&(scenario(strategy, story) + after), seed);
+    let text = play_with_seed(&scenario(strategy, story), seed);
     assert!(!text.contains("BROKEN") && !text.contains("\nerror:"), "{text}");
     let find =
         |what: &str| text.lines().find(|line| line.contains(what) && line.contains("to v2: "));
@@ -190,8 +184,6 @@ fn release(strategy: &str, (_, _, expect, story): Case, seed: u64) -> Outcome {
         Pause => {
             accepted.is_none() && find("paused because the analysis was inconclusive").is_some()
         }
-        Alert(why) => find("alert: ")
-            .is_some_and(|line| line.contains(why) && line.contains("service rollback web")),
     };
     let affected = rolled_back
         .and_then(|line| line.split_once(" affected")?.0.rsplit(' ').nth(1)?.parse().ok());
@@ -232,7 +224,6 @@ fn play(cases: &[Case]) -> Vec<String> {
             Flag(_) => "flag",
             RollBack(..) => "roll back",
             Pause => "pause",
-            Alert(_) => "alert",
         };
         println!("| {name} | {verdict} | {cells} |");
     }

@@ -3,8 +3,8 @@
 //!
 //! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees (`endpoints`), when
 //! slowness counts (`warm_up`), what a late outage means (`outage`), when failures are too many to count (`successes`),
-//! and when there's enough evidence to accept a version (`rollout_analysis`). `probation` and then `release_monitor`
-//! watch it afterwards, and `gradual_rollback` on its way out.
+//! and when there's enough evidence to accept a version (`rollout_analysis`). `probation` watches it afterwards,
+//! and `gradual_rollback` on its way out.
 
 mod context;
 mod endpoints;
@@ -13,7 +13,6 @@ mod gradual_rollback;
 mod outage;
 mod probation;
 mod rate;
-mod release_monitor;
 mod rollout_analysis;
 mod shared_fault;
 mod successes;
@@ -37,7 +36,6 @@ use gradual_rollback::GradualRollback;
 use imbl::OrdMap;
 use probation::Probation;
 use rate::RequestRate;
-use release_monitor::ReleaseMonitor;
 use rollout_analysis::RolloutAnalysis;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,7 +61,6 @@ const REPORT_MISSED: Duration = Duration::from_secs(7);
 pub(crate) struct Judges {
     analyses: BTreeMap<RolloutId, RolloutAnalysis>,
     rates: BTreeMap<RolloutId, RequestRate>,
-    releases: BTreeMap<RolloutId, ReleaseMonitor>,
     probations: BTreeMap<RolloutId, Probation>,
     rollbacks: BTreeMap<RolloutId, GradualRollback>,
     /// The reports of proxies in the open cell.
@@ -175,30 +172,6 @@ impl Judges {
             self.rollbacks.insert(rollout.id, rollback);
         }
         responses
-    }
-
-    /// Returns the alerts about recent releases that aren't stored yet. Call this before each [`Self::end_cell`].
-    pub(crate) fn alerts(&mut self, view: LeaderView<'_>) -> OrdMap<RolloutId, String> {
-        let mut previous = std::mem::take(&mut self.releases);
-        let mut alerts = OrdMap::new();
-        for service in view.state.services() {
-            let watched = service.watched_rollout(view.now);
-            let Some(release) = watched.or_else(|| service.judged_after_acceptance()) else {
-                continue;
-            };
-            let mut monitor = previous.remove(&release.id).unwrap_or_default();
-            monitor.excuse(view, service, release);
-
-            let reports = self.reports.get(&service.spec.name).into_iter().flatten();
-            let counted = reports.flat_map(|(_, report)| &report.tasks);
-            if watched.is_some()
-                && let Some(alert) = monitor.end_cell(view, service, release, counted)
-            {
-                alerts.insert(release.id, alert);
-            }
-            self.releases.insert(release.id, monitor);
-        }
-        alerts
     }
 
     /// Ends a cell, and returns what is known about each new revision that gets requests.

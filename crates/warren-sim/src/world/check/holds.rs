@@ -200,7 +200,6 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::OldTasksCrash
         | Transition::Disturb(_)
         | Transition::Recover
-        | Transition::Alert { .. }
         | Transition::Suspect { .. }
         | Transition::Learn(_)
         | Transition::PreStart(_)

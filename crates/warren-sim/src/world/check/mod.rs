@@ -141,15 +141,7 @@ fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
 fn check_ended(old_service: &Service, new_service: &Service) -> Checked {
     for old in &old_service.past {
         let kept = new_service.past.iter().find(|kept| kept.id == old.id);
-        let only_gained_alert = |kept: &Rollout| {
-            let alert = kept.alert.clone();
-            let timeline = kept.timeline.clone();
-            old.alert.is_none()
-                && alert.is_some()
-                && *kept == Rollout { alert, timeline, ..Rollout::clone(old) }
-        };
-        let is_unchanged = kept
-            .is_none_or(|kept| Arc::ptr_eq(kept, old) || kept == old || only_gained_alert(kept));
+        let is_unchanged = kept.is_none_or(|kept| Arc::ptr_eq(kept, old) || kept == old);
         ensure(is_unchanged, "I18: an ended rollout is immutable", || old.id.to_string())?;
     }
 
