@@ -2,7 +2,6 @@
 
 import collections
 import json
-import re
 import threading
 import time
 
@@ -19,11 +18,6 @@ MESSAGE_SECONDS_MAX = 180
 CLEAR_SECONDS = (60, 300, 1500, 3600)
 CLEAR_SLACK_SECONDS = 60
 HEARTBEAT_SECONDS_MAX = 180
-# How `status --check` tells of a version that has failed its probation. That stays listed for an hour, but is no
-# fault of the version that runs.
-ROLLED_BACK = re.compile(r"v\d+ failed: ")
-# How it casts doubt on a version that stays. That's listed for an hour too.
-DOUBTED = re.compile(r"v\d+ stays, because|since the release of")
 FULL_DISK = "is nearly full"
 
 # One run of `status --check`. `problems` has a (subject, text) for each, and is None if the command gave no list.
@@ -73,15 +67,15 @@ class Observer:
             time.sleep(POLL_SECONDS)
 
     def current_problems(self, listed):
-        """Leaves out the alerts about past releases. Only healthy ones stay, so doubting one is a false alarm."""
+        """Leaves out the problems of past releases. Only healthy ones stay, so doubting one is a false alarm."""
         problems = []
         for item in listed:
             problem = (item["subject"], item["text"])
-            if DOUBTED.match(item["text"]):
+            if item["kind"] == "release-degraded":
                 if problem not in self.doubts:
                     self.report(f"a healthy release is blamed: {problem}")
                 self.doubts.add(problem)
-            elif not ROLLED_BACK.match(item["text"]):
+            else:
                 problems.append(problem)
         return problems
 

@@ -28,7 +28,14 @@ pub fn closed_ports(state: &State, observed: &Observed, spec: &ServiceSpec) -> V
     found
 }
 
-fn concerns(problem: &NodeProblem, spec: &ServiceSpec) -> bool {
+/// Whether every connected entry point reports the port of `problem` as closed, for whichever reason.
+pub(crate) fn is_closed_everywhere(observed: &Observed, problem: &NodeProblem) -> bool {
+    let mut entry_points = observed.nodes.values().filter(|node| node.connected && node.ingress);
+    entry_points.all(|node| node.problems.iter().any(|own| own.subject == problem.subject))
+}
+
+/// Whether `problem` is about a port that the service with this spec needs.
+pub(crate) fn concerns(problem: &NodeProblem, spec: &ServiceSpec) -> bool {
     let Subject::Port(closed) = &problem.subject else { return false };
 
     match &closed.port_use {

@@ -48,6 +48,11 @@
 //! - `outside_faults`: what else could explain a new revision's failures.
 //! - `deployment_labels`: the labels that show each revision's part in a rollout.
 //!
+//! ## What users are told
+//! - [`problems`]: everything that needs attention.
+//! - [`release_phase`]: how far a release is, and its verdict.
+//! - [`hazard`]: what a change may do to data, and only does with consent.
+//!
 //! ## Each node
 //! - [`assignment`]: the tasks that it must run.
 //! - [`converge`]: the containers to start, stop and probe for that.
@@ -95,7 +100,9 @@ pub mod observed;
 mod outside_faults;
 pub mod paths;
 pub mod plan;
+pub mod problems;
 mod recheck;
+pub mod release_phase;
 pub mod report;
 pub mod rollout;
 pub mod safe_text;

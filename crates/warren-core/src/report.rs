@@ -3,6 +3,7 @@
 
 use crate::id::{Generation, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::service::Actor;
+use crate::objects::service::Service;
 use crate::objects::task::{StopReason, TaskPhase};
 use crate::objects::transfer::TransferKind;
 use crate::objects::volume::restore_advice;
@@ -26,6 +27,20 @@ pub struct Report {
     pub services: BTreeMap<ServiceId, ServiceReport>,
     /// Why the steps of releases can't be taken yet, by the names of their services.
     pub releases: BTreeMap<crate::spec::ServiceName, String>,
+}
+
+impl Report {
+    /// What the current rollout of a service is waiting for.
+    pub fn rollout_waits(&self, service: &Service) -> impl Iterator<Item = &RolloutWait> + use<'_> {
+        // The plan may be older than the last change of `advance`.
+        let advance = service.spec.advance;
+        let waits = self.services.get(&service.id).into_iter().flat_map(|report| &report.waits);
+        waits.filter_map(move |wait| {
+            let WaitReason::Rollout(wait) = &wait.reason else { return None };
+            let is_outdated = matches!(wait, RolloutWait::Declared(planned) if *planned != advance);
+            (!is_outdated).then_some(wait)
+        })
+    }
 }
 
 /// The status of a service in one word.

@@ -20,7 +20,6 @@ mod certificates;
 mod dispatcher;
 mod health;
 mod internal;
-mod job_results;
 pub mod leader;
 mod managers;
 pub mod metrics;

@@ -8,7 +8,6 @@ pub mod comparison;
 pub mod diff;
 pub mod format;
 pub mod overview;
-pub mod problems;
 pub mod slots;
 pub mod summary;
 pub mod verdict;

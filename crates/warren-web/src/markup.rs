@@ -13,9 +13,9 @@ pub(crate) fn badge(label: &str, class: &str) -> Markup {
 /// The badge for the status of a release.
 pub(crate) fn release_badge(status: ReleaseStatus) -> Markup {
     let class = match status {
-        ReleaseStatus::Succeeded => "fine",
-        ReleaseStatus::Deploying => "running",
-        ReleaseStatus::Waiting => "waiting",
+        ReleaseStatus::Succeeded | ReleaseStatus::Probation => "fine",
+        ReleaseStatus::Saving | ReleaseStatus::Deploying | ReleaseStatus::Verifying => "running",
+        ReleaseStatus::Waiting | ReleaseStatus::Paused => "waiting",
         ReleaseStatus::RollingBack
         | ReleaseStatus::RolledBack
         | ReleaseStatus::PartlyRolledBack

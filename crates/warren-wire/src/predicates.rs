@@ -29,6 +29,14 @@ impl v1::Rollout {
     }
 }
 
+impl v1::ReleaseStep {
+    /// Whether a failure would still take its rollout back.
+    #[must_use]
+    pub fn is_on_probation(&self) -> bool {
+        self.probation_status() == v1::ProbationStatus::Pending
+    }
+}
+
 impl v1::Task {
     /// Whether it has exited for good.
     #[must_use]

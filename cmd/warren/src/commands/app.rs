@@ -12,7 +12,7 @@ use crate::short_names::AppArg;
 use crate::{release, task_output};
 use clap::{Args, Subcommand};
 use futures::StreamExt as _;
-use warren_wire::v1::{self, StepProgress};
+use warren_wire::v1::{self, ProblemUrgency, StepProgress};
 
 /// List, stop, roll back and delete apps
 #[derive(Subcommand, Debug)]
@@ -31,7 +31,7 @@ pub enum App {
 
 run_subcommand!(App: Ls, Ps, Logs, Stop, Start, Restart, History, Rollback, Rm);
 
-/// List apps with their last release
+/// List apps with their last release and their problems
 #[derive(Args, Debug)]
 pub struct Ls {
     #[command(flatten)]
@@ -45,7 +45,7 @@ impl Run for Ls {
             client.apps().list_apps(request(v1::ListAppsRequest {})).await?.into_inner().apps;
 
         output::print(self.output.output, &apps, |apps| {
-            let header = ["NAME", "SERVICES", "RELEASE", "STATUS", "STARTED", "URL"];
+            let header = ["NAME", "SERVICES", "RELEASE", "STATUS", "PROBLEMS", "STARTED", "URL"];
             output::table(&header, apps.iter().map(app_row))
         })
     }
@@ -59,11 +59,18 @@ fn app_row(app: &v1::App) -> Vec<String> {
         _ => "partly-stopped".to_owned(),
     };
 
+    // The status already says if the release was rolled back.
+    let open =
+        release.problems.iter().filter(|problem| problem.urgency() != ProblemUrgency::Resolved);
+    let mut kinds: Vec<_> = open.map(|problem| problem.kind().to_string()).collect();
+    kinds.dedup();
+
     vec![
         app.name.clone(),
         app.services.len().to_string(),
         release.number.to_string(),
         status,
+        kinds.join(", "),
         output::moment(release.started_unix_ms),
         app.urls.join(", "),
     ]

@@ -80,7 +80,8 @@ impl Run for Status {
 }
 
 async fn check(client: &Client, format: Format) -> Result {
-    let found = crate::problems::read(client).await?;
+    let mut found = crate::problems::read(client).await?;
+    found.retain(|problem| problem.urgency() != v1::ProblemUrgency::Resolved);
 
     let line = |problem: &v1::Problem| {
         format!("{}: {}\n  see `{}`\n", problem.subject, problem.text, problem.command)

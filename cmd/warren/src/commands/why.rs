@@ -4,10 +4,10 @@ use crate::client::{ClientArgs, StaleArgs, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format, OutputArgs};
-use crate::rollout;
+use crate::{problems, rollout};
 use clap::Args;
 use std::time::Duration;
-use warren_wire::v1::{self, ServiceStatus};
+use warren_wire::v1::{self, ProblemKind, ServiceStatus};
 
 /// Explain what an app, a service or a task is waiting for
 #[derive(Args, Debug)]
@@ -41,7 +41,14 @@ impl Run for Why {
         } else {
             None
         };
-        output::print(self.output.output, &waits, |waits| explanation(name, waits, service))
+
+        let mut found = Vec::new();
+        if !name.contains('.') && self.output.output == Format::Table {
+            found = problems::read_for(&client, name).await.unwrap_or_default();
+        }
+        output::print(self.output.output, &waits, |waits| {
+            explanation(name, waits, service) + &problem_lines(&found, waits)
+        })
     }
 }
 
@@ -58,11 +65,7 @@ fn explanation(name: &str, waits: &[v1::Wait], service: Option<v1::Service>) -> 
     };
 
     let Some(service) = service else { return summary };
-    summary
-        + &without_tasks(name, &service)
-        + &alert(&service)
-        + &autoscaling(name, &service)
-        + &requests(service)
+    summary + &without_tasks(name, &service) + &autoscaling(name, &service) + &requests(service)
 }
 
 /// Explains why clients get no response from a service that waits for nothing.
@@ -80,12 +83,22 @@ fn autoscaling(name: &str, service: &v1::Service) -> String {
     }
 }
 
-/// The line about a service whose latest release has gone wrong, or nothing.
-fn alert(service: &v1::Service) -> String {
-    match &service.spec {
-        Some(spec) if !service.alert.is_empty() => format!("  {}: {}\n", spec.name, service.alert),
-        Some(_) | None => String::new(),
+/// The section with the problems that `waits` don't describe in more detail.
+fn problem_lines(found: &[v1::Problem], waits: &[v1::Wait]) -> String {
+    let is_covered = |problem: &v1::Problem| match problem.kind() {
+        ProblemKind::TasksMissing | ProblemKind::RolloutWaits | ProblemKind::Incomplete => true,
+        ProblemKind::Certificate
+        | ProblemKind::JobFailed
+        | ProblemKind::NodeSilent
+        | ProblemKind::NodeReported => waits.iter().any(|wait| wait.subject == problem.subject),
+        _ => false,
+    };
+
+    let mut lines = String::new();
+    for problem in found.iter().filter(|problem| !is_covered(problem)) {
+        lines += &format!("  {}\n", problems::line(problem));
     }
+    if lines.is_empty() { lines } else { format!("problems:\n{lines}") }
 }
 
 /// The request analysis of a rollout in progress.

@@ -2,20 +2,17 @@
 
 mod args;
 mod display;
-mod faults;
-mod https;
+mod working;
 
 pub use args::{WAIT_TIMEOUT, WaitArgs};
 pub use display::ProgressLines;
-pub use faults::{all_faults, check_unchanged, check_working, is_unprepared, retry_steps};
-pub use https::first_served_url;
+pub use working::{await_working, check_unchanged, check_working, warn_of};
 
 use crate::client::{Client, Update, read_spec};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::rollout::explain::last_output;
 use crate::task_output;
-use faults::{fault_hint, may_recover};
 use std::collections::BTreeSet;
 use warren_core::units::counted;
 use warren_view::format::image;
@@ -91,8 +88,8 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     }
 
     let line = result?;
-    if let Some(service) = &last_snapshot.service {
-        check_working(client, name, service, &shared_wait).await?;
+    if last_snapshot.service.is_some() {
+        check_working(client, name, &shared_wait).await?;
     }
     output::say(line);
     Ok(())
@@ -177,7 +174,11 @@ fn stuck_hint(name: &str, snapshot: &v1::WatchServiceResponse) -> String {
     if let Some(service) = &snapshot.service
         && service.status() == ServiceStatus::Failed
     {
-        return fault_hint(name, service);
+        return if is_unprepared(service) {
+            retry_steps(name)
+        } else {
+            working::failure_hint(name)
+        };
     }
 
     let rejected = |task: &v1::Task| task.phase() == TaskPhase::Rejected;
@@ -218,7 +219,8 @@ fn goal_status(snapshot: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
             "it failed and will not restart: {}",
             failure_reason(snapshot)
         )),
-        ServiceStatus::CrashLooping if is_up_again || may_recover(service) => {
+        // Tasks that crashed until their database was up may stay ready this time.
+        ServiceStatus::CrashLooping if is_up_again || service.ready() >= service.desired => {
             GoalStatus::InProgress
         }
         ServiceStatus::CrashLooping => {
@@ -229,6 +231,17 @@ fn goal_status(snapshot: &v1::WatchServiceResponse, goal: Goal) -> GoalStatus {
         _ if has_converged(service, &snapshot.tasks, goal) => GoalStatus::Reached,
         _ => GoalStatus::InProgress,
     }
+}
+
+/// Whether a new service has failed in its `pre_start` steps.
+pub fn is_unprepared(service: &v1::Service) -> bool {
+    let has_steps = service.spec.as_ref().is_some_and(|spec| !spec.pre_start.is_empty());
+    has_steps && service.status() == ServiceStatus::Failed && service.stable_version == 0
+}
+
+/// The hint for a failed `pre_start` step.
+pub fn retry_steps(name: &str) -> String {
+    format!("`warren job logs {name}` shows why; `warren rollout retry {name}` runs it again")
 }
 
 /// Whether the service is a job that isn't being deleted.

@@ -10,14 +10,15 @@ pub use outcome::warn_of_nodes;
 use crate::client::{Client, Update, failover_request, request};
 use crate::error::{Error, Exit, Result};
 use crate::progress::{ProgressLines, WaitArgs};
-use crate::rollout::migration::{self, MigrationLog};
-use crate::rollout::probation;
+use crate::rollout::migration::MigrationLog;
 use crate::{output, rollout, runs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use warren_view::format::images;
-use warren_wire::v1::{self, ReleaseStatus, RolloutPhase, ServiceStatus, StepProgress, TaskPhase};
+use warren_wire::v1::{
+    self, ReleaseStatus, ReleaseVerdict, RolloutPhase, ServiceStatus, StepProgress, TaskPhase,
+};
 
 /// How often a release that hasn't changed is shown again, with the progress of its rollouts.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -86,9 +87,18 @@ fn no_longer_kept(number: u32) -> Error {
     Error::new(Exit::Superseded, format!("release {number} is no longer kept"))
 }
 
-/// Whether a release has ended, or only continues once somebody raises its `advance`.
-fn is_settled(release: &v1::Release) -> bool {
-    release.ended_unix_ms != 0 || release.status() == ReleaseStatus::Waiting
+/// Whether there's no more progress to show: a release has ended, or only continues once somebody acts.
+fn is_settled(release: &v1::Release, wait: &WaitArgs) -> bool {
+    if release.status() == ReleaseStatus::Probation {
+        return !wait.wait_probation;
+    }
+    release.ended_unix_ms != 0 || release.verdict() != ReleaseVerdict::Open
+}
+
+/// Reads a release of an app.
+async fn find(client: &Client, app: &str, number: u32) -> Result<v1::Release> {
+    let mut releases = get(client, app).await?.releases.into_iter();
+    releases.find(|release| release.number == number).ok_or_else(|| no_longer_kept(number))
 }
 
 /// Prints the changes of a release.
@@ -151,47 +161,55 @@ impl<'a> ReleaseWatcher<'a> {
         let client = self.client;
         let name = self.app;
         loop {
-            let app = get(client, name).await?;
-            let found = app.releases.iter().find(|release| release.number == number);
-            let release = found.ok_or_else(|| no_longer_kept(number))?;
-            self.name_width = name_width(name, release);
+            let release = find(client, name, number).await?;
+            self.name_width = name_width(name, &release);
 
-            if !is_settled(release) {
-                let (sender, latest) = watch::channel(release.clone());
+            if !is_settled(&release, wait) {
+                let (sender, latest) = watch::channel(release);
                 tokio::select! {
                     result = Box::pin(receive(client, name, number, &sender)) => result?,
-                    result = Box::pin(self.show_progress(latest)) => result?,
+                    () = Box::pin(self.show_progress(latest, wait)) => {}
                 }
                 continue;
             }
-            self.print_step_changes(release).await;
 
-            // A failed probation can change the outcome, so read the release again after each one.
-            if wait.wait_probation && probation::await_end(client, release).await? {
+            self.print_step_changes(&release).await;
+            let result = outcome::conclude(client, name, &release, wait).await;
+
+            // While the command waited for the app to work, a failed probation may have begun to roll it back.
+            let was_complete = release.ended_unix_ms != 0;
+            if result.is_err()
+                && was_complete
+                && find(client, name, number).await?.status() != release.status()
+            {
                 continue;
             }
-            return outcome::conclude(client, &app, release, wait).await;
+            return result;
         }
     }
 
     /// Shows the release until it [is settled](is_settled).
-    async fn show_progress(&mut self, mut latest: watch::Receiver<v1::Release>) -> Result {
+    async fn show_progress(&mut self, mut latest: watch::Receiver<v1::Release>, wait: &WaitArgs) {
         let client = self.client;
         let mut last_rollout_poll = Instant::now();
+        let mut was_on_probation = false;
         loop {
             let release = latest.borrow_and_update().clone();
-            if is_settled(&release) {
-                return Ok(());
+            if is_settled(&release, wait) {
+                return;
             }
             self.print_step_changes(&release).await;
 
+            let is_on_probation = release.status() == ReleaseStatus::Probation;
+            if is_on_probation && !was_on_probation {
+                let steps = release.steps.iter().filter(|step| step.is_on_probation());
+                let names: Vec<_> = steps.map(|step| step.service.as_str()).collect();
+                output::say(format_args!("  waiting for the probation of {}", names.join(", ")));
+            }
+            was_on_probation = is_on_probation;
+
             if last_rollout_poll.elapsed() > ROLLOUT_POLL_INTERVAL {
-                let stages = match poll_rollouts(client, &release, &mut self.migration_log).await {
-                    Ok(stages) => stages,
-                    Err(error) => {
-                        return Err(data::with_way_back(client, self.app, &release, error).await);
-                    }
-                };
+                let stages = poll_rollouts(client, &release, &mut self.migration_log).await;
                 if self.display.is_none() {
                     self.print_new_stages(stages);
                 }
@@ -200,7 +218,7 @@ impl<'a> ReleaseWatcher<'a> {
 
             if let Some(display) = &mut self.display {
                 display.show(progress_lines(client, self.app, &release, self.name_width).await);
-            } else if self.last_report.elapsed() > EXPLAIN_AFTER {
+            } else if self.last_report.elapsed() > EXPLAIN_AFTER && !is_on_probation {
                 self.explain_delay().await;
             }
             let _ = tokio::time::timeout(REFRESH_INTERVAL, latest.changed()).await;
@@ -292,33 +310,15 @@ fn short_name<'s>(app: &str, service: &'s str) -> &'s str {
 }
 
 /// Polls the release's rollouts, and returns the stages of those that are testing their new version.
-///
-/// # Errors
-/// A rollout has paused because of `failure_action: pause`, or to protect data. Nobody may be there to resume it.
 async fn poll_rollouts(
     client: &Client,
     release: &v1::Release,
     log: &mut MigrationLog,
-) -> Result<Vec<ServiceStage>> {
+) -> Vec<ServiceStage> {
     let mut stages = Vec::new();
     for step in release.steps.iter().filter(|step| step.progress() == StepProgress::Updating) {
         let Ok(rollout) = rollout::latest(client, &step.service).await else { continue };
-        if release.failure.is_empty()
-            && let Some(error) = migration::data_hold_error(client, &rollout).await
-        {
-            return Err(error);
-        }
         log.update(client, &rollout).await;
-
-        let is_failure_action = rollout.paused_by_failure && rollout.data_hold.is_empty();
-        if rollout.id == step.rollout_id && is_failure_action {
-            let name = &step.service;
-            let why = format!("{name} is paused {}", rollout.pauses.join("; "));
-            let hint = format!(
-                "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
-            );
-            return Err(Error::new(Exit::Unfinished, why).hint(hint));
-        }
 
         if let Some(text) = rollout::smoke_problem(&rollout) {
             stages.push(ServiceStage { service: step.service.clone(), text });
@@ -331,7 +331,7 @@ async fn poll_rollouts(
             stages.push(ServiceStage { service: rollout.service, text });
         }
     }
-    Ok(stages)
+    stages
 }
 
 /// One line for each service that the release is working on or hasn't reached yet.

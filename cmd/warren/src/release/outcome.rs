@@ -1,69 +1,115 @@
-//! Turns the end of a release into the command's last line, or its error.
+//! Turns the verdict on a release into the command's last line, or its error.
 
 use super::data::with_way_back;
-use crate::client::{Client, request};
+use crate::client::Client;
 use crate::error::{Error, Exit, Result};
-use crate::progress::{WaitArgs, all_faults, check_working, first_served_url};
-use crate::rollout::probation;
-use crate::{output, rollout};
-use warren_wire::v1::{self, NodeStatus, ReleaseStatus, StepProgress};
+use crate::progress::{self, WaitArgs};
+use crate::rollout::migration;
+use crate::{output, problems, rollout};
+use warren_wire::v1::{
+    self, ProblemImpact, ProblemKind, ReleaseStatus, ReleaseVerdict, StepProgress,
+};
 
-/// Prints the last line about a release that has ended, or returns its error.
+/// Prints the last line about a release that's settled, or returns its error.
 pub(super) async fn conclude(
     client: &Client,
-    app: &v1::App,
+    app: &str,
     release: &v1::Release,
     wait: &WaitArgs,
 ) -> Result {
-    let rollouts = probation::rollouts(client, release).await?;
+    let number = release.number;
+    let error = match release.verdict() {
+        ReleaseVerdict::Live | ReleaseVerdict::Open | ReleaseVerdict::Broken => {
+            return conclude_success(client, app, release, wait).await;
+        }
+        ReleaseVerdict::Reached => {
+            output::say(format_args!(
+                "Release {number} of {app} has reached its `advance`; raise that to continue"
+            ));
+            return Ok(());
+        }
+        ReleaseVerdict::Superseded | ReleaseVerdict::Unspecified => {
+            let why = format!("another change has replaced release {number} of {app}");
+            return Err(Error::new(Exit::Superseded, why));
+        }
+        ReleaseVerdict::Paused => pause_error(release),
+        ReleaseVerdict::Failed if release.status() == ReleaseStatus::Paused => {
+            data_hold_error(client, release).await
+        }
+        ReleaseVerdict::Failed | ReleaseVerdict::RolledBack => {
+            with_advice(client, release, failure_error(app, release)).await
+        }
+    };
+    Err(with_way_back(client, app, release, error).await)
+}
+
+/// Reports a release whose steps have all succeeded, once the app works.
+async fn conclude_success(
+    client: &Client,
+    app: &str,
+    release: &v1::Release,
+    wait: &WaitArgs,
+) -> Result {
     if wait.wait_probation {
-        probation::check_passed(release, &rollouts)?;
-    }
-
-    if release.status() == ReleaseStatus::Succeeded {
-        warn_of_nodes(client).await;
-
-        let mut checks = Vec::new();
         for step in &release.steps {
-            let service = client.service(&step.service).await?.service.unwrap_or_default();
-            checks.push(check_working(client, &step.service, &service, wait).await);
-        }
-        all_faults(checks)?;
-
-        let url = first_served_url(client, &app.urls).await;
-        let probations = rollouts.iter().filter_map(|rollout| rollout.probation.as_ref());
-        print_success(&app.name, release, url, &rollout::explain::probation(probations));
-        return Ok(());
-    }
-
-    match report_other_outcome(app, release) {
-        Ok(()) => Ok(()),
-        Err(error) if release.failure.is_empty() => Err(error),
-        Err(error) => {
-            let error = with_advice(client, release, error).await;
-            Err(with_way_back(client, &app.name, release, error).await)
+            rollout::explain::check_probation(
+                &step.service,
+                step.probation_status(),
+                &step.detail,
+            )?;
         }
     }
+
+    warn_of_nodes(client).await;
+    let read = async || Ok(super::find(client, app, release.number).await?.problems);
+    let opening = format!("release {} is complete, but {app} doesn't work", release.number);
+    let remaining = progress::await_working(read, &opening, wait).await?;
+
+    let urls = super::get(client, app).await?.urls;
+    let url = urls.iter().find(|url| !remaining.iter().any(|problem| prevents_https(problem, url)));
+    let probations = release.steps.iter().filter_map(|step| step.probation.as_ref());
+    print_success(app, release, url.map(String::as_str), &rollout::explain::probation(probations));
+    Ok(())
+}
+
+fn prevents_https(problem: &v1::Problem, url: &str) -> bool {
+    let host = url.strip_prefix("https://").and_then(|rest| rest.split([':', '/']).next());
+    problem.kind() == ProblemKind::Certificate
+        && problem.impact() != ProblemImpact::Warning
+        && host == Some(&problem.name)
 }
 
 /// A release can pass its checks while, say, its containers can't reach their database on another node.
 pub async fn warn_of_nodes(client: &Client) {
-    const SHOWN: usize = 4;
+    let mut found = problems::read(client).await.unwrap_or_default();
+    // Closed ports are reported with their services.
+    found.retain(|problem| {
+        problem.kind() == ProblemKind::NodeReported && problem.services.is_empty()
+    });
+    progress::warn_of(&found);
+}
 
-    // A scoped token may not list the nodes.
-    let listed = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await;
-    let nodes = listed.map(|response| response.into_inner().nodes).unwrap_or_default();
+/// What the step of the held service says.
+fn hold_reason(release: &v1::Release) -> &str {
+    let step = release.steps.iter().find(|step| step.service == release.held_service);
+    step.map_or("", |step| &step.detail)
+}
 
-    let mut warnings = Vec::new();
-    for node in nodes.iter().filter(|node| node.status() == NodeStatus::Up) {
-        // Closed ports are reported with their services.
-        for problem in node.problems.iter().filter(|problem| !problem.is_of_port()) {
-            warnings.push(format!("warning: {}: {problem}", node.hostname));
-        }
+fn pause_error(release: &v1::Release) -> Error {
+    let name = &release.held_service;
+    Error::new(Exit::Unfinished, format!("{name} is {}", hold_reason(release))).hint(format!(
+        "deploy a fix, or run `warren rollout resume {name}` or `warren service rollback {name}`"
+    ))
+}
+
+async fn data_hold_error(client: &Client, release: &v1::Release) -> Error {
+    let name = &release.held_service;
+    if let Ok(rollout) = rollout::latest(client, name).await
+        && let Some(text) = migration::last_output(client, &rollout).await
+    {
+        output::say(text);
     }
-    for warning in warnings.iter().take(SHOWN) {
-        output::say(warning);
-    }
+    Error::new(Exit::Failed, format!("{name}: {}", hold_reason(release)))
 }
 
 /// Adds the advice about the rollout that made the release fail.
@@ -94,9 +140,8 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
     error
 }
 
-/// Reports a release that hasn't succeeded.
-fn report_other_outcome(app: &v1::App, release: &v1::Release) -> Result {
-    let name = &app.name;
+/// The error for a release that has ended with a failure.
+fn failure_error(name: &str, release: &v1::Release) -> Error {
     let number = release.number;
     let release_error = |exit, outcome: &str| {
         let service = &release.failed_service;
@@ -109,31 +154,21 @@ fn report_other_outcome(app: &v1::App, release: &v1::Release) -> Result {
         |outcome: &str| release_error(Exit::RolledBack, outcome).hint(migration_hint(release));
 
     match release.status() {
-        ReleaseStatus::Waiting => {
-            output::say(format_args!(
-                "Release {number} of {name} has reached its `advance`; raise that to continue"
-            ));
-            Ok(())
-        }
-        ReleaseStatus::RolledBack => Err(rollback_error("was rolled back")),
-        ReleaseStatus::PartlyRolledBack => Err(rollback_error("was partly rolled back")),
+        ReleaseStatus::RolledBack => rollback_error("was rolled back"),
+        ReleaseStatus::PartlyRolledBack => rollback_error("was partly rolled back"),
         ReleaseStatus::Failed if release.restores.is_some() && !release.volumes.is_empty() => {
             let hint = if release.volumes.iter().any(|volume| volume.done) {
                 "data was restored, so the newer versions stay stopped: run this again, or deploy"
             } else {
                 "no data was changed"
             };
-            Err(release_error(Exit::Failed, "has stopped").hint(hint))
+            release_error(Exit::Failed, "has stopped").hint(hint)
         }
-        ReleaseStatus::Failed => {
+        _ => {
             let hint = format!(
                 "nothing was rolled back: look at `warren app ps {name}` and `warren app logs {name}`, then deploy again"
             );
-            Err(release_error(Exit::Failed, "has stopped").hint(hint))
-        }
-        _ => {
-            let why = format!("another change has replaced release {number} of {name}");
-            Err(Error::new(Exit::Superseded, why))
+            release_error(Exit::Failed, "has stopped").hint(hint)
         }
     }
 }

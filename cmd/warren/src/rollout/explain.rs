@@ -2,13 +2,12 @@
 
 use super::span;
 use crate::client::Client;
-use crate::error::{Error, Exit};
+use crate::error::{Error, Exit, Result};
 use std::time::Duration;
 use tokio::time::timeout;
-use warren_core::rollout::PROBATION_CUT_SHORT;
 use warren_core::rollout::REQUESTS_MIN;
 use warren_core::smoke;
-use warren_wire::v1::{self, RolloutOutcome};
+use warren_wire::v1::{self, ProbationStatus, RolloutOutcome};
 use warren_wire::{latency, safe_text};
 
 /// How many lines of a task's output are shown. That's the end of a stack trace.
@@ -71,14 +70,18 @@ pub fn probation<'p>(probations: impl Iterator<Item = &'p v1::Probation> + Clone
     }
 }
 
-/// The error for a rollout whose probation ended for this reason, instead of passing.
-pub(super) fn probation_error(rollout: &v1::Rollout, reason: &str) -> Error {
-    let name = &rollout.service;
-    if reason.starts_with(PROBATION_CUT_SHORT) {
-        return Error::new(Exit::Superseded, format!("{name}: {reason}"));
+/// Checks how the probation of the service `name` has ended.
+///
+/// # Errors
+/// It was cut short or wasn't passed, for this `reason`.
+pub fn check_probation(name: &str, status: ProbationStatus, reason: &str) -> Result {
+    match status {
+        ProbationStatus::Unspecified | ProbationStatus::Pending | ProbationStatus::Passed => Ok(()),
+        ProbationStatus::CutShort => Err(Error::new(Exit::Superseded, format!("{name}: {reason}"))),
+        ProbationStatus::Inconclusive | ProbationStatus::Failed => {
+            Err(Error::new(Exit::Failed, format!("{name} didn't pass its probation: {reason}")))
+        }
     }
-    let exit = if !rollout.has_trigger() { Exit::Failed } else { Exit::RolledBack };
-    Error::new(exit, format!("{name} didn't pass its probation: {reason}"))
 }
 
 /// The way out when Warren has misjudged a version.

@@ -90,8 +90,7 @@ pub async fn follow(
         Err(error) => return Err(with_evidence(client, &end, error).await),
     };
     if show == Show::Stderr && end.outcome() == RolloutOutcome::Completed {
-        let service = client.service(name).await?.service.unwrap_or_default();
-        check_working(client, name, &service, &shared_wait).await?;
+        check_working(client, name, &shared_wait).await?;
     }
     output::say(line);
     Ok(())
@@ -324,11 +323,8 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
         return Ok(format!("{name}: step {step} is over; {}", super::brief(end)));
     }
 
-    let has_failed_probation = end.outcome() == RolloutOutcome::Completed
-        && end.phase() == RolloutPhase::Probation
-        && !end.reason.is_empty();
-    if has_failed_probation {
-        return Err(explain::probation_error(end, &end.reason));
+    if end.outcome() == RolloutOutcome::Completed {
+        explain::check_probation(name, end.probation_status(), &end.reason)?;
     }
 
     let final_version = match end.outcome() {

@@ -53,7 +53,8 @@ pub async fn data_hold_error(client: &Client, rollout: &v1::Rollout) -> Option<E
     Some(Error::new(Exit::Failed, format!("{}: {}", rollout.service, rollout.data_hold)))
 }
 
-async fn last_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
+/// The last lines of the rollout's new task.
+pub async fn last_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
     let output =
         explain::last_output(client, &rollout.service, rollout.to_version, rollout.started_unix_ms);
     Box::pin(output).await

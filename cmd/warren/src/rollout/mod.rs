@@ -5,7 +5,6 @@ mod follow;
 mod metrics;
 pub mod migration;
 mod page;
-pub mod probation;
 mod requests;
 mod view;
 

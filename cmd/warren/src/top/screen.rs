@@ -111,7 +111,6 @@ mod tests {
     use ratatui::buffer::{Buffer, Cell};
     use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
     use warren_view::overview::Overview;
-    use warren_view::problems::ClusterData;
     use warren_wire::v1::{self, ActionNeeded, DesiredState, ServiceStatus, TaskPhase};
 
     /// When the cluster was read, as milliseconds and as people read it.
@@ -155,10 +154,16 @@ mod tests {
     fn attention(rollout: v1::Rollout) -> Model {
         let mut model = Model::new(true);
         model.now_ms = READ.0;
+        let paused = rollout.pauses.iter().map(|why| v1::Problem {
+            kind: v1::ProblemKind::RolloutWaits.into(),
+            name: "web".into(),
+            subject: "web v1 → v2".into(),
+            text: format!("Resume or roll back: the rollout is paused {why}."),
+            ..Default::default()
+        });
+        let problems = paused.collect();
         let services = vec![service("web", Some(rollout))];
-        let cluster = ClusterData { services, ..ClusterData::default() };
-        let problems = cluster.problems();
-        let data = Overview { problems, services: cluster.services, nodes: Vec::new() };
+        let data = Overview { problems, services, nodes: Vec::new() };
         model.update(Ok(Content::Attention(data)), READ.0);
         model
     }

@@ -7,7 +7,7 @@ use crate::hazard::Consent;
 use crate::id::{Generation, NodeId, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::baseline::Baseline;
 use crate::objects::policy::Verified;
-use crate::objects::run::Runs;
+use crate::objects::run::{Run, RunOutcome, Runs};
 use crate::objects::scaling::Scaling;
 use crate::objects::task::Task;
 use crate::rollout::{Kind, Phase, ResolvedImage, Rollout};
@@ -22,7 +22,6 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// One immutable version of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -211,6 +210,28 @@ impl Service {
         self.stable.unwrap_or(self.current)
     }
 
+    /// The last run of its job that has succeeded or failed, if that still says something about the job.
+    #[must_use]
+    pub fn last_result(&self) -> Option<&Run> {
+        self.runs.kept.iter().map(AsRef::as_ref).rfind(|run: &&Run| {
+            let says_nothing =
+                matches!(run.outcome(), None | Some(RunOutcome::Skipped | RunOutcome::Stopped));
+            run.cause.is_job() && self.is_relevant(run) && !says_nothing
+        })
+    }
+
+    /// The run with which its job has failed since its last success, if that still says something about the job.
+    #[must_use]
+    pub fn failing_run(&self) -> Option<&Run> {
+        self.runs.failing().map(AsRef::as_ref).filter(|run| self.is_relevant(run))
+    }
+
+    /// Without a schedule, nothing would ever clear the failure of a version that's gone, such as the migration of a
+    /// release that was rolled back.
+    fn is_relevant(&self, run: &Run) -> bool {
+        run.revision == self.current || self.spec.job.schedule.is_some()
+    }
+
     /// Whether one of its kept revisions has this template.
     #[must_use]
     pub fn has_kept(&self, template: &Template) -> bool {
@@ -380,20 +401,6 @@ impl Service {
     #[must_use]
     pub fn latest_rollout(&self) -> Option<&Arc<Rollout>> {
         self.rollout.as_ref().or_else(|| self.past.last())
-    }
-
-    /// The latest rollout's alert, until an hour after that has ended.
-    ///
-    /// An alert tells of something that has happened, and only an update or a rollback clears it. If it stayed until
-    /// then, `warren status --check` would fail for weeks, and hide new problems from whoever only sees its exit code.
-    #[must_use]
-    pub fn recent_alert(&self, now: ClusterTime) -> Option<&str> {
-        const SHOWN: Duration = Duration::from_secs(3_600);
-        let latest = self.latest_rollout()?;
-        if latest.end.as_ref().is_some_and(|end| now > end.at.after(SHOWN)) {
-            return None;
-        }
-        latest.alert.as_deref()
     }
 
     /// The current rollout, while Warren measures the metrics of its new revision. They also count during a gradual

@@ -61,7 +61,7 @@ pub use object::{
 };
 pub use phase::{Back, Kind, Outcome, Pause, Phase, Setting, Trigger};
 pub use preview::{Planned, Preview, preview};
-pub use probation::{PROBATION_CUT_SHORT, Standing};
+pub use probation::{ProbationStatus, Standing};
 pub use step::steps_of;
 pub(crate) use step::{step, task_goal};
 pub use task_goal::TaskGoal;

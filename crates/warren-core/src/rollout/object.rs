@@ -213,6 +213,9 @@ pub struct Rollout {
     pub accepted: Option<ClusterTime>,
     /// When an acceptance was last taken back.
     pub revoked: Option<ClusterTime>,
+    /// How its probation has ended, if that was neither by passing nor by failing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probation_end: Option<super::ProbationStatus>,
     /// What went wrong with it soon afterwards.
     pub alert: Option<String>,
     /// The reason why this rollout ignores freezes. Absent if freezes hold it.

@@ -6,10 +6,8 @@ use super::{Kind, Next, Phase, Rollout, RolloutEvent, RolloutWait, Transition, T
 use crate::spec::{Mode, ServiceSpec, Strategy, UpdateSettings};
 use crate::time::ClusterTime;
 use crate::timings::Timings;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
-
-/// How the reason begins if a newer change has ended a probation.
-pub const PROBATION_CUT_SHORT: &str = "its probation was cut short";
 
 /// By how many times [`Timings::outage`] a doubt can extend a probation.
 const EXTENSION: u32 = 2;
@@ -23,6 +21,21 @@ pub enum Standing {
     Doubtful(String),
     /// The revision should be rolled back.
     Failed(Trigger, String),
+}
+
+/// How the probation of a rollout is going or has ended, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum ProbationStatus {
+    /// Nothing has gone wrong until its end.
+    Passed,
+    /// It isn't over.
+    Pending,
+    /// Another change has ended it early.
+    CutShort,
+    /// Something was wrong at its end, which a rollback may not have helped against.
+    Inconclusive,
+    /// It has taken the acceptance back.
+    Failed,
 }
 
 /// What decides the next step of a probation.
@@ -83,6 +96,21 @@ impl Rollout {
         self.settings.probation.is_some_and(|length| !length.is_zero())
             && self.is_revocable()
             && !is_promoted()
+    }
+
+    /// The state of its probation. `None` if it has none, or hasn't got that far.
+    #[must_use]
+    pub fn probation_status(&self) -> Option<ProbationStatus> {
+        if self.accepted.is_none() {
+            return self.revoked.map(|_| ProbationStatus::Failed);
+        }
+        if !self.has_probation() {
+            return None;
+        }
+
+        let by_default =
+            if self.end.is_some() { ProbationStatus::Passed } else { ProbationStatus::Pending };
+        Some(self.probation_end.unwrap_or(by_default))
     }
 
     /// Whether a finding after the acceptance may take that back.

@@ -267,6 +267,27 @@ pub enum ActionNeeded {
 }
 
 impl RolloutWait {
+    /// Its text, with the name of its service in the commands that it suggests, so that they work as they're printed.
+    #[must_use]
+    pub fn describe_for(&self, service: &crate::spec::ServiceName) -> String {
+        const COMMANDS: [&str; 5] = [
+            "rollout approve",
+            "rollout promote",
+            "rollout resume",
+            "rollout retry",
+            "service rollback",
+        ];
+
+        let mut text = self.to_string();
+        for command in COMMANDS {
+            for rest in ["`", " --"] {
+                text = text
+                    .replace(&format!("{command}{rest}"), &format!("{command} {service}{rest}"));
+            }
+        }
+        text
+    }
+
     /// What a person must do before the rollout continues, in one word. `None` if it continues on its own.
     #[must_use]
     pub const fn action_needed(&self) -> Option<ActionNeeded> {

@@ -8,7 +8,7 @@ use crate::id::ServiceId;
 use crate::objects::app::{self, Progress, Step};
 use crate::objects::service::{Actor, Service};
 use crate::rollout::{
-    Back, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Phase, Rollout, RolloutEvent, Trigger,
+    Back, Mounts, Outcome, Pause, Phase, ProbationStatus, Rollout, RolloutEvent, Trigger,
 };
 use crate::spec::{AppName, FailureAction};
 use std::sync::Arc;
@@ -158,6 +158,9 @@ impl State {
         );
         self.raise_alert(now, id, text.clone());
         self.notify_of_alert(now, id, &text);
+        self.edit_rollout(id, |rollout| {
+            rollout.probation_end = Some(ProbationStatus::Inconclusive)
+        });
         self.end_rollout(now, id, Outcome::Completed, text, &Actor::warren());
         Ok(())
     }
@@ -178,9 +181,15 @@ impl State {
     pub(super) fn end_probation(&mut self, now: Now, id: ServiceId, cause: &str) {
         let rollout = self.service(id).and_then(|service| service.rollout.as_ref());
         if rollout.is_some_and(|rollout| rollout.phase == Phase::Probation) {
-            let reason = format!("{PROBATION_CUT_SHORT} by {cause}");
-            self.end_rollout(now, id, Outcome::Completed, reason, &Actor::warren());
+            self.cut_probation_short(now, id, cause, &Actor::warren());
         }
+    }
+
+    /// Ends an accepted rollout before the end of its probation, because `cause` begins.
+    pub(super) fn cut_probation_short(&mut self, now: Now, id: ServiceId, cause: &str, by: &Actor) {
+        self.edit_rollout(id, |rollout| rollout.probation_end = Some(ProbationStatus::CutShort));
+        let reason = format!("its probation was cut short by {cause}");
+        self.end_rollout(now, id, Outcome::Completed, reason, by);
     }
 
     /// Restarts the app's probations, so that each runs in full from the end of the release.

@@ -220,6 +220,7 @@ fn merged_spec(queued: &QueuedUpdate, service: &Service) -> ServiceSpec {
     if is_valid { spec } else { requested.clone() }
 }
 
-fn merge_field<T: Clone + PartialEq>(requested: &T, base: &T, current: &T) -> T {
-    if requested == base { current.clone() } else { requested.clone() }
+/// A three-way merge: `preferred` if that differs from `base`, or else `other`.
+pub(super) fn merge_field<T: Clone + PartialEq>(preferred: &T, base: &T, other: &T) -> T {
+    if preferred == base { other.clone() } else { preferred.clone() }
 }

@@ -66,6 +66,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         tallies: None,
         accepted: None,
         revoked: None,
+        probation_end: None,
         alert: None,
         freeze_override: begin.freeze_override,
         abort: None,

@@ -10,9 +10,8 @@ use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Split};
 use crate::objects::task::{Task, TaskPhase};
 use crate::rollout::{
-    Abort, Back, Called, End, Kind, Mounts, Outcome, PROBATION_CUT_SHORT, Pause, Paused, Phase,
-    ROLLOUTS_KEPT, Rollout, RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation,
-    steps_of, trial_steps,
+    Abort, Back, Called, End, Kind, Mounts, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT, Rollout,
+    RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation, steps_of, trial_steps,
 };
 use crate::scheduler::wanted_tasks;
 use crate::spec::{HookPoint, RestartCondition, Strategy};
@@ -119,9 +118,11 @@ impl State {
         let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return;
         };
-        let (outcome, reason) = if rollout.phase.is_accepted() && rollout.has_probation() {
-            (Outcome::Completed, format!("{PROBATION_CUT_SHORT} by {}", begin.to))
-        } else if rollout.phase.is_accepted() {
+        if rollout.phase.is_accepted() && rollout.has_probation() {
+            return self.cut_probation_short(now, id, &begin.to.to_string(), &begin.by);
+        }
+
+        let (outcome, reason) = if rollout.phase.is_accepted() {
             (Outcome::Completed, String::new())
         } else {
             let article = if begin.kind == Kind::Update { "an" } else { "a" };

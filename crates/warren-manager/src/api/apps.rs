@@ -1,14 +1,15 @@
 //! Calls that release, roll back, show and delete apps.
 
 use super::actor::principal;
+use super::problems::problems_of_app;
 use super::release::{Prepared, parse_list, response};
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
 use futures::stream::BoxStream;
 use tonic::{Request, Status};
 use v1::apps_server::Apps;
 use warren_core::command::Command;
-use warren_core::objects::app::{AppChange, DataProgress, MEMBERS_MAX, Progress, Step};
+use warren_core::objects::app::{App, AppChange, DataProgress, MEMBERS_MAX, Progress, Step};
 use warren_core::objects::service::Actor;
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{hazard, spec, text};
@@ -75,7 +76,7 @@ impl Apps for Api {
             let consent = hazard::consent(&request.accept)?;
             let plan = self.check_rollback(&principal, name, &command, &consent)?;
             Ok(v1::PlanRollbackResponse {
-                release: plan.release.map(|release| snapshot.sources().release(&release)),
+                release: plan.release.map(|release| snapshot.sources().release(&release, &[])),
                 hazards: hazard::render(&plan.hazards),
             })
         });
@@ -121,7 +122,7 @@ impl Apps for Api {
     async fn get_app(&self, request: Request<v1::GetAppRequest>) -> RpcResult<v1::GetAppResponse> {
         self.read("GetApp", request, |snapshot, request| {
             let app = snapshot.state.app(&text("app", &request.app)?)?;
-            Ok(v1::GetAppResponse { app: Some(snapshot.sources().app(app, usize::MAX)) })
+            Ok(v1::GetAppResponse { app: Some(self.render_app(snapshot, app, usize::MAX)) })
         })
         .await
     }
@@ -144,11 +145,17 @@ impl Apps for Api {
 
             // A release has nothing that only deployers may see.
             let may_deploy = false;
+            let known = self.manager.known_certificates.clone();
             Ok(self.stream_changes(may_deploy, move |sources| {
-                let mut releases = sources.state.app(&name).ok()?.releases.iter();
+                let releases = &sources.state.app(&name).ok()?.releases;
                 // The number 0 selects the newest release.
-                let release = releases.rfind(|release| number == 0 || release.number == number)?;
-                Some(v1::WatchReleaseResponse { release: Some(sources.release(release)) })
+                let index = releases.iter().rposition(|one| number == 0 || one.number == number)?;
+
+                let is_last = index + 1 == releases.len();
+                let problems =
+                    if is_last { problems_of_app(sources, &known, &name) } else { Vec::new() };
+                let release = sources.release(&releases[index], &problems);
+                Some(v1::WatchReleaseResponse { release: Some(release) })
             }))
         });
         self.call("WatchRelease", CALL_TIMEOUT, work).await
@@ -159,7 +166,7 @@ impl Apps for Api {
         request: Request<v1::ListAppsRequest>,
     ) -> RpcResult<v1::ListAppsResponse> {
         self.read("ListApps", request, |snapshot, _| {
-            let apps = snapshot.state.apps().map(|app| snapshot.sources().app(app, 1));
+            let apps = snapshot.state.apps().map(|app| self.render_app(snapshot, app, 1));
             Ok(v1::ListAppsResponse { apps: apps.collect() })
         })
         .await
@@ -167,6 +174,12 @@ impl Apps for Api {
 }
 
 impl Api {
+    fn render_app(&self, snapshot: &Snapshot, app: &App, release_count: usize) -> v1::App {
+        let sources = snapshot.sources();
+        let problems = problems_of_app(&sources, &self.manager.known_certificates, &app.name);
+        sources.app(app, release_count, &problems)
+    }
+
     /// The name of an app that the caller can see.
     async fn app_named(&self, name: &str) -> Result<AppName, ApiError> {
         Ok(self.linearizable_read().await?.state.app(&text("app", name)?)?.name.clone())

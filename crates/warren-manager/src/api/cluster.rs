@@ -52,7 +52,10 @@ impl Clusters for Api {
         &self,
         request: Request<v1::ListProblemsRequest>,
     ) -> RpcResult<v1::ListProblemsResponse> {
-        self.read("ListProblems", request, |snapshot, _| Ok(self.visible_problems(snapshot))).await
+        self.read("ListProblems", request, |snapshot, request| {
+            self.visible_problems(snapshot, &request.name)
+        })
+        .await
     }
 
     async fn create_join_token(

@@ -4,7 +4,6 @@ use super::actor::actor;
 use super::admission::Origin;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, lookup};
-use crate::job_results::{failing_run, is_relevant};
 use crate::wall_clock::wall_now;
 use tonic::Request;
 use v1::jobs_server::Jobs;
@@ -166,7 +165,7 @@ impl Snapshot {
             self.state.services().filter(move |service| of.is_none_or(|id| id == service.id));
         services.filter_map(|service| {
             let name = &service.spec.name;
-            let run = failing_run(service)?;
+            let run = service.failing_run()?;
             let RunEnd { outcome, message, wall, .. } = run.end.as_ref()?;
             let reason = format!(
                 "run {} {outcome} at {wall}: {message}; see `warren job runs {name}`",
@@ -179,12 +178,7 @@ impl Snapshot {
     pub(super) fn job(&self, service: &Service) -> v1::Job {
         let runs = &service.runs;
         let last = runs.kept.iter().rfind(|run| run.cause.is_job());
-        let newest_first =
-            runs.kept.iter().rev().filter(|run| run.cause.is_job() && is_relevant(service, run));
-        let last_result = newest_first.map(|run| self.run(service, run)).find(|run| {
-            run.ended_unix_ms > 0
-                && !matches!(run.status(), RunStatus::Skipped | RunStatus::Stopped)
-        });
+        let last_result = service.last_result().map(|run| self.run(service, run));
         let success = runs.last_success().and_then(|run| run.end.as_ref());
         v1::Job {
             name: service.spec.name.to_string(),

@@ -372,7 +372,7 @@ impl SourceStatus {
         }
 
         let app = snapshot.state.app(&source.name).ok();
-        let latest = app.and_then(|app| snapshot.sources().app(app, 1).releases.pop());
+        let latest = app.and_then(|app| snapshot.sources().app(app, 1, &[]).releases.pop());
         match latest {
             Some(release) if release.number == source.release => Self::of_release(release),
             _ => status(SourceState::Synced, String::new()),
@@ -381,12 +381,14 @@ impl SourceStatus {
 
     fn of_release(release: v1::Release) -> Self {
         let state = match release.status() {
-            ReleaseStatus::Succeeded => {
+            ReleaseStatus::Succeeded | ReleaseStatus::Probation => {
                 return Self { state: SourceState::Synced, detail: String::new() };
             }
             ReleaseStatus::Unspecified => SourceState::Unspecified,
-            ReleaseStatus::Deploying => SourceState::Deploying,
-            ReleaseStatus::Waiting => SourceState::Waiting,
+            ReleaseStatus::Saving | ReleaseStatus::Deploying | ReleaseStatus::Verifying => {
+                SourceState::Deploying
+            }
+            ReleaseStatus::Waiting | ReleaseStatus::Paused => SourceState::Waiting,
             ReleaseStatus::RollingBack => SourceState::RollingBack,
             ReleaseStatus::RolledBack => SourceState::RolledBack,
             ReleaseStatus::PartlyRolledBack => SourceState::PartlyRolledBack,

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use warren_core::State;
 use warren_core::id::ServiceId;
 use warren_core::objects::certificate::{BACK_OFF, HttpsHost};
+use warren_core::problems::CertificateFacts;
 use warren_core::spec::{RouteHost, RouteTls};
 use warren_core::time::{WallTime, millis};
 use warren_wire::v1;
@@ -51,6 +52,24 @@ impl KnownCertificates {
         let now = wall_now();
         let hosts = state.https_hosts();
         hosts.iter().map(|(host, https)| render(state, host, https, self.of(host), now)).collect()
+    }
+
+    /// The same, for the list of problems.
+    pub(crate) fn facts(&self, state: &State) -> Vec<CertificateFacts> {
+        let now = wall_now();
+        let mut facts = Vec::new();
+        for (host, https) in &state.https_hosts() {
+            let certificate = render(state, host, https, self.of(host), now);
+            let expires = certificate.expires_unix_ms;
+            facts.push(CertificateFacts {
+                host: RouteHost::clone(host),
+                services: https.services.iter().copied().cloned().collect(),
+                expires: (expires != 0).then_some(WallTime(expires)),
+                failure: certificate.problem,
+                is_ordering: certificate.ordering,
+            });
+        }
+        facts
     }
 
     /// The hostnames that have a problem or no certificate, restricted to the service `of` if given.

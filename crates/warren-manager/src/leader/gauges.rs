@@ -1,6 +1,5 @@
 //! The gauges that only the leader knows.
 
-use crate::job_results::failing_run;
 use crate::leader::term::Published;
 use crate::metrics::{
     self, warren_hooks_waiting, warren_nodes, warren_nodes_held, warren_services, warren_tasks,
@@ -65,7 +64,7 @@ fn set_service_gauges(published: &Published, service: &Service) {
     }
 
     if service.spec.mode == Mode::Job {
-        metrics::warren_job_failing(name()).set(f64::from(failing_run(service).is_some()));
+        metrics::warren_job_failing(name()).set(f64::from(service.failing_run().is_some()));
         if let Some(end) = service.runs.last_success().and_then(|run| run.end.as_ref()) {
             let seconds = end.wall.0 / 1000;
             metrics::warren_job_last_success_timestamp_seconds(name()).set(seconds as f64);

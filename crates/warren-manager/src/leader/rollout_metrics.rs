@@ -37,7 +37,7 @@ warren_core::metrics! {
     gauge warren_rollout_evidence(service);
     /// 1 while a rollout has stopped instead of rolling back, because that could harm its data, by service.
     gauge warren_rollout_held_for_data(service);
-    /// 1 if the latest release of a service raised an alert in the 15 minutes after it was accepted, by service and
+    /// 1 if the latest release of a service has gone wrong during its probation and still runs, by service and
     /// version. It stays until the next rollout.
     gauge warren_release_alert(service, version);
     /// Analyses of new versions: one every 2 seconds while a version gets requests, and one for each measurement.

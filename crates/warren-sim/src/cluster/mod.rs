@@ -245,6 +245,12 @@ impl Cluster {
         Duration::from_millis(self.world.now)
     }
 
+    /// The leader's cluster time, or that of the last committed entry while there is none.
+    #[must_use]
+    pub fn now(&self) -> ClusterTime {
+        self.leader().map_or_else(|| self.state().time(), |leader| self.time_of(leader))
+    }
+
     /// The wall clock of the managers.
     #[must_use]
     pub fn wall(&self) -> warren_core::time::WallTime {

@@ -18,6 +18,7 @@ mod history;
 mod losses;
 mod managers;
 mod probation;
+mod problems;
 mod profiles;
 mod releases;
 mod runs;

@@ -10,6 +10,7 @@ use warren_core::node_problem::NodeProblemKind::{DiskFull, DiskLow, NoMasqueradi
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::service::{Actor, Service};
 use warren_core::paths::Paths;
+use warren_core::problems::degradation;
 use warren_core::rollout::Back;
 use warren_sim::{Behaviour, Cluster, Fault};
 
@@ -412,8 +413,8 @@ fn old_version_that_crashed_too_does_not_return() {
 
     let worker = app.service("worker");
     let ended = worker.latest_rollout().unwrap().end.as_ref().unwrap().at;
-    assert!(worker.recent_alert(ended.after(secs(1_800))).is_some(), "{}", app.story());
-    assert_eq!(worker.recent_alert(ended.after(secs(7_200))), None);
+    assert!(degradation(worker, ended.after(secs(1_800))).is_some(), "{}", app.story());
+    assert_eq!(degradation(worker, ended.after(secs(7_200))), None);
 }
 
 #[test]

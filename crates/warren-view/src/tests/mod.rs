@@ -1,8 +1,6 @@
 //! Fixtures, which the tests of the dashboard include too.
 
-use warren_wire::v1::{
-    self, DeploymentStrategy, NodeStatus, RolloutKind, RolloutPhase, ServiceStatus,
-};
+use warren_wire::v1::{self, DeploymentStrategy, RolloutKind, RolloutPhase};
 
 /// A canary in the hold of its second step.
 pub(crate) fn canary() -> v1::Rollout {
@@ -50,17 +48,6 @@ pub(crate) fn canary() -> v1::Rollout {
         analysis: Some(analysis),
         ..Default::default()
     }
-}
-
-/// The service `web`.
-pub(crate) fn service(rollout: Option<v1::Rollout>, status: ServiceStatus) -> v1::Service {
-    let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
-    v1::Service { spec, rollout, status: status.into(), ..Default::default() }
-}
-
-/// A node.
-pub(crate) fn node(hostname: &str, status: NodeStatus) -> v1::Node {
-    v1::Node { hostname: hostname.into(), status: status.into(), ..Default::default() }
 }
 
 /// Two samples: in the first one, only v1 has requests.

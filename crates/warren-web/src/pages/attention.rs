@@ -33,7 +33,7 @@ impl Page for Attention {
         let mut services = api.services();
         let mut nodes = api.nodes();
         let (problems, services, nodes, apps) = tokio::join!(
-            clusters.list_problems(read(v1::ListProblemsRequest {})),
+            clusters.list_problems(read(v1::ListProblemsRequest::default())),
             services.list_services(read(v1::ListServicesRequest {})),
             nodes.list_nodes(read(v1::ListNodesRequest {})),
             apps::all(api),
@@ -155,7 +155,9 @@ impl Load {
 fn page(problem: &v1::Problem) -> String {
     let name = &problem.name;
     match problem.kind() {
-        ProblemKind::RolloutWaits | ProblemKind::RolloutSuspicious => format!("rollouts/{name}"),
+        ProblemKind::RolloutWaits | ProblemKind::RolloutSuspicious | ProblemKind::RolledBack => {
+            format!("rollouts/{name}")
+        }
         ProblemKind::CrashLooping
         | ProblemKind::TasksFailed
         | ProblemKind::TasksMissing
@@ -201,17 +203,10 @@ fn all_clear(data: &Overview) -> Markup {
 mod tests {
     use super::*;
     use crate::fixture::canary;
-    use crate::fixture::{node, service};
-    use warren_view::problems::ClusterData;
-    use warren_wire::v1::ActionNeeded;
+    use crate::tests::service;
 
-    fn text(cluster: &ClusterData) -> String {
-        let data = Overview {
-            problems: cluster.problems(),
-            services: cluster.services.clone(),
-            nodes: cluster.nodes.clone(),
-        };
-        parts(&data).into_iter().map(|part| part.body.into_string()).collect()
+    fn text(data: &Overview) -> String {
+        parts(data).into_iter().map(|part| part.body.into_string()).collect()
     }
 
     #[test]
@@ -220,11 +215,8 @@ mod tests {
             service(Some(canary()), ServiceStatus::Updating),
             service(None, ServiceStatus::Running),
         ];
-        let text = text(&ClusterData {
-            services,
-            nodes: vec![node("a", NodeStatus::Up)],
-            ..ClusterData::default()
-        });
+        let nodes = vec![v1::Node { status: NodeStatus::Up.into(), ..Default::default() }];
+        let text = text(&Overview { problems: Vec::new(), services, nodes });
         assert!(text.contains("Nothing needs your attention."), "{text}");
         assert!(text.contains("2 services on 1 node"), "{text}");
         assert!(text.contains("Rollouts in progress"), "{text}");
@@ -232,13 +224,18 @@ mod tests {
 
     #[test]
     fn each_item_links_to_its_details() {
-        let lost = v1::Node { id: "n7".into(), ..node("a", NodeStatus::Down) };
-        let paused = v1::Rollout { action_needed: ActionNeeded::Resume.into(), ..canary() };
-        let services = vec![
-            service(None, ServiceStatus::Failed),
-            service(Some(paused), ServiceStatus::Updating),
+        let problem = |kind: ProblemKind, name: &str, subject: &str| v1::Problem {
+            kind: kind.into(),
+            name: name.into(),
+            subject: subject.into(),
+            ..Default::default()
+        };
+        let problems = vec![
+            problem(ProblemKind::TasksFailed, "web", "web"),
+            problem(ProblemKind::RolloutWaits, "web", "web v1 → v2"),
+            problem(ProblemKind::NodeDown, "n7", "a"),
         ];
-        let text = text(&ClusterData { services, nodes: vec![lost], ..ClusterData::default() });
+        let text = text(&Overview { problems, services: Vec::new(), nodes: Vec::new() });
         assert!(text.contains(r#"<a href="services/web" data-row>web</a>"#), "{text}");
         assert!(text.contains(r#"<a href="rollouts/web" data-row>web v1 → v2</a>"#), "{text}");
         assert!(text.contains(r#"<a href="nodes/n7" data-row>a</a>"#), "{text}");

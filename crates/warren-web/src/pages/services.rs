@@ -66,7 +66,7 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     let (label, class) = match service.status() {
         ServiceStatus::Running if fails_requests(service) => ("Failing requests", "failed"),
         ServiceStatus::Running if !service.closed_ports.is_empty() => ("Port closed", "suspicious"),
-        ServiceStatus::Running if !service.alert.is_empty() => ("Needs attention", "suspicious"),
+        ServiceStatus::Running if service.degraded => ("Needs attention", "suspicious"),
         ServiceStatus::Running => ("Running", "fine"),
         ServiceStatus::Completed => ("Completed", "fine"),
         ServiceStatus::Stopped => ("Stopped", "ended"),
@@ -179,7 +179,7 @@ mod tests {
         let class = |errors_per_second| {
             let traffic =
                 Some(v1::Traffic { requests_per_second: 0.1, errors_per_second, p95_ms: None });
-            state(&v1::Service { traffic, ..crate::fixture::service(None, ServiceStatus::Running) })
+            state(&v1::Service { traffic, ..crate::tests::service(None, ServiceStatus::Running) })
                 .class
         };
         assert_eq!([0.0, 0.05].map(class), ["fine", "failed"]);

@@ -14,6 +14,13 @@ use shop::Shop;
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 use tonic::Status;
+use warren_wire::v1::{self, ServiceStatus};
+
+/// The service `web`.
+pub(crate) fn service(rollout: Option<v1::Rollout>, status: ServiceStatus) -> v1::Service {
+    let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
+    v1::Service { spec, rollout, status: status.into(), ..Default::default() }
+}
 
 /// The pages with golden files in `tests/golden`, so that every change gets reviewed. `UPDATE_EXPECT=1` regenerates
 /// them.

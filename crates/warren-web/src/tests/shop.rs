@@ -4,7 +4,6 @@ use crate::caller::tests::caller;
 use crate::fixture::canary;
 use crate::tests::fake_cluster::Answer;
 use tonic::Status;
-use warren_view::problems::ClusterData;
 use warren_wire::request::Message;
 use warren_wire::v1::{
     self, DesiredState, MetricResult, MetricVerdict, NodeAvailability, NodeRole, NodeStatus,
@@ -110,16 +109,23 @@ impl Shop {
     }
 
     fn problems(&self) -> Vec<v1::Problem> {
-        let cluster = ClusterData {
-            services: self.services(),
-            nodes: self.nodes(),
-            certificates: vec![self.certificate()],
-            jobs: vec![self.job()],
-            volumes: vec![self.volume()],
-            sources: vec![self.source()],
-            ..ClusterData::default()
+        let problem = |kind: v1::ProblemKind, name: &str, subject: &str, text: &str| v1::Problem {
+            kind: kind.into(),
+            name: self.text(name),
+            subject: self.text(subject),
+            text: self.text(text),
+            ..Default::default()
         };
-        cluster.problems()
+
+        let crashes = "Tasks keep crashing: 1 of 4 tasks ready.";
+        let silent = "The node is not responding: silent for 2m5s.";
+        let down = "The node is down. Warren has moved its tasks if they fit elsewhere.";
+        vec![
+            problem(v1::ProblemKind::CrashLooping, "mail", "mail", crashes),
+            problem(v1::ProblemKind::JobFailed, "backup", "backup", "Run 8 failed: exit code 1"),
+            problem(v1::ProblemKind::NodeDown, "n3", "berlin-3", down),
+            problem(v1::ProblemKind::NodeSilent, "n2", "berlin-2", silent),
+        ]
     }
 
     fn if_open(&self, messages: Vec<Vec<u8>>) -> Vec<Vec<u8>> {

@@ -9,8 +9,10 @@ use warren_core::objects::node::{Availability, Role};
 use warren_core::objects::run::RunOutcome;
 use warren_core::objects::task::TaskPhase;
 use warren_core::objects::transfer::{TransferKind, TransferPhase};
+use warren_core::problems::{Impact, ProblemKind, Urgency};
+use warren_core::release_phase::Verdict as ReleaseVerdict;
 use warren_core::report::ServiceStatus;
-use warren_core::rollout::{ActionNeeded, Kind, Outcome, Phase, Trigger};
+use warren_core::rollout::{ActionNeeded, Kind, Outcome, Phase, ProbationStatus, Trigger};
 use warren_core::spec::{FieldError, FileKind, Strategy};
 
 /// Converts core's enums to those of the API, which have the same variants and possibly more.
@@ -96,6 +98,17 @@ from_core! {
     v1::RollbackCause = Trigger {
         HealthCheck, Deadline, Hook, PreStart, ErrorRate, Latency, Analysis, Manual, Reverted
     }
+    v1::ProbationStatus = ProbationStatus { Pending, Passed, CutShort, Inconclusive, Failed }
+    v1::ReleaseVerdict = ReleaseVerdict {
+        Open, Live, Reached, Paused, Broken, Failed, RolledBack, Superseded
+    }
+    v1::ProblemKind = ProblemKind {
+        CrashLooping, TasksFailed, TasksMissing, FailingRequests, RolloutWaits, RolloutSuspicious,
+        ReleaseDegraded, JobFailed, NodeDown, NodeSilent, NodeReported, Certificate, VolumeBackup,
+        StateBackup, Source, Channel, RolledBack, Incomplete
+    }
+    v1::ProblemUrgency = Urgency { High, Low, Announced, Resolved }
+    v1::ProblemImpact = Impact { Warning, Unsettled, Broken }
     v1::NodeRole = Role { Worker, Manager }
     v1::NodeAvailability = Availability { Active, Drain }
 }

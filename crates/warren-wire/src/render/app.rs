@@ -1,15 +1,21 @@
 //! Apps and their releases.
 
+use super::rollout::{end_reason, pauses, probation_status};
 use super::{Sources, image_name};
-use crate::v1::{self, ActionNeeded, ReleaseStatus, StepProgress};
+use crate::v1::{self, ReleaseStatus, StepProgress};
+use std::sync::Arc;
 use warren_core::objects::app::{App, DataProgress, DataStep, Progress, Release, Step};
+use warren_core::objects::service::Service;
+use warren_core::problems::Problem;
+use warren_core::release_phase::{Hold, ReleasePhase, rollout_of};
+use warren_core::rollout::{ProbationStatus, Rollout};
 use warren_core::spec::{IngressRoute, RouteTls, VolumeName};
 use warren_core::time::millis;
 
 impl Sources<'_> {
-    /// Renders an app with its last `release_count` releases.
+    /// Renders an app with its last `release_count` releases. `problems` are those of its services.
     #[must_use]
-    pub fn app(&self, app: &App, release_count: usize) -> v1::App {
+    pub fn app(&self, app: &App, release_count: usize, problems: &[Problem]) -> v1::App {
         let services: Vec<_> = self.state.services_of(&app.name).collect();
 
         let exclusive_volumes: Vec<_> = self.state.exclusive_volumes(&app.name).collect();
@@ -21,11 +27,15 @@ impl Sources<'_> {
         let routes: Vec<_> = services.iter().flat_map(|service| &service.spec.routes).collect();
         let stopped_services = services.iter().filter(|service| service.stopped);
         let recent_releases = &app.releases[app.releases.len().saturating_sub(release_count)..];
+        let render = |release: &Arc<Release>| {
+            let is_last = app.releases.last().is_some_and(|last| last.number == release.number);
+            self.release(release, if is_last { problems } else { &[] })
+        };
 
         v1::App {
             name: app.name.to_string(),
             node: app.node.as_ref().map(ToString::to_string).unwrap_or_default(),
-            releases: recent_releases.iter().map(|release| self.release(release)).collect(),
+            releases: recent_releases.iter().map(render).collect(),
             services: services.iter().map(|service| service.spec.name.to_string()).collect(),
             volumes: exclusive_volumes.iter().map(ToString::to_string).collect(),
             stopped: stopped_services.map(|service| service.spec.name.to_string()).collect(),
@@ -65,16 +75,22 @@ impl Sources<'_> {
         release.steps.iter().filter_map(wait).collect()
     }
 
-    /// Renders a release.
+    /// Renders a release. If it's the last one of its app, `problems` are those of the app's services.
     #[must_use]
-    pub fn release(&self, release: &Release) -> v1::Release {
+    pub fn release(&self, release: &Release, problems: &[Problem]) -> v1::Release {
+        let phase = ReleasePhase::of(self.state, self.report, release);
+        let held_service =
+            if let ReleasePhase::Held(name, _) = &phase { name.to_string() } else { String::new() };
         let (failed_service, failure) = release.failure.clone().unzip();
         v1::Release {
             number: release.number,
             by: release.by.to_string(),
             reason: release.reason.clone(),
             restores: release.restores,
-            status: self.release_status(release).into(),
+            status: release_status(&phase).into(),
+            verdict: v1::ReleaseVerdict::from(phase.verdict(problems)).into(),
+            problems: super::problems(problems),
+            held_service,
             failed_service: failed_service.map(String::from).unwrap_or_default(),
             failure: failure.unwrap_or_default(),
             started_unix_ms: release.started.0,
@@ -104,32 +120,6 @@ impl Sources<'_> {
         }
     }
 
-    fn release_status(&self, release: &Release) -> ReleaseStatus {
-        match release.outcome() {
-            Some(outcome) => outcome.into(),
-            None if release.failure.is_some() => ReleaseStatus::RollingBack,
-            None if self.is_waiting_for_advance(release) => ReleaseStatus::Waiting,
-            None => ReleaseStatus::Deploying,
-        }
-    }
-
-    /// Whether one of the release's rollouts is waiting to be advanced, and no other step is making progress.
-    fn is_waiting_for_advance(&self, release: &Release) -> bool {
-        let is_held = |step: &Step| {
-            let service = self.state.service_named(&step.member.spec.name);
-            step.progress == Progress::Updating
-                && service
-                    .is_some_and(|service| self.action_needed(service) == ActionNeeded::Advance)
-        };
-        let is_idle = |step: &Step| match step.progress {
-            Progress::Pending | Progress::Stopped => {
-                self.report.releases.contains_key(&step.member.spec.name)
-            }
-            progress => matches!(progress, Progress::Unchanged | Progress::Done) || is_held(step),
-        };
-        release.steps.iter().any(is_held) && release.steps.iter().all(is_idle)
-    }
-
     fn release_step(&self, release: &Release, step: &Step) -> v1::ReleaseStep {
         let spec = &step.member.spec;
         let detail = match self.report.releases.get(&spec.name) {
@@ -138,6 +128,13 @@ impl Sources<'_> {
             }
             Some(_) | None => &step.detail,
         };
+        let rollout = rollout_of(self.state, step);
+        let trouble = rollout.and_then(|(service, rollout)| self.trouble(service, rollout));
+        let detail = match trouble {
+            Some(trouble) if release.failure.is_none() => trouble,
+            Some(_) | None => detail.clone(),
+        };
+
         let old_image = match &step.before {
             Some(old) => image_name(&old.template.image, old.template.pinned.as_ref()),
             None => String::new(),
@@ -148,7 +145,9 @@ impl Sources<'_> {
         v1::ReleaseStep {
             service: spec.name.to_string(),
             progress: StepProgress::from(step.progress).into(),
-            detail: detail.clone(),
+            detail,
+            probation_status: rollout.map_or(0, |(_, rollout)| probation_status(rollout).into()),
+            probation: rollout.and_then(|(_, rollout)| self.probation(rollout)),
             old_image,
             image: image_name(&spec.template.image, spec.template.pinned.as_ref()),
             version: step.revision.map_or(0, |number| number.0),
@@ -158,6 +157,30 @@ impl Sources<'_> {
                 .map(|(name, condition)| (name.to_string(), condition.to_string()))
                 .collect(),
         }
+    }
+
+    /// Why the rollout of a step has stopped, or hasn't passed its probation.
+    fn trouble(&self, service: &Service, rollout: &Rollout) -> Option<String> {
+        if let Some(hold) = self.data_hold(service, rollout) {
+            return Some(hold);
+        }
+        if rollout.end.is_none() && !rollout.pauses.is_empty() {
+            return Some(format!("paused {}", pauses(rollout).join("; ")));
+        }
+        (rollout.probation_status() > Some(ProbationStatus::Pending)).then(|| end_reason(rollout))
+    }
+}
+
+fn release_status(phase: &ReleasePhase) -> ReleaseStatus {
+    match phase {
+        ReleasePhase::Saving => ReleaseStatus::Saving,
+        ReleasePhase::Updating => ReleaseStatus::Deploying,
+        ReleasePhase::Verifying => ReleaseStatus::Verifying,
+        ReleasePhase::Held(_, Hold::Advance | Hold::Decision) => ReleaseStatus::Waiting,
+        ReleasePhase::Held(_, Hold::Failure | Hold::Data) => ReleaseStatus::Paused,
+        ReleasePhase::Probation => ReleaseStatus::Probation,
+        ReleasePhase::RollingBack => ReleaseStatus::RollingBack,
+        ReleasePhase::Ended(outcome) => (*outcome).into(),
     }
 }
 

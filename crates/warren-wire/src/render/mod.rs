@@ -1,11 +1,13 @@
 //! Builds the API's messages from the replicated state, the observed state and the planner's report.
 
 mod app;
+mod problem;
 mod rollout;
 mod thresholds;
 mod transfer;
 mod volume;
 
+pub use problem::problems;
 pub use rollout::freeze;
 
 use crate::convert::node_problem;
@@ -23,6 +25,7 @@ use warren_core::objects::node::Node;
 use warren_core::objects::service::{Revision, Service};
 use warren_core::objects::task::{Desired, Task, TaskPhase};
 use warren_core::observed::Observed;
+use warren_core::problems::degradation;
 use warren_core::report::{Report, ServiceReport, ServiceStatus, Wait, WaitReason};
 use warren_core::spec::{AddressMode, Image, Mode, PinnedImage, Signal, Template};
 use warren_core::time::{ClusterTime, millis};
@@ -86,7 +89,7 @@ impl Sources<'_> {
             queued: service.queued.is_some(),
             freeze: self.freeze_of(service),
             virtual_address,
-            alert: service.recent_alert(self.now).unwrap_or_default().to_owned(),
+            degraded: degradation(service, self.now).is_some(),
             closed_ports: closed.iter().map(node_problem::render).collect(),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
             traffic: None,

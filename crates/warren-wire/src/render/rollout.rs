@@ -12,7 +12,6 @@ use warren_core::id::{RevisionNumber, RolloutId};
 use warren_core::objects::service::{Freeze, QueuedUpdate, Service};
 use warren_core::objects::task::Task;
 use warren_core::observed::Observed;
-use warren_core::report::WaitReason;
 use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
     RolloutWait, Standing, Trigger, Undo, paused, unanalysed,
@@ -21,10 +20,6 @@ use warren_core::spec::{FailureAction, Mode, Step};
 use warren_core::time::{ClusterTime, millis};
 use warren_core::traffic::unacked;
 use warren_core::units::Weight;
-
-/// The commands that a wait may suggest.
-const COMMANDS: [&str; 5] =
-    ["rollout approve", "rollout promote", "rollout resume", "rollout retry", "service rollback"];
 
 impl Sources<'_> {
     fn step(&self, step: &Step) -> v1::RolloutStep {
@@ -146,13 +141,14 @@ impl Sources<'_> {
             data_restored: rollout.data.undo == Undo::Restored,
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             probation: self.probation(rollout),
+            probation_status: probation_status(rollout).into(),
             metrics: metrics(service, rollout),
             action_needed: action.into(),
             nodes_behind: if is_live { self.nodes_behind(service) } else { Vec::new() },
         }
     }
 
-    fn probation(&self, rollout: &Rollout) -> Option<v1::Probation> {
+    pub(super) fn probation(&self, rollout: &Rollout) -> Option<v1::Probation> {
         rollout.probation_until()?;
         let doubt = match self.observed.standings.get(&rollout.id) {
             Some(Standing::Doubtful(why) | Standing::Failed(_, why)) => why.clone(),
@@ -166,7 +162,7 @@ impl Sources<'_> {
         })
     }
 
-    fn data_hold(&self, service: &Service, rollout: &Rollout) -> Option<String> {
+    pub(super) fn data_hold(&self, service: &Service, rollout: &Rollout) -> Option<String> {
         if !rollout.is_held_for_data() {
             return None;
         }
@@ -177,7 +173,7 @@ impl Sources<'_> {
                     | RolloutWait::Paused { pause: Pause::ChangedData | Pause::Migration, .. }
             )
         };
-        if let Some(wait) = self.live_waits(service).find(is_cause) {
+        if let Some(wait) = self.report.rollout_waits(service).find(is_cause) {
             return Some(self.describe_wait(service, wait));
         }
 
@@ -221,9 +217,7 @@ impl Sources<'_> {
             return RolloutOutcome::Unspecified;
         }
 
-        let report = self.report.services.get(&service.id);
-        let mut waits = report.into_iter().flat_map(|report| &report.waits);
-        let is_decided = waits.any(|wait| rollout_wait(&wait.reason).is_some_and(is_after_outcome));
+        let is_decided = self.report.rollout_waits(service).any(is_after_outcome);
         if !is_decided {
             return RolloutOutcome::Unspecified;
         }
@@ -251,24 +245,12 @@ impl Sources<'_> {
         }
     }
 
-    /// What the current rollout of a service is waiting for.
-    fn live_waits(&self, service: &Service) -> impl Iterator<Item = &RolloutWait> {
-        let reports = self.report.services.get(&service.id).into_iter();
-        let waits = reports.flat_map(|report| &report.waits);
-        // The plan may be older than the last change of `advance`.
-        let current = RolloutWait::Declared(service.spec.advance);
-        let is_current = move |wait: &&RolloutWait| {
-            !matches!(wait, RolloutWait::Declared(_)) || **wait == current
-        };
-        waits.filter_map(|wait| rollout_wait(&wait.reason)).filter(is_current)
-    }
-
     fn rollout_waits(&self, service: &Service) -> Vec<String> {
-        self.live_waits(service).map(|wait| self.describe_wait(service, wait)).collect()
+        self.report.rollout_waits(service).map(|wait| self.describe_wait(service, wait)).collect()
     }
 
     pub(super) fn action_needed(&self, service: &Service) -> ActionNeeded {
-        let needed = self.live_waits(service).find_map(RolloutWait::action_needed);
+        let needed = self.report.rollout_waits(service).find_map(RolloutWait::action_needed);
         needed.map(ActionNeeded::from).unwrap_or_default()
     }
 
@@ -288,10 +270,7 @@ impl Sources<'_> {
                 let left = hold_of(live).saturating_sub(held);
                 RolloutWait::Hold { phase: *phase, left }.to_string()
             }
-            // The commands that it suggests should work as they're printed.
-            _ => COMMANDS.iter().fold(wait.to_string(), |text, command| {
-                text.replace(&format!("{command}`"), &format!("{command} {}`", service.spec.name))
-            }),
+            _ => wait.describe_for(&service.spec.name),
         }
     }
 
@@ -351,33 +330,6 @@ pub fn freeze(freeze: &Freeze, service: &str) -> v1::Freeze {
     }
 }
 
-fn rollout_wait(reason: &WaitReason) -> Option<&RolloutWait> {
-    match reason {
-        WaitReason::Rollout(wait) => Some(wait),
-        WaitReason::Listening
-        | WaitReason::Autoscale(_)
-        | WaitReason::Run { .. }
-        | WaitReason::RunLost { .. }
-        | WaitReason::Unprepared { .. }
-        | WaitReason::Queued { .. }
-        | WaitReason::NoNode { .. }
-        | WaitReason::Volume { .. }
-        | WaitReason::MissingVolume { .. }
-        | WaitReason::Transfer { .. }
-        | WaitReason::DataRollback
-        | WaitReason::BackOff { .. }
-        | WaitReason::Starting { .. }
-        | WaitReason::CutOff { .. }
-        | WaitReason::NotReady { .. }
-        | WaitReason::MinReady { .. }
-        | WaitReason::Recovering { .. }
-        | WaitReason::Replacing { .. }
-        | WaitReason::Held { .. }
-        | WaitReason::Draining { .. }
-        | WaitReason::Stopping { .. } => None,
-    }
-}
-
 /// Whether a rollout is only keeping idle tasks around, or is on probation with nothing wrong.
 fn is_after_outcome(wait: &RolloutWait) -> bool {
     matches!(
@@ -419,7 +371,7 @@ fn time_held(rollout: &Rollout, now: ClusterTime) -> Duration {
 }
 
 /// Why a rollout has ended, or else why it was aborted. Empty if there's no reason.
-fn end_reason(rollout: &Rollout) -> String {
+pub(super) fn end_reason(rollout: &Rollout) -> String {
     if let Some(end) = &rollout.end
         && !end.reason.is_empty()
     {
@@ -518,8 +470,12 @@ fn step_number(rollout: &Rollout) -> u32 {
     if is_in_step { rollout.step + 1 } else { 0 }
 }
 
+pub(super) fn probation_status(rollout: &Rollout) -> v1::ProbationStatus {
+    rollout.probation_status().map(Into::into).unwrap_or_default()
+}
+
 /// Why the rollout is paused, as texts that follow the word "paused".
-fn pauses(rollout: &Rollout) -> Vec<String> {
+pub(super) fn pauses(rollout: &Rollout) -> Vec<String> {
     let pauses = rollout.pauses.iter().map(|(pause, by)| {
         let text = paused(*pause, &by.by, &by.reason);
         text.strip_prefix("paused ").unwrap_or(&text).to_owned()

@@ -46,6 +46,6 @@ async fn scoped_token_only_sees_the_problems_of_its_apps() -> anyhow::Result<()>
 
 async fn problems(person: &Person) -> anyhow::Result<Vec<v1::Problem>> {
     let mut clusters = ClustersClient::new(person.channel.clone());
-    let listed = clusters.list_problems(person.asks(v1::ListProblemsRequest {})).await?;
+    let listed = clusters.list_problems(person.asks(v1::ListProblemsRequest::default())).await?;
     Ok(listed.into_inner().problems)
 }

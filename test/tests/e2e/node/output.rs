@@ -168,7 +168,10 @@ async fn failures(machine: &Machine) -> anyhow::Result<()> {
     session.expect(1, "apply -f crash.yaml").await?;
     wait::until("the same manifest fails again", super::SOON, async || {
         let said = session.expect(1, "apply -f crash.yaml").await?;
-        ensure!(said.contains("is unchanged, and keeps crashing"), "{said}");
+        ensure!(
+            said.contains("is unchanged, and doesn't work") && said.contains("keep crashing"),
+            "{said}"
+        );
         Ok(())
     })
     .await?;
@@ -192,7 +195,7 @@ async fn unchanged_deploy_fails_while_the_app_keeps_crashing() -> anyhow::Result
     drop(alive);
     wait::until("the same deploy fails", super::SOON, async || {
         let said = node.command(&deploy).await?;
-        ensure!(said.code == Some(1) && said.talk.contains("keeps crashing"), "{said:?}");
+        ensure!(said.code == Some(1) && said.talk.contains("keep crashing"), "{said:?}");
         Ok(())
     })
     .await

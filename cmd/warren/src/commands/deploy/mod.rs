@@ -14,7 +14,7 @@ use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
 use crate::output::{self, Format};
-use crate::progress::{WaitArgs, all_faults, check_unchanged};
+use crate::progress::{WaitArgs, check_unchanged};
 use crate::{manifest, project, release};
 use clap::Args;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ use warren_compose::{
 };
 use warren_core::spec::{Analysis, FailureAction, IngressRoute};
 use warren_wire::convert;
-use warren_wire::v1::{self, PlannedAction, ServiceStatus};
+use warren_wire::v1::{self, PlannedAction};
 
 /// Run a compose project as one app, or release its next version
 ///
@@ -138,7 +138,8 @@ impl Run for Deploy {
         let is_unfinished = !plan.changed && has_unfinished_release(&client, &app).await?;
         let is_up_to_date = !plan.changed && !is_unfinished;
         if is_up_to_date && !self.dry_run {
-            check_members(&client, &request, &self.wait).await?;
+            check_unchanged(&client, &app, &self.wait).await?;
+            release::warn_of_nodes(&client).await;
         }
 
         let mut page = if is_unfinished {
@@ -412,20 +413,4 @@ fn conversion_notes(plan: &Plan) -> Vec<Note> {
 async fn has_unfinished_release(client: &Client, app: &str) -> Result<bool> {
     let releases = release::get(client, app).await?.releases;
     Ok(releases.iter().any(|release| release.ended_unix_ms == 0))
-}
-
-/// Checks the services of an app that needs no release, before it's called up to date.
-async fn check_members(client: &Client, request: &v1::ReleaseRequest, wait: &WaitArgs) -> Result {
-    release::warn_of_nodes(client).await;
-
-    let mut checks = Vec::new();
-    for spec in request.members.iter().filter_map(|member| member.spec.as_ref()) {
-        let name = &spec.name;
-        let service = client.service(name).await?.service.unwrap_or_default();
-        checks.push(check_unchanged(client, name, &service, wait).await);
-        if service.status() == ServiceStatus::Pending {
-            output::say(format_args!("warning: {name} isn't ready; see `warren why {name}`"));
-        }
-    }
-    all_faults(checks)
 }

@@ -7,7 +7,7 @@ use crate::objects::run::RunChange;
 use crate::objects::service::{Actor, Service};
 use crate::rollout::Back;
 use crate::spec::{AppName, ServiceName, ServiceSpec};
-use crate::state::queue::Update;
+use crate::state::queue::{Update, merge_field};
 use crate::state::sources::HoldScope;
 use crate::state::{Now, State};
 use std::sync::Arc;
@@ -315,9 +315,12 @@ impl State {
         reason: String,
     ) -> Result<(), Rejection> {
         match &step.before {
-            Some(before) => self.with_handover(now, app, before, |state| {
-                state.revert_to(now, service, before, Actor::warren(), reason)
-            })?,
+            Some(before) => {
+                let before = &with_later_changes(before, step, &service.spec);
+                self.with_handover(now, app, before, |state| {
+                    state.revert_to(now, service, before, Actor::warren(), reason)
+                })?;
+            }
             // A job that has run stays for its logs. It does nothing on its own.
             None if step.run.is_some() && service.spec.job.schedule.is_none() => {}
             None => {
@@ -398,6 +401,26 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// The spec to return to when `step` is undone. It keeps what users have scaled or set by hand since the step, which
+/// shows in the `current` spec.
+fn with_later_changes(before: &ServiceSpec, step: &Step, current: &ServiceSpec) -> ServiceSpec {
+    if step.revision.is_none() {
+        return before.clone();
+    }
+
+    let released = &step.member.spec;
+    let merged = ServiceSpec {
+        mode: merge_field(&current.mode, &released.mode, &before.mode),
+        autoscale: merge_field(&current.autoscale, &released.autoscale, &before.autoscale),
+        restart: merge_field(&current.restart, &released.restart, &before.restart),
+        update: merge_field(&current.update, &released.update, &before.update),
+        labels: merge_field(&current.labels, &released.labels, &before.labels),
+        ..before.clone()
+    };
+    let is_valid = merged.check_strategy().is_ok() && merged.clone().checked().is_ok();
+    if is_valid { merged } else { before.clone() }
 }
 
 /// Whether a service has accepted the template of `spec` before, so that it can roll back to it.

@@ -332,7 +332,8 @@ async fn problems_are_listed_with_their_kinds() {
     let nodes = BTreeMap::from([(node, heard)]).into();
     cluster.publish(Observed { nodes, ..Observed::default() }, Report::default());
 
-    let listed = cluster.clusters().list_problems(v1::ListProblemsRequest {}).await.unwrap();
+    let listed =
+        cluster.clusters().list_problems(v1::ListProblemsRequest::default()).await.unwrap();
     let [problem] = &listed.get_ref().problems[..] else { panic!("{listed:?}") };
     assert_eq!(problem.kind(), v1::ProblemKind::NodeReported);
     assert_eq!(problem.name, node.to_string());

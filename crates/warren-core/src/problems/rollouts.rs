@@ -1,0 +1,187 @@
+//! The problems of rollouts: those that wait for a person, look bad, or have gone wrong lately.
+
+use super::{Facts, Problem, ProblemKind, Urgency};
+use crate::analysis::checks::Verdict;
+use crate::leader_view::LeaderView;
+use crate::objects::service::Service;
+use crate::outside_faults;
+use crate::report::ServiceStatus;
+use crate::rollout::{ActionNeeded, Kind, Outcome, Rollout, RolloutWait, Standing, Trigger};
+use crate::time::ClusterTime;
+use std::time::Duration;
+
+/// How long the end of an update is mentioned. Only another update would clear it, which may take weeks, and meanwhile
+/// it would hide new problems from whoever only sees the exit code of `warren status --check`.
+const MENTIONED_FOR: Duration = Duration::from_hours(1);
+
+impl Facts<'_> {
+    /// Flags a rollout in progress that waits for a person, or whose new version may be worse than the old one.
+    pub(super) fn of_rollout(&self, service: &Service) -> Option<Problem> {
+        let rollout = service.rollout.as_ref()?;
+        let of_kind = |kind, text| Problem {
+            subject: version_change(service, rollout),
+            ..Problem::of_service(kind, &service.spec.name, text)
+        };
+
+        if let Some(wait) = self.awaited_action(service) {
+            let request = match wait.action_needed()? {
+                ActionNeeded::Approve => "Approve or roll back",
+                ActionNeeded::Resume => "Resume or roll back",
+                ActionNeeded::Advance => "Advance or roll back",
+                ActionNeeded::Rollback => "Decide whether to roll back",
+                ActionNeeded::Repair => "Look into it",
+            };
+            let wait = wait.describe_for(&service.spec.name);
+            return Some(of_kind(ProblemKind::RolloutWaits, format!("{request}: {wait}.")));
+        }
+
+        let text = self.suspicion(rollout)?;
+        Some(Problem {
+            urgency: Urgency::Announced,
+            ..of_kind(ProblemKind::RolloutSuspicious, text)
+        })
+    }
+
+    /// The wait of a service's rollout that only a person can end.
+    pub(super) fn awaited_action(&self, service: &Service) -> Option<&RolloutWait> {
+        self.report.rollout_waits(service).find(|wait| wait.action_needed().is_some())
+    }
+
+    fn suspicion(&self, rollout: &Rollout) -> Option<String> {
+        let new = rollout.to;
+        if rollout.phase.is_back() {
+            return None;
+        }
+
+        if let (Some(_), Some(old)) = (rollout.stand_in_since, rollout.from) {
+            return Some(format!("{new} went down, so {old} serves until it recovers."));
+        }
+        if rollout.probation_until().is_some() {
+            return match self.observed.standings.get(&rollout.id)? {
+                Standing::Good => None,
+                Standing::Doubtful(why) | Standing::Failed(_, why) => {
+                    Some(format!("{new} is on probation, and {why}."))
+                }
+            };
+        }
+
+        let warning =
+            self.observed.judgements.get(&rollout.id).and_then(|own| own.warning.as_ref());
+        if let Some(finding) = rollout.suspicion.as_ref().or(warning) {
+            return Some(format!("{new} is worse than the version before: {finding}."));
+        }
+
+        let tallies = rollout.tallies().map(|tallies| &tallies.metrics[..]).unwrap_or_default();
+        for (rule, tally) in rollout.rules().iter().zip(tallies) {
+            if let Some(last) = &tally.last
+                && matches!(last.verdict, Verdict::Warn | Verdict::Fail)
+            {
+                return Some(format!(
+                    "{} of {new} is beyond its limit: {}.",
+                    rule.title(),
+                    last.text
+                ));
+            }
+        }
+
+        let (slot, why) = rollout.failed_slots.first_key_value()?;
+        Some(format!("Task {slot} of {new} failed: {why}."))
+    }
+
+    /// Flags an update that Warren has rolled back, or that has gone wrong after its acceptance and still runs.
+    pub(super) fn of_last_update(&self, service: &Service) -> Option<Problem> {
+        let name = &service.spec.name;
+        if let Some(text) = degradation(service, self.now) {
+            let problem = Problem::of_service(ProblemKind::ReleaseDegraded, name, text);
+            return Some(Problem { urgency: Urgency::Announced, ..problem });
+        }
+
+        if let Some(problem) = self.of_late_crashes(service) {
+            return Some(problem);
+        }
+
+        let latest = recent_rollout(service, self.now).filter(|latest| is_rolled_back(latest))?;
+        let abort = latest.abort.as_ref()?;
+        if matches!(abort.trigger, Trigger::Manual | Trigger::Reverted) {
+            return None;
+        }
+        let text = format!("Warren has rolled {} back: {}.", latest.to, abort.reason);
+        let problem = Problem::of_service(ProblemKind::RolledBack, name, text);
+        Some(Problem { urgency: Urgency::Resolved, ..problem })
+    }
+
+    /// Flags a recent update whose tasks crash again and again, but too rarely for a crash loop.
+    fn of_late_crashes(&self, service: &Service) -> Option<Problem> {
+        let latest = recent_rollout(service, self.now).filter(|latest| !latest.old_tasks_crash)?;
+        if self.report.services.get(&service.id)?.status != ServiceStatus::Running {
+            return None;
+        }
+
+        let tasks = self.state.tasks_of(service.id).filter(|task| task.revision == latest.to);
+        let reports = tasks.filter_map(|task| self.observed.tasks.get(&task.id));
+        let exits: Vec<_> = reports
+            .filter(|report| report.crashes > 0)
+            .flat_map(|report| report.exits.times())
+            .filter(|at| *at > latest.attempt_at && !latest.excuses(*at))
+            .collect();
+
+        // Exits within one outage probably share a cause outside the release, such as a restart of its database.
+        let span = exits.iter().max()?.since(*exits.iter().min()?);
+        if span <= self.state.timings().outage() * 2 {
+            return None;
+        }
+
+        let text = format!(
+            "Its tasks have exited {} times. {}",
+            exits.len(),
+            self.recent_release(service)?
+        );
+        let problem = Problem::of_service(ProblemKind::ReleaseDegraded, &service.spec.name, text);
+        Some(Problem { urgency: Urgency::Low, ..problem })
+    }
+
+    /// A sentence that names the update before a service's trouble, if Warren no longer rolls that back by itself.
+    pub(super) fn recent_release(&self, service: &Service) -> Option<String> {
+        let latest = recent_rollout(service, self.now)?;
+        let is_final = latest.accepted.is_some() && service.judged_after_acceptance().is_none();
+        if !is_final || latest.kind != Kind::Update || latest.from == Some(latest.to) {
+            return None;
+        }
+
+        // A rollback wouldn't help against a lost node or a full disk.
+        let view = LeaderView { state: self.state, observed: self.observed, now: self.now };
+        if outside_faults::find(view, service, latest).is_some() {
+            return None;
+        }
+
+        let image = &latest.to_image.as_ref()?.image;
+        Some(format!(
+            "{} ({image}) was released within the last hour; if that's the cause, run `warren service rollback {}`.",
+            latest.to, service.spec.name
+        ))
+    }
+}
+
+/// What has gone wrong with a service's latest update after its acceptance, unless that was rolled back or is long ago.
+#[must_use]
+pub fn degradation(service: &Service, now: ClusterTime) -> Option<&str> {
+    recent_rollout(service, now).filter(|latest| !is_rolled_back(latest))?.alert.as_deref()
+}
+
+fn recent_rollout(service: &Service, now: ClusterTime) -> Option<&Rollout> {
+    let latest = service.latest_rollout()?;
+    let is_old = latest.end.as_ref().is_some_and(|end| now > end.at.after(MENTIONED_FOR));
+    if is_old { None } else { Some(latest) }
+}
+
+fn is_rolled_back(rollout: &Rollout) -> bool {
+    rollout.end.as_ref().is_some_and(|end| end.outcome == Outcome::RolledBack)
+}
+
+/// As in `web v1 → v2`.
+fn version_change(service: &Service, rollout: &Rollout) -> String {
+    match rollout.from {
+        Some(from) => format!("{} {from} → {}", service.spec.name, rollout.to),
+        None => format!("{} {}", service.spec.name, rollout.to),
+    }
+}

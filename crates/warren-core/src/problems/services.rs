@@ -1,0 +1,135 @@
+//! The problems of services and jobs: their tasks, their requests and their runs.
+
+use super::{Facts, Impact, Problem, ProblemKind, Urgency};
+use crate::node_problem::{NodeProblem, NodeProblemKind, Subject};
+use crate::objects::run::RunOutcome;
+use crate::objects::service::Service;
+use crate::report::{ServiceReport, ServiceStatus};
+use crate::spec::{Mode, ServiceName};
+use crate::units::counted;
+use std::collections::BTreeMap;
+
+/// What the first node that has noticed something about a service says.
+struct Sighting<'a> {
+    hostname: String,
+    problem: &'a NodeProblem,
+}
+
+impl Facts<'_> {
+    pub(super) fn of_services(&self, services: &[&Service]) -> Vec<Problem> {
+        let sightings = self.sightings();
+
+        let mut problems = Vec::new();
+        for service in services.iter().filter(|service| !service.deleting) {
+            problems.extend(self.of_rollout(service));
+            problems.extend(self.of_last_update(service));
+            problems.extend(of_job(service));
+            if service.stopped {
+                continue;
+            }
+
+            let sighting = sightings.get(&service.spec.name);
+            let of_requests = sighting.map(|sighting| self.of_requests(service, sighting));
+            for mut problem in self.of_tasks(service).into_iter().chain(of_requests) {
+                if let Some(sentence) = self.recent_release(service) {
+                    problem.text += &format!(" {sentence}");
+                }
+                problems.push(problem);
+            }
+        }
+        problems
+    }
+
+    /// Flags a service that is missing tasks. A rollout may explain that, but not that it has none.
+    fn of_tasks(&self, service: &Service) -> Option<Problem> {
+        let ServiceReport { status, desired, ready, .. } =
+            *self.report.services.get(&service.id)?;
+        let is_down = desired > 0 && ready == 0;
+
+        let rollout = service.active_rollout().filter(|rollout| !rollout.phase.is_accepted());
+        let is_frozen = self.state.freeze_of(service.id).is_some();
+        let is_parked = rollout.is_some() && (is_frozen || self.awaited_action(service).is_some());
+        let is_moving = rollout.is_some() && !is_parked;
+        let is_first_deploy = rollout.is_some_and(|rollout| rollout.from.is_none());
+        if (rollout.is_some() && !is_down) || (is_moving && is_first_deploy) {
+            return None;
+        }
+
+        // A database is down during every update, and a service that still has tasks still serves.
+        let (what, is_transient) = match status {
+            ServiceStatus::CrashLooping => ("Tasks keep crashing", is_moving),
+            ServiceStatus::Failed => ("Tasks have failed", is_moving),
+            ServiceStatus::Pending | ServiceStatus::Updating if is_moving => {
+                ("It's down during its rollout", true)
+            }
+            ServiceStatus::Pending if ready < desired => {
+                ("Tasks are missing or not ready", !is_down)
+            }
+            ServiceStatus::Updating if is_down && !is_parked => {
+                ("It's down while its tasks are replaced", true)
+            }
+            _ if is_parked => ("Its rollout is waiting, and it's down", false),
+            ServiceStatus::Running
+            | ServiceStatus::Completed
+            | ServiceStatus::Updating
+            | ServiceStatus::Pending
+            | ServiceStatus::Stopped
+            | ServiceStatus::Deleting => return None,
+        };
+
+        let (kind, impact) = if status == ServiceStatus::Failed {
+            (ProblemKind::TasksFailed, Impact::Broken)
+        } else if status != ServiceStatus::CrashLooping {
+            (ProblemKind::TasksMissing, Impact::Warning)
+        } else if ready >= desired {
+            // Tasks that crashed until their database was up may stay ready this time.
+            (ProblemKind::CrashLooping, Impact::Unsettled)
+        } else {
+            (ProblemKind::CrashLooping, Impact::Broken)
+        };
+
+        let text = format!("{what}: {ready} of {} ready.", counted(desired, "task"));
+        let urgency = if is_transient { Urgency::Low } else { Urgency::High };
+        Some(Problem { urgency, impact, ..Problem::of_service(kind, &service.spec.name, text) })
+    }
+
+    /// What the proxies of connected nodes report, by service. A node could make up any name, so only look names up.
+    fn sightings(&self) -> BTreeMap<&ServiceName, Sighting<'_>> {
+        let mut sightings = BTreeMap::new();
+        for node in self.state.nodes().filter(|node| node.up) {
+            for problem in self.reported_by(node.id) {
+                if let Subject::Service(name) = &problem.subject {
+                    let hostname = node.facts.hostname.to_string();
+                    sightings.entry(name).or_insert(Sighting { hostname, problem });
+                }
+            }
+        }
+        sightings
+    }
+
+    fn of_requests(&self, service: &Service, sighting: &Sighting<'_>) -> Problem {
+        // Requests may fail briefly during any release of the app, or while a service has no ready task, as in a move.
+        // Those failures can wait, because a bad release and a service that stays down have messages of their own.
+        let is_releasing = self.state.app_services(service).iter().any(|own| own.rollout.is_some());
+        let can_wait = is_releasing || sighting.problem.kind == NodeProblemKind::NoReadyTask;
+
+        let text = format!("On {}, {}.", sighting.hostname, sighting.problem.text);
+        Problem {
+            urgency: if can_wait { Urgency::Low } else { Urgency::High },
+            node_problem: Some(sighting.problem.clone()),
+            ..Problem::of_service(ProblemKind::FailingRequests, &service.spec.name, text)
+        }
+    }
+}
+
+/// Flags a job whose last run didn't succeed, even if the next one has begun.
+fn of_job(service: &Service) -> Option<Problem> {
+    if service.spec.mode != Mode::Job {
+        return None;
+    }
+
+    let run = service.last_result()?;
+    let end = run.end.as_ref().filter(|end| end.outcome != RunOutcome::Succeeded)?;
+    let text = format!("Run {} {}: {}", run.number, end.outcome, end.message);
+    Some(Problem::of_service(ProblemKind::JobFailed, &service.spec.name, text))
+}

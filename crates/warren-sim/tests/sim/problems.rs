@@ -1,0 +1,203 @@
+//! What users are told: the list of problems, and the phase and the verdict of a release.
+
+use crate::history::{by, secs};
+use crate::releases::{deploy, finish, last, member};
+use serde_json::{Value, json};
+use warren_core::command::Command;
+use warren_core::id::RevisionNumber;
+use warren_core::objects::app::{Member, Outcome};
+use warren_core::objects::service::Service;
+use warren_core::problems::{Connections, Facts, Problem, ProblemKind, Urgency};
+use warren_core::release_phase::{Hold, ReleasePhase, Verdict};
+use warren_sim::{Behaviour, Cluster};
+
+const V1: RevisionNumber = RevisionNumber(1);
+const V2: RevisionNumber = RevisionNumber(2);
+const CRASHES: Behaviour = Behaviour::Crash { after: std::time::Duration::from_secs(1) };
+
+fn members(tag: u32, update: &Value) -> Vec<Member> {
+    let web = json!({
+        "name": "web",
+        "image": "shop",
+        "publish": [{ "port": "8000", "to": "80" }],
+        "update": update,
+    });
+    vec![member(web, tag, &[]), member(json!({ "name": "cache", "image": "redis" }), 1, &[])]
+}
+
+/// A cluster in which the second release of an app has just begun.
+fn in_release(update: &Value, behaviour: Behaviour) -> Cluster {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.set_requests(5.0);
+    cluster.request(deploy(members(1, &json!({})))).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(60));
+
+    cluster.set_behaviour(V2, behaviour);
+    cluster.request(deploy(members(2, update))).unwrap();
+    cluster
+}
+
+fn service<'c>(cluster: &'c Cluster, name: &str) -> &'c Service {
+    cluster.state().service_named(&name.parse().unwrap()).unwrap()
+}
+
+fn problems_as(cluster: &Cluster, is_leader: bool) -> Vec<Problem> {
+    let facts = Facts {
+        state: cluster.state(),
+        observed: cluster.observed(),
+        report: &cluster.report_now(),
+        is_leader,
+        now: cluster.now(),
+        wall: cluster.wall(),
+        certificates: &[],
+    };
+    facts.problems(&Connections::default())
+}
+
+fn problems(cluster: &Cluster) -> Vec<Problem> {
+    problems_as(cluster, true)
+}
+
+fn kinds(cluster: &Cluster) -> Vec<ProblemKind> {
+    problems(cluster).iter().map(|problem| problem.kind).collect()
+}
+
+fn phase(cluster: &Cluster) -> ReleasePhase {
+    ReleasePhase::of(cluster.state(), &cluster.report_now(), &last(cluster))
+}
+
+/// Waits for the verdict, as `warren deploy` does.
+fn verdict(cluster: &mut Cluster) -> Verdict {
+    for _ in 0..3_600 {
+        cluster.advance(secs(1));
+        let verdict = phase(cluster).verdict(&problems(cluster));
+        if verdict != Verdict::Open {
+            return verdict;
+        }
+    }
+    Verdict::Open
+}
+
+fn crash(cluster: &mut Cluster, name: &str, revision: RevisionNumber) {
+    cluster.set_behaviour(revision, CRASHES);
+    let tasks = cluster.state().tasks_of(service(cluster, name).id);
+    for task in tasks.filter(|task| task.is_live()).map(|task| task.id).collect::<Vec<_>>() {
+        cluster.kill(task);
+    }
+}
+
+#[test]
+fn healthy_release_passes_its_phases_in_order_without_an_urgent_problem() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+
+    let mut phases = Vec::new();
+    for _ in 0..3_600 {
+        phases.push(phase(&cluster));
+        assert_eq!(problems(&cluster), [], "in phase {:?}", phases.last());
+        cluster.advance(secs(1));
+    }
+
+    phases.dedup();
+    phases.retain(|phase| *phase != ReleasePhase::Verifying);
+    let end = ReleasePhase::Ended(Outcome::Succeeded);
+    assert_eq!(phases, [ReleasePhase::Updating, ReleasePhase::Probation, end]);
+}
+
+#[test]
+fn verdict_follows_from_what_the_release_has_come_to() {
+    let cases = [
+        (json!({}), Behaviour::Healthy, Verdict::Live),
+        (json!({}), CRASHES, Verdict::RolledBack),
+        (json!({ "failure_action": "pause" }), CRASHES, Verdict::Paused),
+    ];
+
+    for (update, behaviour, expected) in cases {
+        assert_eq!(verdict(&mut in_release(&update, behaviour)), expected, "with {update}");
+    }
+}
+
+#[test]
+fn release_that_waits_for_an_approval_has_no_verdict_and_is_a_problem() {
+    let mut cluster = in_release(&json!({ "approve": { "min": 1 } }), Behaviour::Healthy);
+
+    assert_eq!(verdict(&mut cluster), Verdict::Open);
+    assert_eq!(phase(&cluster), ReleasePhase::Held("web".parse().unwrap(), Hold::Decision));
+    assert_eq!(kinds(&cluster), [ProblemKind::RolloutWaits]);
+}
+
+#[test]
+fn release_does_not_succeed_beside_a_service_that_keeps_crashing() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    assert_eq!(verdict(&mut cluster), Verdict::Live);
+    cluster.advance(secs(3_600));
+
+    crash(&mut cluster, "cache", V1);
+    cluster.advance(secs(120));
+    cluster.request(deploy(members(3, &json!({})))).unwrap();
+    assert_eq!(verdict(&mut cluster), Verdict::Broken);
+}
+
+#[test]
+fn automatic_rollback_is_mentioned_for_an_hour_and_pages_nobody() {
+    let mut cluster = in_release(&json!({}), CRASHES);
+    assert_eq!(verdict(&mut cluster), Verdict::RolledBack);
+    cluster.advance(secs(600));
+
+    let found: Vec<_> = problems(&cluster).iter().map(|one| (one.kind, one.urgency)).collect();
+    assert_eq!(found, [(ProblemKind::RolledBack, Urgency::Resolved)]);
+
+    cluster.advance(secs(3_600));
+    assert_eq!(problems(&cluster), []);
+}
+
+#[test]
+fn trouble_after_the_probation_names_the_release() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    while phase(&cluster) != ReleasePhase::Ended(Outcome::Succeeded) {
+        cluster.advance(secs(10));
+    }
+
+    crash(&mut cluster, "web", V2);
+    cluster.advance(secs(120));
+    let found = problems(&cluster);
+    assert_eq!(found[0].kind, ProblemKind::CrashLooping);
+    assert!(found[0].text.contains("v2 (shop:2) was released"), "{}", found[0].text);
+    assert_eq!(service(&cluster, "web").current, V2);
+}
+
+#[test]
+fn rare_crashes_of_a_new_version_are_a_problem() {
+    let mut cluster = in_release(&json!({}), Behaviour::Crash { after: secs(540) });
+    cluster.advance(secs(900));
+    assert_eq!(problems(&cluster), [], "one crash can happen to any version");
+
+    cluster.advance(secs(300));
+    let found = problems(&cluster);
+    assert_eq!(kinds(&cluster), [ProblemKind::ReleaseDegraded]);
+    assert!(found[0].text.contains("exited 2 times. v2 (shop:2)"), "{}", found[0].text);
+}
+
+#[test]
+fn follower_does_not_claim_that_all_is_well() {
+    let cluster = in_release(&json!({}), Behaviour::Healthy);
+
+    let found: Vec<_> = problems_as(&cluster, false).iter().map(|one| one.kind).collect();
+    assert_eq!(found, [ProblemKind::Incomplete]);
+}
+
+#[test]
+fn automatic_rollback_keeps_what_a_user_has_scaled_meanwhile() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    while phase(&cluster) != ReleasePhase::Probation {
+        cluster.advance(secs(1));
+    }
+    let web = service(&cluster, "web").id;
+    let scale = Command::ScaleService { service: web, expect: None, replicas: 3, by: by() };
+    cluster.request(scale).unwrap();
+
+    crash(&mut cluster, "web", V2);
+    cluster.advance(secs(600));
+    let spec = &service(&cluster, "web").spec;
+    assert_eq!((spec.template.image.to_string(), spec.mode.replicas()), ("shop:1".into(), Some(3)));
+}
