@@ -50,6 +50,9 @@ pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
     }
 }
 
+/// The exit code after SIGKILL: 128 + 9.
+const SIGKILL_CODE: i32 = 137;
+
 /// Warns if a task of the service had to be killed since `started_at`, which for a database means crash recovery.
 pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
     let message = v1::ListTasksRequest { service_id: name.to_owned(), ..Default::default() };
@@ -57,7 +60,7 @@ pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
 
     let is_killed = |task: &&v1::Task| {
         task.phase() == TaskPhase::Stopped
-            && task.detail.starts_with("killed: ")
+            && task.exit_code == Some(SIGKILL_CODE)
             && Duration::from_millis(task.phase_age_ms) <= started_at.elapsed()
     };
     if let Some(task) = listed.get_ref().tasks.iter().find(is_killed) {

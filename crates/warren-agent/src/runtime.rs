@@ -81,6 +81,7 @@ pub(crate) fn failure(error: &RuntimeError) -> Failure {
         RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. } => FailureKind::Transient,
         RuntimeError::Conflict { .. } => FailureKind::Conflict,
         RuntimeError::ImageMissing { .. } | RuntimeError::Refused { .. } => FailureKind::Fatal,
+        RuntimeError::LoginRejected { .. } => FailureKind::LoginRejected,
         RuntimeError::VolumeMissing { name } => FailureKind::VolumeMissing(name.clone()),
         RuntimeError::NotFound { .. } => FailureKind::Moot,
     };

@@ -204,7 +204,7 @@ impl TaskRunner {
         let runtime = logged_in(&self.runtime, login.clone().unwrap_or_default()).await?;
         match (self.pull(&*runtime, template).await, login) {
             // The registry may only be refusing because the login is missing.
-            (Err(RuntimeError::Refused { .. }), Err(why)) => {
+            (Err(RuntimeError::Refused { .. } | RuntimeError::LoginRejected { .. }), Err(why)) => {
                 Err(RuntimeError::Unavailable { runtime: "the registry login".to_owned(), why })
             }
             (pulled, _) => pulled,

@@ -187,6 +187,10 @@ pub struct TaskObserved {
     pub interrupted_at: Option<ClusterTime>,
     /// How often it has exited abnormally, as far as its agent knows.
     pub crashes: u32,
+    /// How it exited before its latest restart in place.
+    pub last_exit: String,
+    /// Whether it has exited, and waits for such a restart.
+    pub is_waiting: bool,
     /// When it has stopped being ready, as far as this leader knows.
     pub lapses: Occurrences,
     /// How long it had been ready before the last of those.

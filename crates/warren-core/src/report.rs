@@ -266,6 +266,23 @@ pub enum WaitReason {
 const DATA_ROLLBACK: &str = "this version must not start on the older data that `warren app rollback --with-data` \
     restores. If that has failed, run it again, or deploy";
 
+impl WaitReason {
+    /// The task that has to start or stop, if the wait is for one.
+    #[must_use]
+    pub const fn task(&self) -> Option<TaskId> {
+        if let Self::Starting { task, .. }
+        | Self::NotReady { task, .. }
+        | Self::MinReady { task }
+        | Self::Held { task, .. }
+        | Self::Draining { task, .. }
+        | Self::Stopping { task, .. } = self
+        {
+            return Some(*task);
+        }
+        None
+    }
+}
+
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

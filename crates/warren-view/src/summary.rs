@@ -222,13 +222,8 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
     let old = rollout.from_version;
     let new = rollout.to_version;
 
-    // Only count down while the hold's timer runs. When it's stopped, no wait starts with the name of the phase.
-    let waits = &rollout.waits;
-    let phase_name = rollout.phase().to_string();
-    let is_timer_running =
-        waits.is_empty() || waits.iter().any(|wait| wait.starts_with(&phase_name));
     let left_ms = rollout.hold_ms.saturating_sub(rollout.held_ms);
-    let left_ms = (is_timer_running && left_ms > 0).then_some(left_ms);
+    let left_ms = (!rollout.is_hold_stopped && left_ms > 0).then_some(left_ms);
 
     // `rollout.step` counts from 1, so it's also the index of the next step.
     let next_index = usize::try_from(rollout.step).unwrap_or(usize::MAX);
@@ -301,7 +296,10 @@ mod tests {
         let waits = |text: &str| v1::Rollout { waits: vec![text.into()], ..canary() };
         let running = Summary::of(&waits("holding for another 228s"));
         assert_eq!(running, Summary::of(&canary()));
-        let stopped = Summary::of(&waits("the step cannot end yet: v2 has too few tasks"));
+        let stopped = Summary::of(&v1::Rollout {
+            is_hold_stopped: true,
+            ..waits("the step cannot end yet: v2 has too few tasks")
+        });
         assert_eq!(stopped.next_in_ms, None, "nobody knows how long that takes");
         assert!(stopped.next.contains("too few tasks"), "{stopped:?}");
     }

@@ -45,6 +45,9 @@ const HAZARD_BYTES_MAX: usize = 400;
 /// Maximum length of the other texts in an error's details.
 const DETAIL_BYTES_MAX: usize = 256;
 
+/// The hint for a caller who lacks a role.
+pub const ASK_FOR_ROLE: &str =
+    "ask for the role, or ask somebody who has it: `warren token ls` shows the roles";
 /// The hint for a request that may or may not have been executed.
 const UNSURE: &str = "the change may or may not have been made: check the result, or repeat the request with the \
                       same request id";
@@ -137,6 +140,9 @@ impl From<Rejection> for ApiError {
             error.reason = rejection.code().to_uppercase().replace('-', "_");
         }
 
+        if matches!(rejection, Rejection::NotYours { .. }) {
+            error.hint = Some(ASK_FOR_ROLE.to_owned());
+        }
         if let Rejection::Unaccepted(hazards) = &rejection {
             error.hazards = hazard::render(&hazards[..hazards.len().min(DESCRIBED_MAX)]).into();
             let names = hazard::acceptances(&error.hazards);
@@ -322,9 +328,6 @@ fn code_name(code: Code) -> String {
     name
 }
 
-/// Phrases in refusals that are about the caller's roles.
-const ROLE: [&str; 2] = ["it needs the role", "it requires"];
-
 /// The default hint for a status without one.
 fn advice(status: &Status) -> Option<&'static str> {
     match status.code() {
@@ -332,10 +335,6 @@ fn advice(status: &Status) -> Option<&'static str> {
         // outcome adds its own hint.
         Code::Unavailable => Some("try again in a moment"),
         Code::DeadlineExceeded => Some(UNSURE),
-        // A machine that may not join does not get this hint, since no role would help it.
-        Code::PermissionDenied if ROLE.iter().any(|words| status.message().contains(words)) => {
-            Some("ask for the role, or ask somebody who has it: `warren token ls` shows the roles")
-        }
         Code::PermissionDenied
         | Code::Ok
         | Code::Cancelled
@@ -405,15 +404,6 @@ mod tests {
         let reason = |error: ApiError| Status::from(error).get_details_error_info().unwrap().reason;
         assert_eq!(reason(unaccepted("m1", 1)), "UNACCEPTED_HAZARD");
         assert_eq!(reason(ApiError::new(Code::NotFound, "gone")), "NOT_FOUND");
-    }
-
-    #[test]
-    fn role_hint_is_only_given_for_a_missing_role() {
-        let advice = |message: &str| ApiError::from(Status::permission_denied(message)).hint;
-        let lacks = advice("bob may not do this: it needs the role deployer");
-        assert!(lacks.is_some_and(|advice| advice.contains("ask for the role")));
-        assert!(advice("ann cannot approve this step: it requires the role captain").is_some());
-        assert_eq!(advice("n1 is already called w1: choose another name with --hostname"), None);
     }
 
     #[test]

@@ -360,10 +360,10 @@ fn lines(
     // Nothing is shown twice: a task shows its own reason, and the summary shows how many tasks are ready.
     let is_redundant = |wait: &v1::Wait| {
         let subject = format!("{} on ", wait.subject);
-        let is_about = |task: &v1::Task| wait.reason.starts_with(&format!("{} ", task.id));
+        let is_about = |task: &v1::Task| wait.task_id == task.id && !task.id.is_empty();
         task_lines.iter().any(|line| line.starts_with(&subject))
             || snapshot.tasks.iter().any(|task| is_about(task) && is_hidden(task))
-            || (service.stable_version == 0 && wait.reason.ends_with("been ready long enough"))
+            || (service.stable_version == 0 && wait.kind() == v1::WaitKind::NewTasks)
     };
     let waits = snapshot.waits.iter().filter(|wait| !is_redundant(wait));
     let mut lines: Vec<_> =
@@ -598,7 +598,10 @@ mod tests {
             ..Default::default()
         };
         seen.waits = vec![
-            wait("web", "rollout: 1 of 2 tasks of v2 have been ready long enough"),
+            v1::Wait {
+                kind: v1::WaitKind::NewTasks.into(),
+                ..wait("web", "rollout: 1 of 2 tasks")
+            },
             wait("web.2", "t2 is starting on n1: pulling 40 %"),
         ];
         assert_eq!(

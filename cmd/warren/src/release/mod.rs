@@ -477,7 +477,7 @@ async fn wait_reasons(client: &Client, app: &str) -> Vec<String> {
     let Ok(response) = client.services().explain_service(request).await else { return Vec::new() };
 
     let (release_waits, service_waits): (Vec<_>, Vec<_>) =
-        response.get_ref().waits.iter().partition(|wait| wait.reason.starts_with("release "));
+        response.get_ref().waits.iter().partition(|wait| wait.kind() == v1::WaitKind::Release);
     let waits = if service_waits.is_empty() { release_waits } else { service_waits };
 
     let shown = waits.iter().take(WAITS_SHOWN);

@@ -125,9 +125,7 @@ async fn with_advice(client: &Client, release: &v1::Release, mut error: Error) -
     let mut hints = rollout::explain::advice(&failed_rollout);
 
     // A page of another service can fail the release after this rollout has passed.
-    let page_failure = format!("{}GET ", warren_core::smoke::PREFIX);
-    if release.failure.contains(&page_failure) && !hints.contains(&rollout::explain::RELEASE_ANYWAY)
-    {
+    if release.has_failed_smoke_test && !hints.contains(&rollout::explain::RELEASE_ANYWAY) {
         hints.push(rollout::explain::RELEASE_ANYWAY);
     }
 

@@ -6,7 +6,6 @@ use crate::error::{Error, Exit, Result};
 use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::rollout::REQUESTS_MIN;
-use warren_core::smoke;
 use warren_wire::v1::{self, ProbationStatus, RolloutOutcome};
 use warren_wire::{latency, safe_text};
 
@@ -104,15 +103,8 @@ pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
 
 /// How to release a rejected version anyway. `None` if it failed by itself, rather than in Warren's judgement.
 fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
-    // An update has to keep listening on a published port even without its analysis.
-    let problem = rollout.reason.split_once(smoke::PREFIX).map(|(_, problem)| problem);
-    let is_waivable =
-        problem.is_some_and(|problem| rollout.from_version == 0 || !problem.contains("on port"));
-
-    let is_judged = matches!(
-        rollout.trigger(),
-        v1::RollbackCause::ErrorRate | v1::RollbackCause::Latency | v1::RollbackCause::Analysis
-    ) || is_waivable;
+    use v1::RollbackCause::{Analysis, ErrorRate, Latency, SmokeTest};
+    let is_judged = matches!(rollout.trigger(), ErrorRate | Latency | Analysis | SmokeTest);
     is_judged.then_some(RELEASE_ANYWAY)
 }
 
@@ -167,10 +159,8 @@ fn latency_cell(micros: Option<u64>) -> String {
 
 /// The [last output](last_output) of the new version, if its tasks were to blame for a rollback.
 pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<String> {
-    if !matches!(
-        rollout.trigger(),
-        v1::RollbackCause::ErrorRate | v1::RollbackCause::Latency | v1::RollbackCause::HealthCheck
-    ) {
+    use v1::RollbackCause::{ErrorRate, HealthCheck, Latency, SmokeTest};
+    if !matches!(rollout.trigger(), ErrorRate | Latency | HealthCheck | SmokeTest) {
         return None;
     }
     last_output(client, &rollout.service, rollout.to_version, rollout.started_unix_ms).await

@@ -223,13 +223,8 @@ pub async fn until_begun(client: &Client, name: &str) {
     const LIMIT: Duration = Duration::from_secs(25);
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-    let is_about_to_begin = |rollout: v1::Rollout| {
-        rollout.phase() == RolloutPhase::Preparing
-            && !rollout.has_ended()
-            && rollout.waits.iter().all(|wait| wait.starts_with("the smoke test"))
-    };
     let polling = async {
-        while latest(client, name).await.is_ok_and(is_about_to_begin) {
+        while latest(client, name).await.is_ok_and(|rollout| rollout.is_about_to_begin) {
             sleep(POLL_INTERVAL).await;
         }
     };

@@ -111,7 +111,7 @@ pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
 /// Why a new task hasn't passed its smoke test, unless it has only just started.
 pub fn smoke_problem(rollout: &v1::Rollout) -> Option<String> {
     let problem = &rollout.smoke_problem;
-    let is_usual = problem.contains("nothing listens") && rollout.phase_for_ms < STARTUP_MS;
+    let is_usual = rollout.awaits_port && rollout.phase_for_ms < STARTUP_MS;
     (!problem.is_empty() && !is_usual).then(|| problem.clone())
 }
 

@@ -167,7 +167,8 @@ impl Relays {
             | Request::InspectImage(_)
             | Request::FindPlatforms(_)
             | Request::FindRebuilt(_)
-            | Request::FindData(_)
+            | Request::FindVolumes(_)
+            | Request::FindProject(_)
             | Request::RemoveVolume(_)
             | Request::MeasureVolume(_)
             | Request::FindVolume(_)
@@ -272,15 +273,14 @@ impl Accepted {
             Request::InspectImage(request) => inspect(request, &runtime, replies).await,
             Request::FindPlatforms(request) => find_platforms(request, &runtime, replies).await,
             Request::FindRebuilt(request) => find_rebuilt(request, &runtime, replies).await,
-            Request::FindData(request) => {
+            Request::FindVolumes(request) => {
                 let volumes: Result<Vec<_>, _> =
                     request.volumes.iter().map(|name| volume(name)).collect();
-                for found in
-                    runtime.find_data(&volumes?, &request.project).await.map_err(to_status)?
-                {
-                    replies.send(Reply::Text(found)).await?;
-                }
-                Ok(())
+                let found = runtime.find_volumes(&volumes?).await.map_err(to_status)?;
+                send_texts(found, replies).await
+            }
+            Request::FindProject(project) => {
+                send_texts(runtime.find_project(&project).await.map_err(to_status)?, replies).await
             }
             Request::RemoveVolume(request) => {
                 runtime.remove_volume(&engine_volume(&request.volume)?).await.map_err(to_status)
@@ -388,8 +388,12 @@ async fn find_platforms(
     replies: &Replies,
 ) -> Result<(), Status> {
     let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-    for platform in runtime.platforms(&pinned, &image).await.map_err(to_status)? {
-        replies.send(Reply::Text(platform)).await?;
+    send_texts(runtime.platforms(&pinned, &image).await.map_err(to_status)?, replies).await
+}
+
+async fn send_texts(texts: Vec<String>, replies: &Replies) -> Result<(), Status> {
+    for text in texts {
+        replies.send(Reply::Text(text)).await?;
     }
     Ok(())
 }
@@ -438,6 +442,7 @@ fn to_status(error: RuntimeError) -> Status {
         | RuntimeError::ImageMissing { .. }
         | RuntimeError::VolumeMissing { .. } => Code::NotFound,
         RuntimeError::Conflict { .. } | RuntimeError::Refused { .. } => Code::FailedPrecondition,
+        RuntimeError::LoginRejected { .. } => Code::Unauthenticated,
         RuntimeError::Timeout { .. } => Code::DeadlineExceeded,
     };
     Status::new(code, error.to_string())

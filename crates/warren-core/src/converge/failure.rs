@@ -14,6 +14,8 @@ pub enum FailureKind {
     Fatal,
     /// Permanent too: a volume that had data is gone.
     VolumeMissing(VolumeName),
+    /// Permanent too: the registry has rejected the login for the image.
+    LoginRejected,
     /// The task belongs to a run that was started before, and its container is gone. Nobody knows how that ended.
     StartedBefore,
     /// The container is gone, or the step was cancelled. The next listing shows the real state.

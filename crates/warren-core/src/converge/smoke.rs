@@ -19,6 +19,8 @@ pub(super) struct SmokeGate {
     failing_since: Option<Tick>,
     /// Why it hasn't passed.
     problem: Option<String>,
+    /// Whether that's a particular port.
+    awaits_port: bool,
     port_watch: PortWatch,
 }
 
@@ -70,7 +72,11 @@ impl SmokeGate {
 
     pub(super) fn status(&self, test: &SmokeTest) -> SmokeStatus {
         let report = if test.wants_report() { self.current_report(test) } else { None };
-        SmokeStatus { verdict: self.verdict, report: report.cloned() }
+        SmokeStatus {
+            verdict: self.verdict,
+            awaits_port: self.awaits_port,
+            report: report.cloned(),
+        }
     }
 
     /// Whether the node should make another attempt.
@@ -112,7 +118,10 @@ impl SmokeGate {
         let timeout = test.trial.as_ref().map(|trial| trial.timeout).unwrap_or_default();
         let is_only_choice = test.trial.as_ref().is_some_and(|trial| !trial.withholds);
 
-        self.problem = Some(match test.judge(report, is_healthy) {
+        let report = Arc::clone(report);
+        let finding = test.judge(&report, is_healthy);
+        self.awaits_port = test.awaits_port(&report, &finding);
+        self.problem = Some(match finding {
             Finding::Passed => return self.pass(),
             Finding::NotListening(why) => {
                 // One closed port shouldn't take down a site that works on another.
@@ -153,6 +162,7 @@ impl SmokeGate {
         self.verdict = Verdict::Passed;
         self.is_open = true;
         self.problem = None;
+        self.awaits_port = false;
     }
 }
 

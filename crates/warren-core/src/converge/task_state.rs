@@ -53,6 +53,8 @@ pub struct TaskStatus {
     pub interruptions: u32,
     /// How often it has exited abnormally, as far as this agent knows.
     pub crashes: u32,
+    /// How it exited before its latest restart in place, as readable text. Empty if it had none.
+    pub last_exit: String,
     /// Whether the task has exited and is waiting for a restart in place.
     pub waiting: bool,
     /// Whether the runtime is unresponsive. The other fields then contain the last known values.
@@ -228,7 +230,10 @@ impl TaskState {
             }
             FailureKind::Transient => false,
             FailureKind::Conflict => self.failures >= CONFLICTS_MAX,
-            FailureKind::Fatal | FailureKind::VolumeMissing(_) | FailureKind::StartedBefore => true,
+            FailureKind::Fatal
+            | FailureKind::VolumeMissing(_)
+            | FailureKind::LoginRejected
+            | FailureKind::StartedBefore => true,
         };
         if is_starting && give_up {
             return self.fail_to_start(failure);
@@ -253,6 +258,7 @@ impl TaskState {
         }
 
         let mut end = TaskEnd { message: failure.message, ..TaskEnd::default() };
+        end.login_rejected = failure.kind == FailureKind::LoginRejected;
         if let FailureKind::VolumeMissing(name) = failure.kind {
             end.missing_volume = Some(name);
         }
@@ -619,6 +625,7 @@ impl TaskState {
             interruptions: u32::try_from(self.interruptions.len()).unwrap_or(u32::MAX),
             detail,
             crashes: self.crashes,
+            last_exit: self.last_end.clone(),
             has_changed_mounts: self.mounts.has_changed(),
             end: self.end.clone().map(|end| TaskEnd { mounts_unchanged, ..end }),
         }

@@ -374,6 +374,7 @@ impl Observer {
 
         let mut lapses = old.map(|old| old.lapses.clone()).unwrap_or_default();
         lapses.add(has_lapsed.into(), now);
+        let old_interrupted_at = old.and_then(|old| old.interrupted_at);
         let was_interrupted = match old {
             Some(old) => status.interruptions > old.interruptions,
             // It may have been minutes before this leader, and is no news if it has left no trace.
@@ -385,11 +386,7 @@ impl Observer {
             lapses,
             exits: self.exits_after(task, status, now),
             interruptions: status.interruptions,
-            interrupted_at: if was_interrupted {
-                Some(now)
-            } else {
-                old.and_then(|old| old.interrupted_at)
-            },
+            interrupted_at: if was_interrupted { Some(now) } else { old_interrupted_at },
             phase: status.phase,
             ready_since: is_ready.then(|| old_ready_since.unwrap_or(now)),
             unready_since: (!is_ready).then(|| old_unready_since.unwrap_or(now)),
@@ -403,6 +400,8 @@ impl Observer {
             has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,
             crashes: status.crashes,
+            last_exit: status.last_exit.clone(),
+            is_waiting: status.waiting,
             unseen: status.unseen,
             detail: status.detail.clone(),
         };

@@ -108,6 +108,8 @@ pub struct Release {
     pub consent: Consent,
     /// The member that failed, and why.
     pub failure: Option<(ServiceName, String)>,
+    /// Whether that was the smoke test of the app's pages after the last step.
+    pub has_failed_smoke_test: bool,
     /// Changes with each transition, so that a stale one is refused. See [`Guard`].
     pub seq: u64,
     /// The time of its last transition.
@@ -277,6 +279,8 @@ pub enum Transition {
     Keep(usize, String),
     /// The release has failed, because of this member.
     Fail(usize, String),
+    /// The same, because a page of the app has failed the smoke test after the last step.
+    FailSmokeTest(usize, String),
     /// The release is over.
     End(Outcome),
 }

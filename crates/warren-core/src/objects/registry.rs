@@ -13,8 +13,6 @@ use std::str::FromStr;
 pub const LOGINS_MAX: usize = 256;
 /// The registry of images whose name has none.
 pub const DOCKER_HUB: &str = "docker.io";
-/// The phrase by which the end of a task shows that a registry rejected its credentials.
-pub const LOGIN_REJECTED: &str = "rejected the login";
 
 /// The registry in an image name, or the default one.
 #[must_use]

@@ -158,6 +158,9 @@ pub struct TaskEnd {
     /// The volume that it couldn't start without, because its data is gone from the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_volume: Option<VolumeName>,
+    /// Whether it couldn't start because the registry rejected the login for its image.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub login_rejected: bool,
     /// A readable message, at most [`END_MESSAGE_BYTES_MAX`] long.
     pub message: String,
 }

@@ -25,6 +25,8 @@ pub(super) struct Health {
     pub(super) migration: Option<Migration>,
     /// Whether a task has exited so recently that a disturbance may yet explain it.
     pub(super) has_unexplained_exit: bool,
+    /// Whether the smoke test is all that speaks against a failing task.
+    pub(super) fails_smoke_test: bool,
 }
 
 impl Health {
@@ -74,7 +76,7 @@ pub(super) fn health(
             }
             _ if flaps(task) && !old_tasks_flap => {
                 let what = format!("its task lost readiness {LAPSES_MAX} times");
-                health.failing.push((task.slot, with_detail(&what, &task.detail())));
+                health.failing.push((task.slot, with_detail(&what, &task.lasting_detail())));
                 continue;
             }
             TaskHealth::Healthy => continue,
@@ -93,7 +95,7 @@ pub(super) fn health(
         }
 
         let within = rollout.settings.healthy_deadline.as_secs();
-        let detail = with_detail(&format!("not ready within {within}s"), &task.detail());
+        let detail = with_detail(&format!("not ready within {within}s"), &task.lasting_detail());
         let is_starting = task.is_routable()
             && rollout.smoke_summary.is_none()
             && !rollout.failed_slots.contains_key(&task.slot);
@@ -104,7 +106,25 @@ pub(super) fn health(
             health.failing.push((task.slot, detail));
         }
     }
+
+    let is_failing =
+        |task: &&TaskView<'_>| health.failing.iter().any(|(slot, _)| *slot == task.slot);
+    let mut failing = tasks.iter().filter(is_judged).filter(is_failing);
+    // Nodes don't report the result of a readiness check apart from the smoke test's.
+    health.fails_smoke_test = service.spec.template.readiness.is_none()
+        && failing.any(|task| only_fails_smoke_test(rollout, task));
     health
+}
+
+/// Whether `--analysis off` would let a task pass. An update has to keep its ports open even then.
+fn only_fails_smoke_test(rollout: &Rollout, task: &TaskView<'_>) -> bool {
+    task.status.is_some_and(|status| {
+        let is_waivable = rollout.from.is_none() || !status.smoke.awaits_port;
+        !status.smoke.is_clear()
+            && is_waivable
+            && status.healthy != Some(false)
+            && status.restarts == 0
+    })
 }
 
 /// How often a task has lost its readiness in this attempt, without a disturbance to explain that.
@@ -184,7 +204,7 @@ fn task_health(
         .filter(|smoke| smoke.report_for(rollout.id).is_some());
     let heeds_smoke_test = rollout.heeds_smoke_test() && !rollout.excuses(planner.now);
     if smoke.is_some_and(|smoke| smoke.verdict == Verdict::Failed) && heeds_smoke_test {
-        return TaskHealth::Failed(task.detail());
+        return TaskHealth::Failed(task.lasting_detail());
     }
 
     match (task.proven_since(), first_own_exit(rollout, task)) {
@@ -246,11 +266,9 @@ fn restarted(task: &TaskView<'_>) -> String {
         1 => "its task exited".to_owned(),
         restarts => format!("its task exited {restarts} times"),
     };
-    with_detail(&ended, &task.detail())
+    with_detail(&ended, &task.lasting_detail())
 }
 
-/// Describes a failure with the details from the node, but without the time of the next restart.
 fn with_detail(what: &str, detail: &str) -> String {
-    let detail = detail.split(": restart ").next().unwrap_or_default();
     if detail.is_empty() { what.to_owned() } else { format!("{what}: {detail}") }
 }

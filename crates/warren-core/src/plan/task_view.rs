@@ -64,6 +64,14 @@ impl TaskView<'_> {
         self.status.map(|status| status.detail.clone()).unwrap_or_default()
     }
 
+    /// The same without the time of its next restart, for a reason that's stored.
+    pub(super) fn lasting_detail(&self) -> String {
+        match self.status {
+            Some(status) if status.is_waiting => status.last_exit.clone(),
+            Some(_) | None => self.detail(),
+        }
+    }
+
     /// How often the node has restarted the task in place.
     pub(super) fn restarts(&self) -> u32 {
         self.status.map_or(0, |status| status.restarts)

@@ -20,6 +20,8 @@ struct Problem {
     deadline: ClusterTime,
     /// Whether the release is then rolled back, rather than left as it is.
     rolls_back: bool,
+    /// Whether it's a page that fails the smoke test.
+    is_page: bool,
 }
 
 /// Returns the transitions that end the release. There are none while a problem may still go away.
@@ -45,7 +47,8 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
         let Some(problem) = problem else { continue };
 
         if problem.deadline <= planner.now {
-            let mut failure = vec![Transition::Fail(problem.suspect, problem.why)];
+            let fail = if problem.is_page { Transition::FailSmokeTest } else { Transition::Fail };
+            let mut failure = vec![fail(problem.suspect, problem.why)];
             if !problem.rolls_back {
                 failure.push(Transition::End(Outcome::Failed));
             }
@@ -91,7 +94,7 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
         return None;
     }
     let why = port_problems.into_iter().next()?.text;
-    Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: true })
+    Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: true, is_page: false })
 }
 
 /// A one-off service whose command has failed. A rollback would run the previous command a second time.
@@ -116,7 +119,7 @@ fn failed_command(
         failed.end.as_ref()?.message,
         service.spec.name
     );
-    Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: false })
+    Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: false, is_page: false })
 }
 
 /// A page of the member at `index` that worked before the release, and hasn't since.
@@ -182,5 +185,6 @@ fn broken_page(
             && !may_migrate
             && !is_disturbed
             && changed_step.is_some(),
+        is_page: true,
     })
 }

@@ -13,19 +13,27 @@ pub(super) fn new_failures(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transiti
     new.map(|(slot, why)| Transition::FailSlot { slot: *slot, why: why.clone() }).collect()
 }
 
+impl Facts<'_> {
+    /// The trigger of a rollback because of the failing slots.
+    pub(super) const fn trigger_of_tasks(&self) -> Trigger {
+        if self.fails_smoke_test { Trigger::SmokeTest } else { Trigger::HealthCheck }
+    }
+}
+
 /// The first failure of the rollout, if there is one.
 pub(super) fn detect(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
     hook(rollout)
         .or_else(|| pre_start(facts))
-        .or_else(|| slots(rollout, facts.replicas))
+        .or_else(|| Some((facts.trigger_of_tasks(), slots(rollout, facts.replicas)?)))
         .or_else(|| analysis(rollout, facts))
         .or_else(|| progress(rollout, facts.frozen.is_some(), facts.now))
 }
 
 /// Whether the rollout has failed, regardless of its `failure_action`. The metrics analysis is not considered.
 pub(crate) fn has_failed(rollout: &Rollout, replicas: u32, frozen: bool, now: ClusterTime) -> bool {
-    let found = hook(rollout).or_else(|| slots(rollout, replicas));
-    found.or_else(|| progress(rollout, frozen, now)).is_some()
+    hook(rollout).is_some()
+        || slots(rollout, replicas).is_some()
+        || progress(rollout, frozen, now).is_some()
 }
 
 fn pre_start(facts: &Facts<'_>) -> Option<RolloutFailure> {
@@ -39,7 +47,8 @@ fn hook(rollout: &Rollout) -> Option<RolloutFailure> {
     Some((Trigger::Hook, format!("a hook at {} failed: {why}", called.on)))
 }
 
-fn slots(rollout: &Rollout, replicas: u32) -> Option<RolloutFailure> {
+/// Why too many slots have failed, if they have.
+fn slots(rollout: &Rollout, replicas: u32) -> Option<String> {
     let allowed = allowed(rollout, replicas) + u64::from(rollout.tolerated);
     let failed = rollout.failed_slots.len() as u64;
     let (slot, why) = rollout.failed_slots.iter().next_back()?;
@@ -51,7 +60,7 @@ fn slots(rollout: &Rollout, replicas: u32) -> Option<RolloutFailure> {
     if failed > 1 {
         reason = format!("{failed} of {replicas} slots, as {reason}");
     }
-    Some((Trigger::HealthCheck, reason))
+    Some(reason)
 }
 
 /// How many slots may fail: a percentage of the tasks that this step needs, rounded down. A rolling update does not

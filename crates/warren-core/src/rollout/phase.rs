@@ -108,6 +108,8 @@ pub enum Pause {
 pub enum Trigger {
     /// Tasks of the new revision exited, or did not become ready in time.
     HealthCheck,
+    /// They ran, but failed the smoke test in a way that `--analysis off` would overlook.
+    SmokeTest,
     /// The rollout made no progress for too long.
     Deadline,
     /// A hook refused, or did not respond.

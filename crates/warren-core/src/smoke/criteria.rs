@@ -93,6 +93,15 @@ impl SmokeTest {
         self.trial.is_some() && self.ports != PortRule::None
     }
 
+    /// Whether the `finding` on a report is about a particular closed port, rather than a page or any port at all.
+    pub(crate) fn awaits_port(&self, report: &Report, finding: &Finding) -> bool {
+        let violation = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets));
+        if violation.is_some() {
+            return self.ports != PortRule::Any;
+        }
+        matches!(finding, Finding::NotListening(_) | Finding::WebPortClosed(_))
+    }
+
     /// Judges one attempt. `is_healthy` says whether the task has a check of its own, and passes it.
     pub(crate) fn judge(&self, report: &Report, is_healthy: bool) -> Finding {
         if let Some(why) = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets))

@@ -20,7 +20,7 @@ pub use targets::{Page, PageId};
 pub(crate) use targets::{pages, served_ports};
 
 /// What every explanation of a task that hasn't passed begins with.
-pub const PREFIX: &str = "smoke test: ";
+pub(crate) const PREFIX: &str = "smoke test: ";
 
 #[cfg(test)]
 mod tests;

@@ -21,6 +21,8 @@ const PATH_BYTES_MAX: usize = 48;
 pub struct SmokeStatus {
     /// The verdict of its node.
     pub verdict: Verdict,
+    /// Whether it hasn't passed because a particular port is closed.
+    pub awaits_port: bool,
     /// The latest attempt, if the leader asked for it.
     pub report: Option<Arc<Report>>,
 }
@@ -174,7 +176,7 @@ impl SmokeStatus {
     #[must_use]
     pub fn bounded(&self) -> Self {
         let report = self.report.as_ref().map(|report| Arc::new(report.bounded()));
-        Self { verdict: self.verdict, report }
+        Self { verdict: self.verdict, awaits_port: self.awaits_port, report }
     }
 }
 

@@ -51,6 +51,14 @@ pub enum RuntimeError {
         /// The reason, and what to do.
         why: String,
     },
+    /// A registry rejected the login that was sent to it.
+    #[error("{what}: {why}")]
+    LoginRejected {
+        /// The requested object.
+        what: String,
+        /// Whose login it was, and what to do.
+        why: String,
+    },
     /// The runtime didn't respond in time. The call may still have succeeded.
     #[error("{what} took longer than {after:?}")]
     Timeout {
@@ -71,7 +79,7 @@ impl RuntimeError {
             Self::Conflict { .. } => "conflict",
             Self::ImageMissing { .. } => "image_missing",
             Self::VolumeMissing { .. } => "volume_missing",
-            Self::Refused { .. } => "refused",
+            Self::Refused { .. } | Self::LoginRejected { .. } => "refused",
             Self::Timeout { .. } => "timeout",
         }
     }

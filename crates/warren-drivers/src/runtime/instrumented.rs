@@ -69,7 +69,8 @@ measured! {
     ) -> ();
     platforms(image: &PinnedImage, name: &Image) -> Vec<String>;
     image_config(image: &PinnedImage, name: &Image) -> String;
-    find_data(volumes: &[VolumeName], project: &str) -> Vec<String>;
+    find_volumes(volumes: &[VolumeName]) -> Vec<String>;
+    find_project(project: &str) -> Vec<String>;
     start_attached(container: &ContainerKey, tty: Option<TtySize>, stdin: bool) -> ExecSession;
     create(spec: &ContainerSpec) -> ContainerKey;
     start(container: &ContainerKey) -> ();

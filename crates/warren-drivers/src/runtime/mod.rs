@@ -154,16 +154,19 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Lists which of `volumes` exist as `volume NAME`, and the containers of a compose project that write to a mount
-    /// as `container NAME`.
+    /// The names of those `volumes` that exist.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] while the runtime isn't responding.
-    async fn find_data(
-        &self,
-        _volumes: &[VolumeName],
-        _project: &str,
-    ) -> Result<Vec<String>, RuntimeError> {
+    async fn find_volumes(&self, _volumes: &[VolumeName]) -> Result<Vec<String>, RuntimeError> {
+        Ok(Vec::new())
+    }
+
+    /// The names of a compose project's containers that write to a mount.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Unavailable`] while the runtime isn't responding.
+    async fn find_project(&self, _project: &str) -> Result<Vec<String>, RuntimeError> {
         Ok(Vec::new())
     }
 

@@ -27,7 +27,7 @@ use warren_core::State;
 use warren_core::id::NodeId;
 use warren_raft::{Leadership, Raft};
 use warren_wire::pki::{AccessToken, TokenSecret};
-use warren_wire::status::{ApiError, Code, EPOCH, STALE, api_status};
+use warren_wire::status::{ASK_FOR_ROLE, ApiError, Code, EPOCH, STALE, api_status};
 
 /// Limits on draining the body of a rejected request, in bytes and in time.
 const REFUSED_BYTES_MAX: usize = 64 * 1024;
@@ -348,10 +348,10 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
                 "{node} is not a node of the cluster, or was removed: join it again with an empty data directory"
             ),
         ),
-        Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => api_status(
-            Code::PermissionDenied,
-            format!("{who} may not do this: it needs {requirement}"),
-        ),
+        Principal::Local { .. } | Principal::Node { .. } | Principal::Person { .. } => {
+            let why = format!("{who} may not do this: it needs {requirement}");
+            ApiError::new(Code::PermissionDenied, why).hint(ASK_FOR_ROLE).into()
+        }
     }
 }
 

@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_core::State;
 use warren_core::hazard::Hazard;
+use warren_core::id::NodeId;
 use warren_core::objects::app::Member;
 use warren_core::spec::{AppName, MountKind};
 use warren_wire::convert::text;
+use warren_wire::internal::relay::Request;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::{internal, v1};
 
@@ -48,13 +50,11 @@ impl Api {
         }
 
         let creates_volumes = !volumes.is_empty();
-        let query = internal::FindData { volumes, project: project.to_owned() };
-        let request = &internal::relay::Request::FindData(query);
-        let relay = &self.manager.relay();
         let nodes: Vec<_> =
             state.nodes().filter(|node| node.facts.has_containers()).map(|node| node.id).collect();
+        let volumes = &volumes;
         let lookups = nodes.into_iter().map(|node| async move {
-            (node, tokio::time::timeout(FIND_TIMEOUT, relay.texts(node, request.clone())).await)
+            (node, tokio::time::timeout(FIND_TIMEOUT, self.find_data(node, volumes, project)).await)
         });
         let responses: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
 
@@ -62,7 +62,7 @@ impl Api {
         let mut problems = Vec::new();
         for (id, response) in responses {
             let node = state.host(id);
-            let Ok(Ok(items)) = response else {
+            let Ok(Ok(found)) = response else {
                 if creates_volumes {
                     unchecked.hazards.push(Hazard::UncheckedNode { node });
                 } else {
@@ -71,23 +71,17 @@ impl Api {
                 }
                 continue;
             };
-            for item in &items {
-                if item.starts_with("volume ") && !principal.may(Permission::Host) {
-                    // Don't advise stopping Compose, because this caller couldn't bring the site up again.
-                    let message = format!(
-                        "{node} already has a {item}, and adopting it needs the role `host`"
-                    );
-                    let hint =
-                        "leave everything running, and ask an administrator to do this deploy";
-                    return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
-                }
+            if let Some(name) = found.volumes.first()
+                && !principal.may(Permission::Host)
+            {
+                // Don't advise stopping Compose, because this caller couldn't bring the site up again.
+                let message = format!(
+                    "{node} already has a volume {name}, and adopting it needs the role `host`"
+                );
+                let hint = "leave everything running, and ask an administrator to do this deploy";
+                return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
             }
-
-            // Adopting the project includes its volumes, so one line says it all.
-            match items.iter().find(|item| item.starts_with("container ")) {
-                Some(container) => problems.push(advice_on_data(&node, container)),
-                None => problems.extend(items.iter().map(|item| advice_on_data(&node, item))),
-            }
+            problems.extend(found.advice(&node));
         }
 
         if problems.is_empty() {
@@ -95,6 +89,25 @@ impl Api {
         } else {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
         }
+    }
+
+    /// What a node has of `volumes`, and of the compose `project` unless that's empty.
+    async fn find_data(
+        &self,
+        node: NodeId,
+        volumes: &[String],
+        project: &str,
+    ) -> Result<Found, ApiError> {
+        let relay = self.manager.relay();
+        let mut found = Found::default();
+        if !volumes.is_empty() {
+            let query = internal::FindVolumes { volumes: volumes.to_vec() };
+            found.volumes = relay.texts(node, Request::FindVolumes(query)).await?;
+        }
+        if !project.is_empty() {
+            found.containers = relay.texts(node, Request::FindProject(project.to_owned())).await?;
+        }
+        Ok(found)
     }
 }
 
@@ -113,16 +126,29 @@ fn new_volumes(state: &State, members: &[Member]) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// `found` is `volume NAME` or `container NAME`.
-fn advice_on_data(node: &str, found: &str) -> String {
-    match found.strip_prefix("volume ") {
-        Some(name) => format!(
-            "{node} already has a volume {name}. To use its data, run \
-             `warren volume create {name} --node {node} --adopt`"
-        ),
-        None => format!(
-            "{node} still has the {found} of this project, with data. To take the project over, run \
-             `sudo warren deploy --adopt` in its directory there. To do without its containers, run `docker compose down`"
-        ),
+/// The names of what a node has.
+#[derive(Default)]
+struct Found {
+    volumes: Vec<String>,
+    containers: Vec<String>,
+}
+
+impl Found {
+    fn advice(&self, node: &str) -> Vec<String> {
+        // Adopting the project includes its volumes, so one line says it all.
+        if let Some(name) = self.containers.first() {
+            return vec![format!(
+                "{node} still has the container {name} of this project, with data. To take the project over, run \
+                 `sudo warren deploy --adopt` in its directory there. To do without its containers, run `docker compose down`"
+            )];
+        }
+
+        let on_volume = |name| {
+            format!(
+                "{node} already has a volume {name}. To use its data, run \
+                 `warren volume create {name} --node {node} --adopt`"
+            )
+        };
+        self.volumes.iter().map(on_volume).collect()
     }
 }

@@ -2,10 +2,11 @@
 
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
+use crate::relay::LOGIN_REJECTED;
 use tonic::Request;
 use v1::registries_server::Registries;
 use warren_core::command::Command;
-use warren_core::objects::registry::{LOGIN_REJECTED, LoginChange, RegistryLogin, RegistryPrefix};
+use warren_core::objects::registry::{LoginChange, RegistryLogin, RegistryPrefix};
 use warren_core::objects::task::Task;
 use warren_core::time::millis;
 use warren_wire::convert::{text, validate_text};
@@ -78,7 +79,7 @@ impl Api {
             self.manager.relay().check_login(login).await.map_err(|error| {
                 let hint =
                     "nothing was stored; to store the login without trying it, add --skip-check";
-                if error.message.contains(LOGIN_REJECTED) {
+                if error.reason == LOGIN_REJECTED {
                     ApiError::field("password", error.message)
                 } else {
                     ApiError::new(Code::FailedPrecondition, error.message).hint(hint)
@@ -100,7 +101,7 @@ fn render_login(
     let state = &snapshot.state;
     let was_rejected = |task: &Task| {
         task.changed >= login.since
-            && task.end.as_ref().is_some_and(|end| end.message.contains(LOGIN_REJECTED))
+            && task.end.as_ref().is_some_and(|end| end.login_rejected)
             && state.login_of(task).is_some_and(|(used, _)| used == prefix)
     };
     let rejected = state.tasks().filter(|task| was_rejected(task)).map(|task| task.changed).max();

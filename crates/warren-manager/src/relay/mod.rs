@@ -21,7 +21,6 @@ use tonic::{Code, Status};
 use warren_core::analysis::checks::{Scrape, TaskMetrics};
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::node::Role;
-use warren_core::objects::registry::LOGIN_REJECTED;
 use warren_core::objects::transfer::CopyOrder;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
@@ -147,7 +146,7 @@ impl NodeAccess for Relay {
             match self.resolve_on(node, image, pull).await {
                 Ok(pinned) => return Ok(pinned),
                 // Other nodes would only add that they aren't logged in.
-                Err(error) if error.message.contains(LOGIN_REJECTED) => return Err(error),
+                Err(error) if error.reason == LOGIN_REJECTED => return Err(error),
                 Err(error) => last_error = error,
             }
         }
@@ -441,6 +440,20 @@ fn not_leading() -> ApiError {
     ApiError::new(Code::Unavailable, "this manager is not the leader: ask the leader")
 }
 
+/// The `reason` of an error if a registry has rejected a login.
+pub(crate) const LOGIN_REJECTED: &str = "LOGIN_REJECTED";
+
+/// The error of a node, for the caller. It's a registry that has rejected a login, not the API.
+fn relayed_error(code: Code, message: String) -> ApiError {
+    if code != Code::Unauthenticated {
+        return ApiError::new(code, message);
+    }
+    ApiError {
+        reason: LOGIN_REJECTED.to_owned(),
+        ..ApiError::new(Code::FailedPrecondition, message)
+    }
+}
+
 fn connection_lost(node: NodeId) -> ApiError {
     let why = format!("the connection to {node} was lost before it responded: try again");
     ApiError::new(Code::Unavailable, why)
@@ -477,7 +490,7 @@ impl Reader {
             return match parse_reply(reply) {
                 Ok(Reply::End(_)) => Ok(None),
                 Ok(Reply::Error(internal::RelayError { code, message })) => {
-                    Err(ApiError::new(Code::from_i32(code), message))
+                    Err(relayed_error(Code::from_i32(code), message))
                 }
                 Ok(reply) => Ok(Some(reply)),
                 Err(problem) => {

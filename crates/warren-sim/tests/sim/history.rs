@@ -335,7 +335,10 @@ pub(crate) fn find_blame(cluster: &Cluster) -> Option<String> {
                 entry.what,
                 RolloutEvent::SlotFailed { .. }
                     | RolloutEvent::Aborted {
-                        trigger: Trigger::HealthCheck | Trigger::ErrorRate | Trigger::Latency,
+                        trigger: Trigger::HealthCheck
+                            | Trigger::SmokeTest
+                            | Trigger::ErrorRate
+                            | Trigger::Latency,
                         ..
                     }
             );

@@ -211,6 +211,7 @@ mod tests {
             reason: "no node has 4Gi of memory left".into(),
             waited_ms: 72_000,
             due_ms,
+            ..Default::default()
         };
         let text = why(&[wait(None), wait(Some(5_000))]).into_string();
         let reason = "<strong>web.3</strong>: no node has 4Gi of memory left, for 1m12s";

@@ -205,7 +205,13 @@ impl Shop {
 
     fn waits(&self) -> Vec<v1::Wait> {
         let (subject, reason) = (self.text("web"), self.text("step 2 of 4 is held for 5m"));
-        vec![v1::Wait { subject, reason, waited_ms: 72_000, due_ms: Some(228_000) }]
+        vec![v1::Wait {
+            subject,
+            reason,
+            waited_ms: 72_000,
+            due_ms: Some(228_000),
+            ..Default::default()
+        }]
     }
 
     fn versions(&self) -> Vec<v1::Version> {

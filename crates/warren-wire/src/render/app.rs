@@ -69,7 +69,8 @@ impl Sources<'_> {
                 subject: name.to_string(),
                 reason: format!("release {} of {}: {why}", release.number, app.name),
                 waited_ms: millis(self.now.since(step.since)),
-                due_ms: None,
+                kind: v1::WaitKind::Release.into(),
+                ..v1::Wait::default()
             })
         };
         release.steps.iter().filter_map(wait).collect()
@@ -91,6 +92,7 @@ impl Sources<'_> {
             verdict: v1::ReleaseVerdict::from(phase.verdict(problems)).into(),
             problems: super::problems(problems),
             held_service,
+            has_failed_smoke_test: release.has_failed_smoke_test,
             failed_service: failed_service.map(String::from).unwrap_or_default(),
             failure: failure.unwrap_or_default(),
             started_unix_ms: release.started.0,

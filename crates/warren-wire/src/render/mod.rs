@@ -27,6 +27,7 @@ use warren_core::objects::task::{Desired, Task, TaskPhase};
 use warren_core::observed::Observed;
 use warren_core::problems::degradation;
 use warren_core::report::{Report, ServiceReport, ServiceStatus, Wait, WaitReason};
+use warren_core::rollout::RolloutWait;
 use warren_core::spec::{AddressMode, Image, Mode, PinnedImage, Signal, Template};
 use warren_core::time::{ClusterTime, millis};
 
@@ -229,8 +230,7 @@ impl Sources<'_> {
             waits.push(v1::Wait {
                 subject: service.spec.name.to_string(),
                 reason: format!("and {} more waits that are not listed", report.more),
-                waited_ms: 0,
-                due_ms: None,
+                ..v1::Wait::default()
             });
         }
         waits
@@ -245,11 +245,17 @@ impl Sources<'_> {
             }
             other => other.to_string(),
         };
+        let is_of_new_tasks =
+            matches!(wait.reason, WaitReason::Rollout(RolloutWait::NewTasks { .. }));
+        let kind = if is_of_new_tasks { v1::WaitKind::NewTasks } else { v1::WaitKind::Unspecified };
+
         v1::Wait {
             subject: wait.slot.map_or_else(|| name.to_string(), |slot| format!("{name}.{slot}")),
             reason,
             waited_ms: wait.since.map_or(0, |since| millis(now.since(since))),
             due_ms: wait.until.map(|until| millis(until.since(now))),
+            kind: kind.into(),
+            task_id: wait.reason.task().map(|task| task.to_string()).unwrap_or_default(),
         }
     }
 

@@ -11,7 +11,7 @@ use warren_core::analysis::judge::{EVIDENCE_THRESHOLD, Sides};
 use warren_core::id::{RevisionNumber, RolloutId};
 use warren_core::objects::service::{Freeze, QueuedUpdate, Service};
 use warren_core::objects::task::Task;
-use warren_core::observed::Observed;
+use warren_core::observed::{Observed, TaskObserved};
 use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
     RolloutWait, Standing, Trigger, Undo, paused, unanalysed,
@@ -77,18 +77,14 @@ impl Sources<'_> {
     pub fn rollout(&self, service: &Service, rollout: &Rollout) -> v1::Rollout {
         let end = rollout.end.as_ref();
         let until = end.map_or(self.now, |end| end.at);
-        let is_live = end.is_none();
         let trigger = rollout.abort.as_ref().map(|abort| v1::RollbackCause::from(abort.trigger));
         let evidence = self.evidence(rollout);
-        let action = if is_live { self.action_needed(service) } else { ActionNeeded::Unspecified };
-
-        let hold_duration = if is_live { hold_of(rollout) } else { Duration::ZERO };
-        let hold_elapsed = time_held(rollout, until).min(hold_duration);
 
         let to_digest = rollout.to_image.as_ref().and_then(|image| image.pinned.as_ref());
         let weight = self.weight(service, rollout);
         let plan = rollout.steps.iter().map(|step| self.step(step)).collect();
         let hook_responses = if self.may_deploy { rollout.hook_responses.as_slice() } else { &[] };
+        let untested = self.untested_task(service, rollout);
 
         v1::Rollout {
             id: rollout.id.to_string(),
@@ -107,20 +103,14 @@ impl Sources<'_> {
             started_by: rollout.by.to_string(),
             started_unix_ms: rollout.started_wall.0,
             ended_unix_ms: end.map_or(0, |end| end.wall.0),
-            waits: if is_live { self.rollout_waits(service) } else { Vec::new() },
             kind: RolloutKind::from(rollout.kind).into(),
             weight_per_mille: weight.map(|weight| weight.per_mille().into()),
             pauses: pauses(rollout),
             paused_by_failure: rollout.is_paused_by_failure(),
-            old_version_stands_in: is_live && rollout.stand_in_since.is_some(),
             phase_for_ms: millis(until.since(rollout.since)),
-            held_ms: millis(hold_elapsed),
-            hold_ms: millis(hold_duration),
             plan,
-            tasks: if is_live { self.tasks_per_revision(service, rollout) } else { Vec::new() },
             failures: failures(rollout),
             approvals: approvals(rollout),
-            approval_wanted: if is_live { approval_wanted(rollout) } else { String::new() },
             cause: rollout.cause.clone(),
             timeline: timeline(rollout),
             trigger: trigger.unwrap_or_default().into(),
@@ -128,24 +118,54 @@ impl Sources<'_> {
             from_image: image_name(rollout.from_image.as_ref()),
             to_image: image_name(rollout.to_image.as_ref()),
             to_digest: to_digest.map(ToString::to_string).unwrap_or_default(),
-            queued: None,
             hook_responses: hook_responses.to_vec(),
             freeze_override: rollout.overrides_freeze().unwrap_or_default().to_owned(),
             expected_outcome: self.expected(service, rollout).into(),
             analysis: evidence.map(|evidence| analysis(self.observed, rollout, evidence)),
             verdict: verdict(service, rollout),
             smoke_test: rollout.smoke_summary.clone().unwrap_or_default(),
-            smoke_problem: self.smoke_problem(service, rollout).unwrap_or_default(),
-            may_be_migrating: is_live && self.state.may_be_migrating(service),
+            smoke_problem: untested.map(|task| task.detail.clone()).unwrap_or_default(),
+            awaits_port: untested.is_some_and(|task| task.smoke.awaits_port),
             has_unwatched_data: rollout.data.is_elsewhere,
             data_restored: rollout.data.undo == Undo::Restored,
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             probation: self.probation(rollout),
             probation_status: probation_status(rollout).into(),
             metrics: metrics(service, rollout),
-            action_needed: action.into(),
-            nodes_behind: if is_live { self.nodes_behind(service) } else { Vec::new() },
+            ..if end.is_none() { self.progress(service, rollout) } else { v1::Rollout::default() }
         }
+    }
+
+    /// The fields that only a rollout in progress has.
+    fn progress(&self, service: &Service, rollout: &Rollout) -> v1::Rollout {
+        let hold = hold_of(rollout);
+        v1::Rollout {
+            waits: self.rollout_waits(service),
+            old_version_stands_in: rollout.stand_in_since.is_some(),
+            held_ms: millis(time_held(rollout, self.now).min(hold)),
+            hold_ms: millis(hold),
+            tasks: self.tasks_per_revision(service, rollout),
+            approval_wanted: approval_wanted(rollout),
+            may_be_migrating: self.state.may_be_migrating(service),
+            is_about_to_begin: self.is_about_to_begin(service, rollout),
+            is_hold_stopped: self.is_hold_stopped(service),
+            action_needed: self.action_needed(service).into(),
+            nodes_behind: self.nodes_behind(service),
+            ..v1::Rollout::default()
+        }
+    }
+
+    fn is_about_to_begin(&self, service: &Service, rollout: &Rollout) -> bool {
+        let is_baseline = |wait: &RolloutWait| matches!(wait, RolloutWait::Baseline { .. });
+        rollout.phase == Phase::Preparing && self.report.rollout_waits(service).all(is_baseline)
+    }
+
+    fn is_hold_stopped(&self, service: &Service) -> bool {
+        let is_timer = |wait: &RolloutWait| {
+            matches!(wait, RolloutWait::Hold { .. } | RolloutWait::Probation { .. })
+        };
+        let mut waits = self.report.rollout_waits(service).peekable();
+        waits.peek().is_some() && !waits.any(is_timer)
     }
 
     pub(super) fn probation(&self, rollout: &Rollout) -> Option<v1::Probation> {
@@ -188,7 +208,8 @@ impl Sources<'_> {
         Some(self.describe_wait(service, &wait))
     }
 
-    fn smoke_problem(&self, service: &Service, rollout: &Rollout) -> Option<String> {
+    /// The report of a running new task that hasn't passed its smoke test.
+    fn untested_task(&self, service: &Service, rollout: &Rollout) -> Option<&TaskObserved> {
         if rollout.end.is_some() || rollout.abort.is_some() {
             return None;
         }
@@ -198,7 +219,7 @@ impl Sources<'_> {
             .tasks_of(service.id)
             .filter(|task| task.revision == rollout.to && task.is_routable());
         let mut reports = new_tasks.filter_map(|task| self.observed.tasks.get(&task.id));
-        Some(reports.find(|report| !report.smoke.is_clear())?.detail.clone())
+        reports.find(|report| !report.smoke.is_clear())
     }
 
     /// The evidence from requests to the new revision so far. The leader's in-memory evidence is newer than what's

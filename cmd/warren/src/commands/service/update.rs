@@ -97,8 +97,7 @@ impl Run for Update {
 pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     let Some(plan) = response.plan.as_ref().filter(|plan| plan.changes) else { return Vec::new() };
     if response.service.as_ref().is_some_and(progress::is_job) {
-        let notes = plan.notes.iter().filter(|note| note.contains("next run"));
-        return notes.map(|note| format!("{name}: {note}")).collect();
+        return Vec::new();
     }
 
     let mut lines = Vec::new();

@@ -56,6 +56,10 @@ impl State {
                 step.detail = why;
             }
             Transition::Fail(index, why) => self.fail_release(now, name, &mut release, index, &why),
+            Transition::FailSmokeTest(index, why) => {
+                release.has_failed_smoke_test = true;
+                self.fail_release(now, name, &mut release, index, &why);
+            }
             Transition::End(outcome) => {
                 if outcome == Outcome::Succeeded {
                     self.prune_services(now, name, &release)?;

@@ -84,6 +84,7 @@ impl State {
             data,
             consent: Consent::default(),
             failure: None,
+            has_failed_smoke_test: false,
             seq: 0,
             changed: now.at,
             started: now.wall,

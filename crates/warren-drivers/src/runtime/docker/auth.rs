@@ -14,7 +14,7 @@ use serde::Deserialize;
 use std::collections::HashMap;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
-use warren_core::objects::registry::{DOCKER_HUB, LOGIN_REJECTED, registry_of};
+use warren_core::objects::registry::{DOCKER_HUB, registry_of};
 
 /// The key under which `docker login` stores the credentials for Docker Hub.
 const HUB_KEY: &str = "https://index.docker.io/v1/";
@@ -74,9 +74,9 @@ pub(super) async fn check(
     // Depending on its version and the registry, the engine reports a rejection as 401 or as 500.
     let is_rejected = status == 401 || why.to_ascii_lowercase().contains("unauthorized");
     if is_rejected {
-        return Err(RuntimeError::Refused {
+        return Err(RuntimeError::LoginRejected {
             what: host.clone(),
-            why: format!("{LOGIN_REJECTED} of {username}: check the username and the password"),
+            why: format!("rejected the login of {username}: check the username and the password"),
         });
     }
     Err(RuntimeError::Unavailable { runtime: format!("the registry {host}"), why })

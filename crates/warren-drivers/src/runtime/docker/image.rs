@@ -24,7 +24,7 @@ use futures::StreamExt;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 use tokio::sync::watch;
-use warren_core::objects::registry::{LOGIN_REJECTED, registry_of};
+use warren_core::objects::registry::registry_of;
 use warren_core::safe_text;
 use warren_core::spec::{Image, PinnedImage, PullPolicy};
 
@@ -350,11 +350,14 @@ fn registry_error(client: &Client, name: &str, user: Option<&str>, error: &Error
     ]) {
         let what = format!("image {name}");
         let problem = match user {
-            Some(user) => format!("{registry} {LOGIN_REJECTED} of {user}"),
+            Some(user) => format!("{registry} rejected the login of {user}"),
             None => format!("Warren is not logged in to {registry}"),
         };
         let why =
             format!("{problem} ({why}): check the name, or run `warren registry login {registry}`");
+        if user.is_some() {
+            return RuntimeError::LoginRejected { what, why };
+        }
         return RuntimeError::Refused { what, why };
     }
 

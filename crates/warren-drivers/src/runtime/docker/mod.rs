@@ -176,12 +176,12 @@ impl ContainerRuntime for Docker {
         platforms::platforms(&self.client, &self.options, image, name).await
     }
 
-    async fn find_data(
-        &self,
-        volumes: &[VolumeName],
-        project: &str,
-    ) -> Result<Vec<String>, RuntimeError> {
-        volume::find_data(&self.client, volumes, project).await
+    async fn find_volumes(&self, volumes: &[VolumeName]) -> Result<Vec<String>, RuntimeError> {
+        volume::find_volumes(&self.client, volumes).await
+    }
+
+    async fn find_project(&self, project: &str) -> Result<Vec<String>, RuntimeError> {
+        volume::find_project(&self.client, project).await
     }
 
     async fn with_login(

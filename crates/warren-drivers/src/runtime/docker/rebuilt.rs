@@ -59,5 +59,6 @@ async fn may_be_pulled(
     // repository that doesn't exist. A rate limit or a timeout says nothing, and must not replace a running database.
     let lookup = resolve_in_registry(client, options, digest);
     let response = tokio::time::timeout(CONFIRM_TIMEOUT, lookup).await;
-    !matches!(response, Ok(Err(RuntimeError::ImageMissing { .. } | RuntimeError::Refused { .. })))
+    use RuntimeError::{ImageMissing, LoginRejected, Refused};
+    !matches!(response, Ok(Err(ImageMissing { .. } | Refused { .. } | LoginRejected { .. })))
 }

@@ -73,21 +73,27 @@ async fn try_remove(
     }
 }
 
-pub(super) async fn find_data(
+pub(super) async fn find_volumes(
     client: &Client,
     volumes: &[VolumeName],
-    project: &str,
 ) -> Result<Vec<String>, RuntimeError> {
-    let mut locations = Vec::new();
+    let mut found = Vec::new();
     for name in volumes {
         let what = format!("volume {name}");
         match client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(name.as_str())).await {
-            Ok(_) => locations.push(what),
+            Ok(_) => found.push(name.to_string()),
             Err(RuntimeError::NotFound { .. }) => {}
             Err(error) => return Err(error),
         }
     }
+    Ok(found)
+}
 
+pub(super) async fn find_project(
+    client: &Client,
+    project: &str,
+) -> Result<Vec<String>, RuntimeError> {
+    let mut found = Vec::new();
     let label = format!("com.docker.compose.project={project}");
     let filters = HashMap::from([("label".to_owned(), vec![label])]);
     let query = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
@@ -100,10 +106,10 @@ pub(super) async fn find_data(
             container.mounts.iter().flatten().any(|mount| mount.rw == Some(true));
         if !is_task && has_writable_mount {
             let name = container.names.iter().flatten().next().map_or("", String::as_str);
-            locations.push(format!("container {}", name.trim_start_matches('/')));
+            found.push(name.trim_start_matches('/').to_owned());
         }
     }
-    Ok(locations)
+    Ok(found)
 }
 
 /// Measures a volume's disk usage. Docker could do that too, but only for all images, containers and volumes at once,

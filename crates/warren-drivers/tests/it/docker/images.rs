@@ -51,7 +51,9 @@ async fn missing_registry_credentials_are_reported() {
         let (wrong, _dir) = logged_in(engine, &registry, "wrong").await;
         for runtime in [engine.runtime().await, wrong] {
             match runtime.resolve(&image, PullPolicy::Missing).await {
-                Err(error @ RuntimeError::Refused { .. }) => {
+                Err(
+                    error @ (RuntimeError::Refused { .. } | RuntimeError::LoginRejected { .. }),
+                ) => {
                     let text = error.to_string();
                     assert!(
                         text.contains("warren registry login") && !text.contains("wrong"),

@@ -126,8 +126,7 @@ fn headline(visit: &Visit, data: &Data) -> Markup {
                 div {
                     dt { "Next" }
                     dd {
-                        // Cut off the advice on skipping, because the page has a button for that.
-                        (summary.next.split("; skip this").next().unwrap_or_default())
+                        (summary.next)
                         @if let Some(left) = summary.next_in_ms { " in " (countdown(left)) }
                     }
                 }

@@ -101,8 +101,7 @@ impl Crashes {
                     .get_or_insert_with(|| Streak { first: view.now, ..Streak::default() });
                 streak.count = streak.count.saturating_add(new);
                 streak.last = view.now;
-                let detail = heard.detail.split(": restart ").next().unwrap_or_default();
-                detail.trim_start_matches("restarted: ").clone_into(&mut streak.detail);
+                streak.detail.clone_from(&heard.last_exit);
             }
         }
     }

@@ -100,7 +100,7 @@ impl Front {
 
         let since = *self.failing_since.get_or_insert(view.now);
         if view.now.since(since) >= timeout {
-            Standing::Failed(Trigger::HealthCheck, why)
+            Standing::Failed(Trigger::SmokeTest, why)
         } else {
             Standing::Doubtful(why)
         }
