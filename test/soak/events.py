@@ -18,7 +18,7 @@ from server import wait_until
 HEALTHY = "h01 h02 h03 h04 h05 h08 h10 h13 h16 h19 h20".split()
 BAD = "b01 b02 b03 b04 b05 b06 b07 b08 b09 b10 b14 b16 b18".split()
 # Those that are refused before anything changes, with words of the refusal.
-REFUSED = {"b08": "gitea/gitea", "b09": "listen", "b10": "needs a confirmation"}
+REFUSED = {"b08": "gitea/gitea", "b09": "listen", "b10": "--accept leaves-data"}
 EXIT_ROLLED_BACK = 6
 NODE_DOWN = "The node is down"
 PROBATION_SECONDS = 300
@@ -213,7 +213,7 @@ def replace_server(soak, random):
     cluster.remove_from_dns(old)
 
     cluster.warren("node", "drain", old.name, "--move-volumes", "--wait", "--yes")
-    cluster.log("commands", old.run("warren cluster leave --yes"))
+    cluster.log("commands", old.run("warren cluster leave --force --yes"))
     old.shut_down()
     old.disk_image.unlink()
 
@@ -240,7 +240,7 @@ def lose_server(soak, random):
         cluster.warren("app", "restart", app=app)
     cluster.add_server()
     cluster.warren("node", "demote", lost.name)
-    cluster.warren("node", "rm", lost.name, "--force", "--yes")
+    cluster.warren("node", "rm", lost.name, "--force", "--yes", "--accept=loses-copies")
 
 
 def schedule(random):

@@ -234,6 +234,11 @@ impl Consent {
         self.covers(hazard.kind(), hazard.subject())
     }
 
+    /// Drops the entries for single services or nodes whose names aren't wanted.
+    pub(crate) fn retain(&mut self, is_wanted: impl Fn(&str) -> bool) {
+        self.0.retain(|entry| entry.subject.as_deref().is_none_or(&is_wanted));
+    }
+
     /// Also accepts what `other` does.
     pub fn merge(&mut self, other: &Self) {
         self.0.extend(other.0.iter().cloned());

@@ -10,7 +10,6 @@ use std::time::Duration;
 pub use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use warren_core::command::Rejection;
-use warren_core::hazard::DESCRIBED_MAX;
 use warren_core::id::InvalidId;
 use warren_core::spec::FieldError;
 
@@ -68,7 +67,7 @@ pub struct ApiError {
     pub field: Option<String>,
     /// What to do next, if the message does not say it.
     pub hint: Option<String>,
-    /// The first hazards that the request hasn't accepted, if that's why it was refused.
+    /// The hazards that the request hasn't accepted, if that's why it was refused.
     pub hazards: Box<[v1::Hazard]>,
 }
 
@@ -144,7 +143,7 @@ impl From<Rejection> for ApiError {
             error.hint = Some(ASK_FOR_ROLE.to_owned());
         }
         if let Rejection::Unaccepted(hazards) = &rejection {
-            error.hazards = hazard::render(&hazards[..hazards.len().min(DESCRIBED_MAX)]).into();
+            error.hazards = hazard::summarize(hazards).into();
             let names = hazard::acceptances(&error.hazards);
             error.hint = Some(format!("nothing was changed; to go ahead, accept {names}"));
         }
@@ -367,6 +366,12 @@ mod tests {
         let response = Status::from(unaccepted(&"-".repeat(253), 100)).into_http::<()>();
         let bytes: usize = response.headers().values().map(|value| value.len()).sum();
         assert!(bytes < 7_500, "{bytes}");
+    }
+
+    #[test]
+    fn advice_covers_all_of_many_hazards() {
+        let hint = unaccepted("m1", 100).hint.unwrap();
+        assert!(hint.ends_with("accept unchecked-node"), "{hint}");
     }
 
     #[test]

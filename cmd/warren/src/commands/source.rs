@@ -306,11 +306,7 @@ impl Run for SyncNow {
 
         let old_source = list(&client).await?.into_iter().find(|source| source.name == *name);
 
-        let confirm = self.confirm.clone().unwrap_or_default();
-        let mut message =
-            v1::SyncSourceRequest { name: name.clone(), confirm, accept: self.accept.names() };
-        let call = async |message| Ok(client.sources().sync_source(poll_request(message)?).await?);
-        let source = self.accept.send(&mut message, call).await?.into_inner();
+        let source = self.sync(&client).await?;
         check_poll(&source, self.commit.as_deref())?;
         if self.confirm.is_none() && !source.orphaned.is_empty() {
             print_orphans(&source);
@@ -328,6 +324,33 @@ impl Run for SyncNow {
             if is_new_release { "" } else { ", which has already started; its steps so far:" };
         output::say(format_args!("Deploying {name} at {commit}, release {number}{suffix}"));
         release::follow(&client, name, number, &self.wait.awaiting_certificates()).await
+    }
+}
+
+impl SyncNow {
+    /// Has the cluster poll the source. The user's consent only holds for the commit that it was given for.
+    async fn sync(&self, client: &Client) -> Result<v1::Source> {
+        let accept = self.accept.names();
+        let commit = if accept.is_empty() { None } else { self.commit.clone() };
+        let mut message = v1::SyncSourceRequest {
+            name: self.name.clone(),
+            confirm: self.confirm.clone().unwrap_or_default(),
+            commit: commit.unwrap_or_default(),
+            accept,
+        };
+
+        loop {
+            let response = client.sources().sync_source(poll_request(message.clone())?).await;
+            let error = match response.map_err(Error::from) {
+                Err(error) if !error.hazards.is_empty() => error,
+                result => return Ok(result?.into_inner()),
+            };
+
+            let source = list(client).await?.into_iter().find(|source| source.name == self.name);
+            let head = source.map(|source| source.commit).unwrap_or_default();
+            message.commit = self.commit.clone().unwrap_or(head);
+            self.accept.ask(&mut message, &error.hazards)?;
+        }
     }
 }
 

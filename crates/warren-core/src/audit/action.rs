@@ -32,8 +32,9 @@ impl AuditAction {
 
     /// Adds the hazards that the author has accepted to the details.
     pub(crate) fn accepting(self, consent: &Consent) -> Self {
-        let detail = format!("{}{}", self.detail, quoted("accept", &consent.to_string()));
-        self.with(detail)
+        // They come first, so that a long reason can't push them past the size limit.
+        let detail = format!("{} {}", quoted("accept", &consent.to_string()), self.detail);
+        self.with(detail.trim_end())
     }
 }
 

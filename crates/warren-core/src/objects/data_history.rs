@@ -4,15 +4,18 @@ use crate::rollout::ResolvedImage;
 use crate::spec::{ServiceName, Template};
 use serde::{Deserialize, Serialize};
 
-/// The number of writers that a history keeps. That's well beyond the revisions and releases that can be rolled back to.
-const WRITERS_KEPT: usize = 32;
+/// The number of writers that a history keeps of each service. That's beyond the revisions and releases that can be
+/// rolled back to.
+const WRITERS_KEPT: usize = 24;
+/// The same for all services together, whose names can change.
+const WRITERS_MAX: usize = 256;
 
 /// The images that have changed some data, or may have, oldest first.
 ///
 /// Warren can't read a version from an image, so "older" means "ran earlier in the same service". Unrelated images may
 /// share data, and are never compared.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(transparent)]
+#[serde(deny_unknown_fields)]
 pub struct DataHistory {
     /// No writer occurs twice.
     writers: Vec<Writer>,
@@ -42,10 +45,17 @@ impl DataHistory {
         service: &ServiceName,
         template: &Template,
     ) -> Option<&ResolvedImage> {
-        let later = &self.writers[self.position(service, template)? + 1..];
-        let newer =
-            later.iter().rfind(|writer| writer.has_written && writer.service == *service)?;
+        let newer = self.successors(service, template).rfind(|writer| writer.has_written)?;
         Some(&newer.image)
+    }
+
+    /// The same for data of an unknown age, such as a backup: any later image may have written to that.
+    pub(crate) fn successor_of(
+        &self,
+        service: &ServiceName,
+        template: &Template,
+    ) -> Option<&ResolvedImage> {
+        Some(&self.successors(service, template).next_back()?.image)
     }
 
     /// Whether any service has written with the image of `template`.
@@ -66,7 +76,7 @@ impl DataHistory {
 
     /// Discounts the successors of an image that can evidently use the data, or whose user says so.
     pub(crate) fn rewind_to(&mut self, service: &ServiceName, template: &Template) {
-        let Some(position) = self.position(service, template) else { return };
+        let Some(position) = self.rank(service, template) else { return };
         for writer in &mut self.writers[position + 1..] {
             if writer.service == *service {
                 writer.has_written = false;
@@ -91,9 +101,33 @@ impl DataHistory {
     }
 
     fn push(&mut self, writer: Writer) {
+        let is_same_service = |known: &Writer| known.service == writer.service;
+        if self.writers.iter().filter(|known| is_same_service(known)).count() >= WRITERS_KEPT
+            && let Some(oldest) = self.writers.iter().position(is_same_service)
+        {
+            self.writers.remove(oldest);
+        }
+
         self.writers.push(writer);
-        let surplus = self.writers.len().saturating_sub(WRITERS_KEPT);
+        let surplus = self.writers.len().saturating_sub(WRITERS_MAX);
         self.writers.drain(..surplus);
+    }
+
+    /// The images that `service` has had after that of `template`.
+    fn successors<'h>(
+        &'h self,
+        service: &ServiceName,
+        template: &Template,
+    ) -> impl DoubleEndedIterator<Item = &'h Writer> {
+        let next = self.rank(service, template).map_or(self.writers.len(), |rank| rank + 1);
+        self.writers[next..].iter().filter(move |writer| writer.service == *service)
+    }
+
+    /// Where an image belongs among the writers. Tags such as `postgres:16` are rebuilt every few weeks, so an unknown
+    /// image counts as the last one with its tag.
+    fn rank(&self, service: &ServiceName, template: &Template) -> Option<usize> {
+        let has_tag = |writer: &Writer| writer.service == *service && writer.image.image == template.image;
+        self.position(service, template).or_else(|| self.writers.iter().rposition(has_tag))
     }
 
     fn position(&self, service: &ServiceName, template: &Template) -> Option<usize> {
@@ -112,5 +146,53 @@ impl ResolvedImage {
     /// Compares as [`Template::has_image_of`] does.
     fn is_image_of(&self, template: &Template) -> bool {
         self.pinned == template.pinned && (self.pinned.is_some() || self.image == template.image)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::{Image, PinnedImage};
+
+    fn db() -> ServiceName {
+        "db".parse().unwrap()
+    }
+
+    fn template(tag: &str, build: usize) -> Template {
+        let pinned = PinnedImage::parse(&format!("sha256:{build:064}"));
+        Template { pinned, ..Template::new(Image::parse(tag).unwrap()) }
+    }
+
+    fn history(writers: &[(&str, usize)]) -> DataHistory {
+        let mut history = DataHistory::default();
+        for (tag, build) in writers {
+            history.record(&db(), &template(tag, *build));
+        }
+        history
+    }
+
+    #[test]
+    fn rebuilt_image_of_an_old_tag_is_still_older() {
+        let history = history(&[("pg:16", 1), ("pg:17", 2)]);
+        assert!(history.newer_than(&db(), &template("pg:16", 3)).is_some());
+        assert!(history.newer_than(&db(), &template("pg:17", 3)).is_none());
+    }
+
+    #[test]
+    fn new_image_of_the_current_tag_is_not_older() {
+        let history = history(&[("pg:latest", 1), ("pg:latest", 2)]);
+        assert!(history.newer_than(&db(), &template("pg:latest", 3)).is_none());
+        assert!(history.newer_than(&db(), &template("pg:latest", 1)).is_some());
+    }
+
+    #[test]
+    fn busy_service_does_not_evict_the_writers_of_another() {
+        let mut history = history(&[("pg:16", 1), ("pg:17", 2)]);
+        for build in 10..1_000 {
+            history.record(&"web".parse().unwrap(), &template("web:latest", build));
+        }
+
+        assert!(history.newer_than(&db(), &template("pg:16", 1)).is_some());
+        assert_eq!(history.writers.len(), 2 + WRITERS_KEPT);
     }
 }

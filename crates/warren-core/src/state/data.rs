@@ -3,6 +3,7 @@
 use super::{Now, State};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::app::{Progress, Release, Step};
+use crate::objects::run::Cause;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
 use crate::rollout::{DataRisk, Kind, Mounts, Phase, Rollout, Undo};
@@ -45,8 +46,22 @@ impl State {
                 step.is_some_and(|(_, step)| step.member.depends_on(&sibling.spec.name));
             !is_client
                 && service.may_be_store_of(&sibling.spec.template)
-                && self.may_be_migrating(sibling)
+                && (self.may_be_migrating(sibling) || self.has_migration_run(sibling))
         })
+    }
+
+    /// Whether a service is running a `pre_start` step, or a job for a release. Both usually migrate something.
+    fn has_migration_run(&self, service: &Service) -> bool {
+        let app = service.app.as_ref().and_then(|name| self.app(name).ok());
+        let is_of_release = |number| {
+            let mut releases = app.iter().flat_map(|app| &app.releases);
+            releases.any(|release| {
+                release.step(&service.spec.name).is_some_and(|(_, step)| step.run == Some(number))
+            })
+        };
+
+        let mut runs = service.runs.live();
+        runs.any(|run| matches!(run.cause, Cause::PreStart { .. }) || is_of_release(run.number))
     }
 
     /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it replaces has ended.

@@ -5,6 +5,7 @@
 
 use super::writers::DataRef;
 use super::{Now, State};
+use crate::objects::scaling::ScaleChange;
 use crate::command::{Applied, Command, Rejection};
 use crate::hazard::{Acceptance, Consent, Hazard, HazardKind};
 use crate::id::{CopyId, NodeId, ServiceId};
@@ -37,9 +38,9 @@ impl Change {
             Command::CreateService { .. }
             | Command::UpdateService { .. }
             | Command::RollbackService { .. } => Self::Spec,
-            Command::ScaleService { service, .. } | Command::RestartService { service, .. } => {
-                Self::Tasks(*service)
-            }
+            Command::ScaleService { service, .. }
+            | Command::Autoscale { service, change: ScaleChange::Fixed { .. } }
+            | Command::RestartService { service, .. } => Self::Tasks(*service),
             Command::ChangeApp {
                 name,
                 change: AppChange::Release { .. } | AppChange::Rollback { .. },
@@ -108,7 +109,7 @@ impl State {
         }
 
         let stopped = old.filter(|old| old.spec.loses_tasks_to(&new.spec));
-        let mut hazards = Vec::from_iter(stopped.and_then(|old| self.interruption(old)));
+        let mut hazards = Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
         hazards.extend(self.hazards_of_spec(old, &new.spec));
         Some(hazards)
     }
@@ -119,7 +120,7 @@ impl State {
 
         let mut hazards = Vec::new();
         if new.round != old.round || old.spec.loses_tasks_to(&new.spec) {
-            hazards.extend(self.interruption(old));
+            hazards.extend(self.interrupted_migration(old));
         }
         // A release leaves a service at 0 replicas if its job has converted the data. A rollout guards that itself.
         if new.spec.mode.replicas() > old.spec.mode.replicas() && !old.has_changed_mounts() {
@@ -151,7 +152,7 @@ impl State {
 
             let old = self.own_service(app, &step.member.spec.name).filter(|old| !old.deleting);
             let stopped = old.as_ref().filter(|old| step.replaces_tasks_of(old));
-            let mut of_step = Vec::from_iter(stopped.and_then(|old| self.interruption(old)));
+            let mut of_step = Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
             of_step.extend(self.hazards_of_spec(old.as_deref(), &step.member.spec));
 
             let earlier_consent = self.consent_for(release, step);
@@ -164,7 +165,8 @@ impl State {
     /// service between two releases.
     fn older_image_of_snapshots(&self, release: &Release, step: &Step) -> Option<Hazard> {
         let ServiceSpec { name, template, .. } = &step.member.spec;
-        if !release.restores_data() || runs_on_any_data(&step.member.spec) {
+        let current = self.service_named(name).map_or(&step.member.spec, |service| &service.spec);
+        if !release.restores_data() || runs_on_any_data(current) {
             return None;
         }
 
@@ -186,10 +188,13 @@ impl State {
         let mut hazards = Vec::new();
         for service in self.services_mounting(transfer) {
             let ServiceSpec { name, template, .. } = &service.spec;
-            let items = transfer.items.iter().filter(|item| template.may_mount(&item.volume));
-            let mut histories = items.filter_map(|item| self.restored_history(item));
+            let mut items = transfer.items.iter().filter(|item| template.may_mount(&item.volume));
+            let newer = items.find_map(|item| match self.restored_history(item) {
+                Some(history) => history.newer_than(name, template),
+                None => self.volume(&item.volume)?.history.successor_of(name, template),
+            });
 
-            if let Some(newer) = histories.find_map(|history| history.newer_than(name, template))
+            if let Some(newer) = newer
                 && !runs_on_any_data(&service.spec)
             {
                 hazards.push(Hazard::OlderImage {
@@ -209,7 +214,7 @@ impl State {
         hazards
     }
 
-    fn interruption(&self, service: &Service) -> Option<Hazard> {
+    fn interrupted_migration(&self, service: &Service) -> Option<Hazard> {
         let migrating = self.migration_using(service)?.spec.name.clone();
         Some(Hazard::InterruptsMigration { service: service.spec.name.clone(), migrating })
     }
@@ -243,9 +248,9 @@ impl State {
 
     /// The hazard of running `new` on its data, if its image is too old for that. `old` is absent for a new service.
     pub(super) fn older_image(&self, old: Option<&Service>, new: &ServiceSpec) -> Option<Hazard> {
-        let is_allowed = runs_on_any_data(new)
-            || old
-                .is_some_and(|old| runs_on_any_data(&old.spec) || old.restores_for(&new.template));
+        // It's the version that has the data now which knows whether older ones can read it.
+        let is_allowed = runs_on_any_data(old.map_or(new, |old| &old.spec))
+            || old.is_some_and(|old| old.restores_for(&new.template));
         if is_allowed {
             return None;
         }
@@ -294,21 +299,28 @@ impl State {
         revisions.map(|revision| &revision.template).collect()
     }
 
-    /// The template that `service` is about to get, while a job of its release may be converting its data for that.
+    /// The template that `service` is about to get, while it's stopped for a job that converts its data.
     fn awaits_conversion(&self, service: &Service) -> Option<&Template> {
         let release = self.last_release_of(service).filter(|release| release.end.is_none())?;
         let (_, own) = release.step(&service.spec.name)?;
         let template = &own.member.spec.template;
 
         let converts = |job: &Step| {
-            job.progress == Progress::Running && job.member.spec.template.shares_data_with(template)
+            job.member.runs
+                && matches!(
+                    job.progress,
+                    Progress::Pending | Progress::Updating | Progress::Running
+                )
+                && job.member.spec.template.shares_data_with(template)
         };
         let is_waiting = own.progress == Progress::Stopped && own.member.spec.guards_mounts();
         let is_running = release.failure.is_none() && release.steps.iter().any(converts);
         (is_waiting && is_running).then_some(template)
     }
 
-    fn lost_copies(&self, node: NodeId) -> Option<Hazard> {
+    /// The hazard of removing a node, if it has copies that exist nowhere else.
+    #[must_use]
+    pub fn lost_copies(&self, node: NodeId) -> Option<Hazard> {
         let count =
             self.copies().filter(|copy| copy.node == node && copy.is_irreplaceable()).count();
         (count > 0).then(|| Hazard::LosesCopies { node: self.host(node), count })
@@ -359,8 +371,11 @@ impl State {
             return false;
         }
         let Some(release) = self.last_release_mut(app) else { return false };
+
+        // Keep only what's about its services, so that repeating a request can't grow the state.
         let mut merged = release.consent.clone();
         merged.merge(consent);
+        merged.retain(|subject| release.steps.iter().any(|step| step.member.spec.name.as_str() == subject));
         let is_new = merged != release.consent;
         release.consent = merged;
 
@@ -385,9 +400,9 @@ impl State {
         let is_older = self.newer_writer(name, template).is_some();
 
         // Without consent, mounts that are unchanged so far stay watched: the new tasks may convert them as they stop.
-        let is_accepted = consent.covers(HazardKind::OlderImage, name.as_str());
+        let has_consent = consent.covers(HazardKind::OlderImage, name.as_str());
         let is_harmless = service.has_changed_mounts() && !is_older;
-        if !is_accepted && !is_harmless && !runs_on_any_data(&service.spec) {
+        if !has_consent && !is_harmless && !runs_on_any_data(&service.spec) {
             return false;
         }
 

@@ -30,8 +30,9 @@ impl State {
         let found = Arc::clone(self.service(service).ok_or(Rejection::NoService(service))?);
         let ids = self.add_tasks(now, &found, placements)?;
 
-        for placing in placements {
-            self.record_unwatched_writer(&found, placing.revision);
+        let revisions: BTreeSet<_> = placements.iter().map(|placing| placing.revision).collect();
+        for revision in revisions {
+            self.record_unwatched_writer(&found, revision);
         }
         if let Some(rollout) = &found.rollout
             && !rollout.has_placed_task

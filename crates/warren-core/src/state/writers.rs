@@ -89,10 +89,10 @@ impl State {
         }
     }
 
-    /// Records the image of a new task if nodes no longer watch it. A restore may have taken it out of the history, and
-    /// it's about to convert the restored data again.
+    /// Records the image of a new task unless nodes watch it. Even a known one needs that, because a restore may have
+    /// taken it out of the history.
     pub(super) fn record_unwatched_writer(&mut self, service: &Service, revision: RevisionNumber) {
-        if service.stable == Some(revision) || service.has_changed_mounts() {
+        if service.stable.is_none_or(|stable| stable == revision) || service.has_changed_mounts() {
             self.record_revision(service.id, revision);
         }
     }
@@ -100,8 +100,8 @@ impl State {
     /// Makes the image of `template` the last writer of its data, so that `service` may run it.
     pub(super) fn hand_data_to(&mut self, service: &ServiceName, template: &Template) {
         self.edit_histories(template, |history| {
-            history.record(service, template);
             history.rewind_to(service, template);
+            history.record(service, template);
         });
     }
 
@@ -115,6 +115,11 @@ impl State {
                 self.hand_data_to(&service.spec.name, stable);
             }
             return;
+        }
+
+        // The consent to an older image has taken effect before that image ran.
+        if !rollout.has_placed_task && let Some(stable) = service.stable {
+            self.record_revision(id, stable);
         }
 
         // A rollout that supersedes this one goes on watching, but nothing does for a deleted service.
@@ -132,8 +137,7 @@ impl State {
         Some(&copies.rfind(|copy| copy.location == *source)?.history)
     }
 
-    /// Gives the volumes of a restore the histories of their copies. Where that's unknown, the volume keeps its own,
-    /// which errs on the side of asking.
+    /// Gives the volumes of a restore the histories of their copies. Where that's unknown, the volume keeps its own.
     pub(super) fn restore_histories(&mut self, transfer: &Transfer) {
         if transfer.kind != TransferKind::Restore {
             return;

@@ -484,12 +484,12 @@ impl Api {
         let expect = expect.map(Generation);
         let service = service.id;
         let by = author.by.clone();
-        if request.for_ms > 0 {
+        let command = if request.for_ms > 0 {
             let span = Duration::from_millis(request.for_ms).min(SPAN_MAX);
-            let change = ScaleChange::Fixed { replicas, span, by };
-            return self.commit_as(&author, Command::Autoscale { service, change }).await;
-        }
-        let command = Command::ScaleService { service, expect, replicas, by };
+            Command::Autoscale { service, change: ScaleChange::Fixed { replicas, span, by } }
+        } else {
+            Command::ScaleService { service, expect, replicas, by }
+        };
         self.commit_as(&author, command.accepting(hazard::consent(&request.accept)?)).await
     }
 }

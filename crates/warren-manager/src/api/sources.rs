@@ -283,7 +283,7 @@ impl Api {
             let by = principal.actor();
             self.commit(Command::ChangeSource { name: name.clone(), change, by }).await?;
         }
-        self.manager.source_poller.sync(self, &name, &request.confirm, &request.accept).await?;
+        self.manager.source_poller.sync(self, &name, &request).await?;
 
         let snapshot = self.local_read();
         Ok(self.render_source(&snapshot, snapshot.state.source(&name)?))

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tonic::{Code, Request, Response, Status};
 use warren_core::State;
 use warren_core::command::{Applied, Command};
+use warren_core::hazard::Consent;
 use warren_core::id::NodeId;
 use warren_core::objects::credentials::{Trust, clock_skew_error};
 use warren_core::objects::node::{Availability, Role};
@@ -321,6 +322,12 @@ impl NodeCa {
     }
 }
 
+fn check_without_copies(state: &State, node: NodeId) -> Result<(), ApiError> {
+    let Some(hazard) = state.lost_copies(node) else { return Ok(()) };
+    let hint = "`warren volume history` lists them; to leave with them on this disk, add --force";
+    Err(ApiError::new(Code::FailedPrecondition, hazard.to_string()).hint(hint))
+}
+
 impl NodeCa {
     /// Removes the node with this key from the cluster, one step in each call.
     async fn advance_leave(
@@ -345,10 +352,14 @@ impl NodeCa {
         let task_count = state.tasks_on(node.id).filter(|task| task.is_live()).count();
 
         if request.done {
-            self.commit(Command::RemoveNode { node: node.id, force: true, by }).await?;
+            // The first step has checked for copies, and the node has stopped since.
+            let consent = Consent::to(state.lost_copies(node.id).as_slice());
+            let removal = Command::RemoveNode { node: node.id, force: true, by };
+            self.commit(removal.accepting(consent)).await?;
         } else {
             if !request.force {
                 state.check_without_volumes(node.id)?;
+                check_without_copies(&state, node.id)?;
             }
             if node.role == Role::Manager {
                 check_leave(&self.raft, &state, node.id)?;

@@ -53,6 +53,8 @@ enum Trigger<'a> {
 struct Decision<'a> {
     /// A prefix of the commit whose deletions they confirm, or empty.
     confirm: &'a str,
+    /// A prefix of the commit whose hazards they accept, or empty for whichever is the head.
+    commit: &'a str,
     /// The hazards that they accept.
     accept: &'a [String],
 }
@@ -124,10 +126,10 @@ impl SourcePoller {
         &self,
         client: &dyn ReleaseClient,
         name: &AppName,
-        confirm: &str,
-        accept: &[String],
+        request: &v1::SyncSourceRequest,
     ) -> Result<(), ApiError> {
-        self.poll(client, name, Trigger::User(Decision { confirm, accept })).await
+        let v1::SyncSourceRequest { confirm, commit, accept, .. } = request;
+        self.poll(client, name, Trigger::User(Decision { confirm, commit, accept })).await
     }
 
     /// Previews what the head of a source's branch would change.
@@ -210,7 +212,7 @@ impl SourcePoller {
 
         poll.ended_at = Some(Instant::now());
         poll.seq = source.seq;
-        poll.error = result.as_ref().err().map(|error| describe_failure(name, error));
+        poll.error = result.as_ref().err().map(|error| describe_failure(name, &poll.head, error));
         if poll.error.is_none() {
             poll.succeeded_at = poll.ended_at;
         }
@@ -229,10 +231,11 @@ impl SourcePoller {
         poll: &mut Poll,
         decision: Decision<'_>,
     ) -> Result<(), ApiError> {
-        let Decision { confirm, accept } = decision;
-        // A stale source or a confirmation needs a release even if the commit has been applied.
+        let Decision { confirm, commit, accept } = decision;
+        // A stale source or a user's decision needs a release even if the commit has been applied.
         let is_confirmed = !confirm.is_empty();
-        let applied = if source.is_stale || is_confirmed { None } else { source.applied.as_ref() };
+        let is_forced = source.is_stale || is_confirmed || !accept.is_empty();
+        let applied = if is_forced { None } else { source.applied.as_ref() };
 
         // Ask for the head first, to avoid fetching a commit that has been dealt with.
         let repository = self.open(source)?;
@@ -264,9 +267,9 @@ impl SourcePoller {
             poll.skip_head(Skipped::Held);
             return Ok(());
         }
-        // Without a confirmation, `confirm` is empty and matches any head.
-        if !poll.head.starts_with(confirm) {
-            let message = format!("the head of the branch is {:.12}, not {confirm:.40}", poll.head);
+        // An empty prefix matches any head.
+        if let Some(other) = [confirm, commit].iter().find(|meant| !poll.head.starts_with(**meant)) {
+            let message = format!("the head of the branch is {:.12}, not {other:.40}", poll.head);
             return Err(failed_precondition(message));
         }
 
@@ -363,7 +366,7 @@ impl SourcePoller {
 }
 
 /// Why a poll has failed, as its source shows it.
-fn describe_failure(name: &AppName, error: &ApiError) -> String {
+fn describe_failure(name: &AppName, head: &str, error: &ApiError) -> String {
     // Sanitize and shorten the error, because it may quote the repository.
     let why = format!("{:.500}", warren_core::safe_text::line(&error.message.replace('\n', "; ")));
     if error.hazards.is_empty() {
@@ -371,7 +374,7 @@ fn describe_failure(name: &AppName, error: &ApiError) -> String {
     }
 
     let names = warren_wire::convert::hazard::acceptances(&error.hazards);
-    format!("{why}. To go ahead, run `warren source sync {name} --accept {names}`")
+    format!("{why}. To go ahead, run `warren source sync {name} --commit {head:.12} --accept {names}`")
 }
 
 fn deployed(state: &State, app: &AppName) -> Deployed {

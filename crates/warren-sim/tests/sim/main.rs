@@ -17,6 +17,7 @@ mod histories;
 mod history;
 mod losses;
 mod managers;
+mod older_images;
 mod probation;
 mod problems;
 mod profiles;

@@ -2,7 +2,8 @@
 
 use super::text;
 use crate::v1;
-use warren_core::hazard::{ACCEPTED_MAX, Consent, Hazard};
+use std::collections::BTreeMap;
+use warren_core::hazard::{ACCEPTED_MAX, Consent, DESCRIBED_MAX, Hazard};
 use warren_core::spec::FieldError;
 
 /// A request that can accept hazards.
@@ -36,9 +37,12 @@ accepts!(
 );
 
 impl v1::Hazard {
-    /// The entry of `accept` that covers only this hazard.
+    /// The narrowest entry of `accept` that covers it.
     #[must_use]
     pub fn acceptance(&self) -> String {
+        if self.subject.is_empty() {
+            return self.kind.clone();
+        }
         format!("{}:{}", self.kind, self.subject)
     }
 }
@@ -52,6 +56,29 @@ pub fn render(hazards: &[Hazard]) -> Vec<v1::Hazard> {
         description: hazard.to_string(),
     };
     hazards.iter().map(render).collect()
+}
+
+/// Renders the hazards of a refusal, which has little room. If there are many, one entry stands for each kind.
+pub(crate) fn summarize(hazards: &[Hazard]) -> Vec<v1::Hazard> {
+    if hazards.len() <= DESCRIBED_MAX {
+        return render(hazards);
+    }
+
+    let mut by_kind: BTreeMap<_, Vec<&Hazard>> = BTreeMap::new();
+    for hazard in hazards {
+        by_kind.entry(hazard.kind()).or_default().push(hazard);
+    }
+
+    let mut summary = Vec::new();
+    for (kind, same) in by_kind {
+        let (subject, description) = match same[..] {
+            [] => continue,
+            [only] => (only.subject().to_owned(), only.to_string()),
+            [first, ..] => (String::new(), format!("{first} (and {} more like it)", same.len() - 1)),
+        };
+        summary.push(v1::Hazard { kind: kind.to_string(), subject, description });
+    }
+    summary
 }
 
 /// The entries of `accept` that cover these hazards, separated by commas.

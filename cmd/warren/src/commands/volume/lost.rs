@@ -7,6 +7,7 @@ use crate::commands::confirm;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
 use std::time::{Duration, Instant};
+use crate::commands::accept::AcceptArgs;
 use warren_wire::v1;
 
 /// How long to wait until each silent node is either back or down.
@@ -16,6 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Options {
     pub(super) node: Option<String>,
     pub(super) consent: Consent,
+    pub(super) accept: AcceptArgs,
     pub(super) format: Format,
 }
 
@@ -51,7 +53,7 @@ pub(super) async fn restore(client: &Client, options: &Options) -> Result {
                 restored.push(transfer);
             }
             Err(error) if error.exit == Exit::Unfinished as u8 => return Err(error),
-            Err(error) => output::say(format_args!("error: {}", error.message)),
+            Err(error) => output::say(format_args!("error: {error}")),
         }
     }
     output::print(options.format, &restored, |_| String::new())?;
@@ -181,13 +183,14 @@ async fn restore_group(
     group: v1::LostVolumes,
     options: &Options,
 ) -> Result<v1::Transfer> {
-    let message = v1::RestoreVolumeRequest {
+    let mut message = v1::RestoreVolumeRequest {
         copy_ids: group.backups.into_iter().map(|backup| (backup.volume, backup.id)).collect(),
         new_name: String::new(),
         node_id: options.node.clone().unwrap_or_default(),
         accept_loss: options.consent.accept_loss,
-        accept: Vec::new(),
+        accept: options.accept.names(),
     };
-    let started = client.volumes().restore_volume(change(message)?).await?;
+    let call = async |message| Ok(client.volumes().restore_volume(change(message)?).await?);
+    let started = options.accept.send(&mut message, call).await?;
     await_success(client, &started.into_inner().transfer.unwrap_or_default()).await
 }

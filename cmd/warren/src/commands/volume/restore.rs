@@ -54,6 +54,7 @@ impl Run for Restore {
             let options = lost::Options {
                 node: self.node,
                 consent: self.replace.consent(),
+                accept: self.accept.with_yes(self.replace.yes),
                 format: self.follow.output.output,
             };
             return lost::restore(&client, &options).await;

@@ -217,13 +217,17 @@ impl<'a> ReleasePlanner<'_, 'a> {
         // Within one release, `depends_on` decides the order: the other service may need this step to finish starting.
         let migrating = self.planner.state.migration_using(&service)?;
         let rollout = migrating.rollout.as_ref().map(|rollout| rollout.id);
-        if self.release.steps.iter().any(|other| other.rollout == rollout) {
+        let has_started_it = |other: &Step| {
+            let is_its_job = other.member.spec.name == migrating.spec.name && other.run.is_some();
+            is_its_job || (rollout.is_some() && other.rollout == rollout)
+        };
+        if self.release.steps.iter().any(has_started_it) {
             return None;
         }
 
         let migrating = &migrating.spec.name;
         Some(format!(
-            "waiting until {migrating} has started, because it may be migrating data; to go on anyway, repeat the \
+            "waiting for {migrating}, because it may be migrating data; to go on anyway, repeat the \
              command with `--accept interrupts-migration:{name}`"
         ))
     }

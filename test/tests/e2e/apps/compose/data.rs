@@ -120,9 +120,13 @@ async fn source_mounts_paths_like_deploy_and_keeps_their_data() {
 
         repository.commit(&[("compose.yaml", &file(&NESTED.replace("data/db", "typo")))])?;
         project.says(2, "warren source sync shop", "--accept leaves-data:shop-db").await?;
-        let advice = "warren source sync shop --accept leaves-data:shop-db";
-        project.says(0, "warren source ls", advice).await?;
-        project.expect(0, advice).await.map(drop)
+        let listed = project.expect(0, "warren source ls").await?;
+        let advice = listed.split('`').nth(1).context(listed.clone())?;
+
+        // The consent is for that commit, not for whatever has been pushed since.
+        repository.commit(&[("compose.yaml", &file(&NESTED.replace("data/db", "other")))])?;
+        project.says(1, advice, "the head of the branch is").await?;
+        project.expect(0, "warren source sync shop --accept leaves-data:shop-db").await.map(drop)
     };
     testbed::or_skip(
         concat!(module_path!(), "::source_mounts_paths_like_deploy_and_keeps_their_data"),

@@ -1,0 +1,104 @@
+//! Ways for an older image to reach changed data that random histories don't take.
+
+use crate::history::{by, secs};
+use crate::releases::{accepting, deploy, finish, last, member, refused_hazards, rollback};
+use serde_json::{Value, json};
+use warren_core::command::Command;
+use warren_core::id::{RevisionNumber, ServiceId};
+use warren_core::objects::app::{Condition, Outcome, Progress};
+use warren_core::rollout::Back;
+use warren_sim::{Behaviour, Cluster};
+
+fn db(update: &Value) -> Value {
+    json!({
+        "name": "db",
+        "image": "pg",
+        "env": { "CONVERTS_AT": "start" },
+        "mounts": [{ "volume": "data", "target": "/data" }],
+        "update": update,
+    })
+}
+
+fn release(tag: u32, update: &Value) -> Command {
+    deploy(vec![member(db(update), tag, &[])])
+}
+
+fn cluster_after(releases: &[Command]) -> Cluster {
+    let mut cluster = Cluster::new(1, 1);
+    for release in releases {
+        cluster.request(release.clone()).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        cluster.advance(secs(600));
+    }
+    cluster
+}
+
+fn db_id(cluster: &Cluster) -> ServiceId {
+    cluster.state().service_named(&"db".parse().unwrap()).unwrap().id
+}
+
+#[test]
+fn first_version_of_a_recreated_service_counts_although_it_fails() {
+    let mut cluster = cluster_after(&[release(1, &json!({}))]);
+    cluster.request(Command::DeleteService { service: db_id(&cluster), by: by() }).unwrap();
+    cluster.advance(secs(60));
+
+    cluster.set_behaviour(RevisionNumber(1), Behaviour::Crash { after: secs(1) });
+    cluster.request(release(2, &json!({}))).unwrap();
+    assert_ne!(finish(&mut cluster), Outcome::Succeeded);
+
+    assert_eq!(refused_hazards(&mut cluster, release(1, &json!({}))), "older-image:db");
+}
+
+#[test]
+fn old_version_can_not_vouch_for_the_data_of_a_newer_one() {
+    let reads_anything = json!({ "on_changed_data": "rollback" });
+    let mut cluster = cluster_after(&[release(1, &reads_anything), release(2, &json!({}))]);
+
+    assert_eq!(refused_hazards(&mut cluster, rollback()), "older-image:db");
+}
+
+#[test]
+fn consent_lapses_with_an_update_that_is_cancelled_before_it_starts() {
+    let mut cluster = cluster_after(&[release(1, &json!({})), release(2, &json!({}))]);
+    let service = db_id(&cluster);
+    let current = std::sync::Arc::clone(cluster.state().service(service).unwrap());
+    let mut spec = current.spec.clone();
+    spec.template.image = "pg:1".parse().unwrap();
+    spec.template.env.insert("SETTING".to_owned(), "new".to_owned());
+    spec.update.approve = serde_json::from_value(json!({ "min": 1 })).unwrap();
+    let update = Command::UpdateService {
+        service,
+        expect: current.generation,
+        spec: Box::new(spec),
+        by: by(),
+        cause: String::new(),
+        freeze_override: None,
+    };
+    cluster.request(accepting("older-image", update)).unwrap();
+
+    let reason = String::new();
+    let cancel =
+        Command::RollbackService { service, to: None, back: Back::Immediate, by: by(), reason };
+    cluster.request(cancel).unwrap();
+    cluster.advance(secs(60));
+
+    assert_eq!(refused_hazards(&mut cluster, rollback()), "older-image:db");
+}
+
+#[test]
+fn database_is_not_restarted_under_a_migration_job() {
+    let job = json!({ "name": "migrate", "image": "shop", "mode": "job", "args": ["true"] });
+    let members = |tag| {
+        vec![member(db(&json!({})), 1, &[]), member(job.clone(), tag, &[("db", Condition::Ready)])]
+    };
+    let mut cluster = cluster_after(&[deploy(members(1))]);
+    cluster.request(deploy(members(2))).unwrap();
+    while !last(&cluster).steps.iter().any(|step| step.progress == Progress::Running) {
+        assert_eq!(last(&cluster).outcome(), None);
+        cluster.advance(std::time::Duration::from_millis(50));
+    }
+
+    let restart = Command::RestartService { service: db_id(&cluster), by: by() };
+    assert_eq!(refused_hazards(&mut cluster, restart), "interrupts-migration:db");
+}
