@@ -127,8 +127,8 @@ groups:
         expr: max by (service, version) (warren_release_alert) == 1
         labels: {severity: warning, sev: sev3}
         annotations:
-          summary: '{{ $labels.service }} has degraded since the release of {{ $labels.version }}'
-          description: Its tasks exit or its requests fail. Go back with `warren service rollback {{ $labels.service }}`.
+          summary: '{{ $labels.version }} of {{ $labels.service }} went wrong during its probation, and still runs'
+          description: '`warren why {{ $labels.service }}` says why Warren has not rolled it back.'
           runbook: operational-runbooks.md#warrenreleasedegraded
       - alert: WarrenCanaryRolledBack
         expr: sum(increase(warren_canary_rollback_total[15m])) > 0

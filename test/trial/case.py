@@ -110,7 +110,7 @@ class Case:
         while time.time() < deadline:
             time.sleep(10)
             apps = self.warren("app", "ls")
-            if HALTED.search(apps + self.warren("status")) or "failed" in apps:
+            if HALTED.search(apps + self.warren("status")) or "failed" in apps.split():
                 return True
         return False
 

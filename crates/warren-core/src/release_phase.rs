@@ -14,7 +14,7 @@ pub enum ReleasePhase {
     /// It takes snapshots or, in a rollback, restores them.
     Saving,
     /// Its services get their new specs, and its jobs run.
-    Updating,
+    Deploying,
     /// All steps are done, and the app as a whole is checked.
     Verifying,
     /// It only continues once a person has acted on the rollout of this service.
@@ -88,7 +88,7 @@ impl ReleasePhase {
         }
         let is_finished =
             |step: &Step| matches!(step.progress, Progress::Unchanged | Progress::Done);
-        if release.steps.iter().all(is_finished) { Self::Verifying } else { Self::Updating }
+        if release.steps.iter().all(is_finished) { Self::Verifying } else { Self::Deploying }
     }
 
     /// The verdict on a release in this phase. `problems` are those of its app's services.
@@ -96,7 +96,7 @@ impl ReleasePhase {
     pub fn verdict(&self, problems: &[Problem]) -> Verdict {
         match self {
             Self::Saving
-            | Self::Updating
+            | Self::Deploying
             | Self::Verifying
             | Self::RollingBack
             | Self::Held(_, Hold::Decision) => Verdict::Open,

@@ -325,7 +325,8 @@ impl Apply {
 
         // Skip the check for a one-off service: the command waits for it anyway, and then shows its output too.
         if !response.changed && !is_one_off(current) {
-            progress::check_unchanged(client, &name, &self.wait).await?;
+            progress::check_unchanged(client, crate::problems::Subject::Service(&name), &self.wait)
+                .await?;
         }
 
         let action = match (response.changed, response.queued) {

@@ -44,7 +44,14 @@ impl Run for Why {
 
         let mut found = Vec::new();
         if !name.contains('.') && self.output.output == Format::Table {
-            found = problems::read_for(&client, name).await.unwrap_or_default();
+            let listed = match (name.is_empty(), &service) {
+                (true, _) => problems::read(&client).await,
+                (false, Some(_)) => {
+                    problems::read_for(&client, problems::Subject::Service(name)).await
+                }
+                (false, None) => problems::read_for(&client, problems::Subject::App(name)).await,
+            };
+            found = listed.unwrap_or_default();
         }
         output::print(self.output.output, &waits, |waits| {
             explanation(name, waits, service) + &problem_lines(&found, waits)

@@ -5,7 +5,8 @@
 use super::args::{MissingCertificate, WaitArgs};
 use crate::client::Client;
 use crate::error::{Error, Exit, Result};
-use crate::{output, problems};
+use crate::output;
+use crate::problems::{self, Subject};
 use std::time::{Duration, Instant};
 use warren_wire::v1::{self, NodeProblemKind, ProblemImpact, ProblemKind, ProblemUrgency};
 
@@ -24,11 +25,12 @@ const SHOWN: usize = 6;
 ///
 /// # Errors
 /// It doesn't work, and the command isn't detached.
-pub async fn check_unchanged(client: &Client, name: &str, wait: &WaitArgs) -> Result {
+pub async fn check_unchanged(client: &Client, subject: Subject<'_>, wait: &WaitArgs) -> Result {
     if wait.detach {
         return Ok(());
     }
-    let read = async || problems::read_for(client, name).await;
+    let read = async || problems::read_for(client, subject).await;
+    let (Subject::App(name) | Subject::Service(name)) = subject;
     let opening = format!("{name} is unchanged, and doesn't work");
     await_working(read, &opening, &wait.awaiting_certificates()).await.map(drop)
 }
@@ -38,7 +40,7 @@ pub async fn check_unchanged(client: &Client, name: &str, wait: &WaitArgs) -> Re
 /// # Errors
 /// It doesn't work.
 pub async fn check_working(client: &Client, name: &str, wait: &WaitArgs) -> Result {
-    let read = async || problems::read_for(client, name).await;
+    let read = async || problems::read_for(client, Subject::Service(name)).await;
     let opening = format!("the change is complete, but {name} doesn't work");
     await_working(read, &opening, wait).await.map(drop)
 }
@@ -74,9 +76,8 @@ pub async fn await_working(
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = wait.interruption() => {
-                let is_final = first.impact() == ProblemImpact::Broken;
-                let exit = if is_final { Exit::Failed } else { Exit::Unfinished };
-                return Err(describe(exit, &format!("{opening} yet"), &blocking).hint(hint(first)));
+                let error = describe(Exit::Unfinished, &format!("{opening} yet"), &blocking);
+                return Err(error.hint(hint(first)));
             }
         }
     }

@@ -177,10 +177,10 @@ impl<'a> ReleaseWatcher<'a> {
             let result = outcome::conclude(client, name, &release, wait).await;
 
             // While the command waited for the app to work, a failed probation may have begun to roll it back.
-            let was_complete = release.ended_unix_ms != 0;
+            let had_succeeded = release.ended_unix_ms != 0 && release.failure.is_empty();
             if result.is_err()
-                && was_complete
-                && find(client, name, number).await?.status() != release.status()
+                && had_succeeded
+                && !find(client, name, number).await?.failure.is_empty()
             {
                 continue;
             }

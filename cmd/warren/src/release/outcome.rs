@@ -29,8 +29,7 @@ pub(super) async fn conclude(
             return Ok(());
         }
         ReleaseVerdict::Superseded | ReleaseVerdict::Unspecified => {
-            let why = format!("another change has replaced release {number} of {app}");
-            return Err(Error::new(Exit::Superseded, why));
+            return Err(superseded_error(app, number));
         }
         ReleaseVerdict::Paused => pause_error(release),
         ReleaseVerdict::Failed if release.status() == ReleaseStatus::Paused => {
@@ -65,11 +64,25 @@ async fn conclude_success(
     let opening = format!("release {} is complete, but {app} doesn't work", release.number);
     let remaining = progress::await_working(read, &opening, wait).await?;
 
-    let urls = super::get(client, app).await?.urls;
+    let v1::App { urls, releases, .. } = super::get(client, app).await?;
+
+    // The problems may only have cleared because the release has been replaced or is being rolled back.
+    let is_live = releases.last().is_some_and(|last| {
+        last.number == release.number
+            && matches!(last.status(), ReleaseStatus::Probation | ReleaseStatus::Succeeded)
+    });
+    if release.verdict() != ReleaseVerdict::Live && !is_live {
+        return Err(superseded_error(app, release.number));
+    }
+
     let url = urls.iter().find(|url| !remaining.iter().any(|problem| prevents_https(problem, url)));
     let probations = release.steps.iter().filter_map(|step| step.probation.as_ref());
     print_success(app, release, url.map(String::as_str), &rollout::explain::probation(probations));
     Ok(())
+}
+
+fn superseded_error(app: &str, number: u32) -> Error {
+    Error::new(Exit::Superseded, format!("another change has replaced release {number} of {app}"))
 }
 
 fn prevents_https(problem: &v1::Problem, url: &str) -> bool {

@@ -77,6 +77,9 @@ pub fn check_probation(name: &str, status: ProbationStatus, reason: &str) -> Res
     match status {
         ProbationStatus::Unspecified | ProbationStatus::Pending | ProbationStatus::Passed => Ok(()),
         ProbationStatus::CutShort => Err(Error::new(Exit::Superseded, format!("{name}: {reason}"))),
+        ProbationStatus::RolledBack => {
+            Err(Error::new(Exit::RolledBack, format!("{name} was rolled back: {reason}")))
+        }
         ProbationStatus::Inconclusive | ProbationStatus::Failed => {
             Err(Error::new(Exit::Failed, format!("{name} didn't pass its probation: {reason}")))
         }

@@ -126,7 +126,8 @@ impl DataHistory {
     /// Where an image belongs among the writers. Tags such as `postgres:16` are rebuilt every few weeks, so an unknown
     /// image counts as the last one with its tag.
     fn rank(&self, service: &ServiceName, template: &Template) -> Option<usize> {
-        let has_tag = |writer: &Writer| writer.service == *service && writer.image.image == template.image;
+        let has_tag =
+            |writer: &Writer| writer.service == *service && writer.image.image == template.image;
         self.position(service, template).or_else(|| self.writers.iter().rposition(has_tag))
     }
 

@@ -90,11 +90,12 @@ impl<'a> Facts<'a> {
         } else {
             (failure.as_str(), Urgency::High)
         };
+        let what = if expires.is_some() { "Certificate" } else { "It has no certificate yet" };
         Some(Problem {
             urgency,
             impact,
             services: services.clone(),
-            ..Problem::new(ProblemKind::Certificate, host, format!("Certificate: {why}"))
+            ..Problem::new(ProblemKind::Certificate, host, format!("{what}: {why}"))
         })
     }
 

@@ -73,7 +73,7 @@ impl Facts<'_> {
         problems.extend(self.of_backups());
         problems.extend(self.of_sources(&connections.failed_polls));
         problems.extend(self.of_channels());
-        self.finish(problems)
+        self.sort_and_mark_incomplete(problems)
     }
 
     /// The part of that list that affects these services. It's cheap even in a large cluster.
@@ -84,8 +84,13 @@ impl Facts<'_> {
         let mut problems = self.of_services(services);
         problems.extend(self.of_nodes(services, &BTreeMap::new()));
         problems.extend(self.of_certificates());
-        problems.retain(|problem| problem.services.iter().any(is_affected));
-        self.finish(problems)
+
+        // A hostname or a port can be shared with services that the caller may not see.
+        for problem in &mut problems {
+            problem.services.retain(is_affected);
+        }
+        problems.retain(|problem| !problem.services.is_empty());
+        self.sort_and_mark_incomplete(problems)
     }
 
     /// Whether this manager leads, and no longer waits for the nodes' first reports. Until then it counts no task as
@@ -98,7 +103,7 @@ impl Facts<'_> {
 
     /// Sorts the list. An uninformed manager says so, rather than reporting outages that may not exist, or that all is
     /// well.
-    fn finish(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
+    fn sort_and_mark_incomplete(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
         if !self.is_informed() {
             problems.retain(|problem| problem.kind != ProblemKind::TasksMissing);
 

@@ -134,14 +134,14 @@ impl Facts<'_> {
         let text = format!(
             "Its tasks have exited {} times. {}",
             exits.len(),
-            self.recent_release(service)?
+            self.recent_release_hint(service)?
         );
         let problem = Problem::of_service(ProblemKind::ReleaseDegraded, &service.spec.name, text);
         Some(Problem { urgency: Urgency::Low, ..problem })
     }
 
     /// A sentence that names the update before a service's trouble, if Warren no longer rolls that back by itself.
-    pub(super) fn recent_release(&self, service: &Service) -> Option<String> {
+    pub(super) fn recent_release_hint(&self, service: &Service) -> Option<String> {
         let latest = recent_rollout(service, self.now)?;
         let is_final = latest.accepted.is_some() && service.judged_after_acceptance().is_none();
         if !is_final || latest.kind != Kind::Update || latest.from == Some(latest.to) {
@@ -162,10 +162,10 @@ impl Facts<'_> {
     }
 }
 
-/// What has gone wrong with a service's latest update after its acceptance, unless that was rolled back or is long ago.
+/// What has gone wrong with a service's latest update after its acceptance, unless that is being undone or is long ago.
 #[must_use]
 pub fn degradation(service: &Service, now: ClusterTime) -> Option<&str> {
-    recent_rollout(service, now).filter(|latest| !is_rolled_back(latest))?.alert.as_deref()
+    recent_rollout(service, now).filter(|latest| latest.abort.is_none())?.alert.as_deref()
 }
 
 fn recent_rollout(service: &Service, now: ClusterTime) -> Option<&Rollout> {

@@ -4,6 +4,7 @@ use super::{Facts, Impact, Problem, ProblemKind, Urgency};
 use crate::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use crate::objects::run::RunOutcome;
 use crate::objects::service::Service;
+use crate::objects::task::TaskPhase;
 use crate::report::{ServiceReport, ServiceStatus};
 use crate::spec::{Mode, ServiceName};
 use crate::units::counted;
@@ -31,7 +32,7 @@ impl Facts<'_> {
             let sighting = sightings.get(&service.spec.name);
             let of_requests = sighting.map(|sighting| self.of_requests(service, sighting));
             for mut problem in self.of_tasks(service).into_iter().chain(of_requests) {
-                if let Some(sentence) = self.recent_release(service) {
+                if let Some(sentence) = self.recent_release_hint(service) {
                     problem.text += &format!(" {sentence}");
                 }
                 problems.push(problem);
@@ -51,7 +52,8 @@ impl Facts<'_> {
         let is_parked = rollout.is_some() && (is_frozen || self.awaited_action(service).is_some());
         let is_moving = rollout.is_some() && !is_parked;
         let is_first_deploy = rollout.is_some_and(|rollout| rollout.from.is_none());
-        if (rollout.is_some() && !is_down) || (is_moving && is_first_deploy) {
+        let is_explained = (rollout.is_some() && !is_down) || (is_moving && is_first_deploy);
+        if is_explained && status != ServiceStatus::CrashLooping {
             return None;
         }
 
@@ -88,9 +90,26 @@ impl Facts<'_> {
             (ProblemKind::CrashLooping, Impact::Broken)
         };
 
-        let text = format!("{what}: {ready} of {} ready.", counted(desired, "task"));
-        let urgency = if is_transient { Urgency::Low } else { Urgency::High };
+        let mut text = format!("{what}: {ready} of {} ready.", counted(desired, "task"));
+        if kind == ProblemKind::TasksFailed
+            && let Some(how) = self.last_failure(service)
+        {
+            text += &format!(" The last one ended with: {how}.");
+        }
+
+        let urgency = if is_explained {
+            Urgency::Announced
+        } else if is_transient {
+            Urgency::Low
+        } else {
+            Urgency::High
+        };
         Some(Problem { urgency, impact, ..Problem::of_service(kind, &service.spec.name, text) })
+    }
+
+    fn last_failure(&self, service: &Service) -> Option<&str> {
+        let failed = self.state.tasks_of(service.id).filter(|task| task.phase == TaskPhase::Failed);
+        Some(&failed.max_by_key(|task| task.changed)?.end.as_ref()?.message)
     }
 
     /// What the proxies of connected nodes report, by service. A node could make up any name, so only look names up.

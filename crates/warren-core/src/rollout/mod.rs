@@ -59,9 +59,9 @@ pub use object::{
     Abort, Approval, Called, End, HOOK_RESPONSES_KEPT, Paused, Predecessor, REASON_BYTES_MAX,
     ROLLOUTS_KEPT, ResolvedImage, Rollout, Skip,
 };
-pub use phase::{Back, Kind, Outcome, Pause, Phase, Setting, Trigger};
+pub use phase::{Back, Kind, Outcome, Pause, Phase, ProbationStatus, Setting, Trigger};
 pub use preview::{Planned, Preview, preview};
-pub use probation::{ProbationStatus, Standing};
+pub use probation::Standing;
 pub use step::steps_of;
 pub(crate) use step::{step, task_goal};
 pub use task_goal::TaskGoal;

@@ -216,7 +216,7 @@ pub struct Rollout {
     /// How its probation has ended, if that was neither by passing nor by failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probation_end: Option<super::ProbationStatus>,
-    /// What went wrong with it soon afterwards.
+    /// Why it needs a person: its probation has gone wrong, or its gradual rollback has stalled.
     pub alert: Option<String>,
     /// The reason why this rollout ignores freezes. Absent if freezes hold it.
     pub freeze_override: Option<String>,

@@ -142,6 +142,23 @@ pub enum Back {
     Gradual,
 }
 
+/// How the probation of a rollout is going or has ended, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum ProbationStatus {
+    /// Nothing has gone wrong until its end.
+    Passed,
+    /// It isn't over.
+    Pending,
+    /// Another change has ended it early.
+    CutShort,
+    /// Something was still wrong at its end, but a rollback might not have helped.
+    Inconclusive,
+    /// It has taken the acceptance back, but the new revision stays.
+    Failed,
+    /// It has taken the acceptance back, and the old revision returns.
+    RolledBack,
+}
+
 /// The purpose of a rollout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[derive(Display)]

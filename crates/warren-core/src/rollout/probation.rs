@@ -2,11 +2,12 @@
 //!
 //! That lets a deploy return long before a quiet service has had enough requests for a verdict (ADR-043).
 
-use super::{Kind, Next, Phase, Rollout, RolloutEvent, RolloutWait, Transition, Trigger};
+use super::{
+    Kind, Next, Phase, ProbationStatus, Rollout, RolloutEvent, RolloutWait, Transition, Trigger,
+};
 use crate::spec::{Mode, ServiceSpec, Strategy, UpdateSettings};
 use crate::time::ClusterTime;
 use crate::timings::Timings;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// By how many times [`Timings::outage`] a doubt can extend a probation.
@@ -21,21 +22,6 @@ pub enum Standing {
     Doubtful(String),
     /// The revision should be rolled back.
     Failed(Trigger, String),
-}
-
-/// How the probation of a rollout is going or has ended, from best to worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum ProbationStatus {
-    /// Nothing has gone wrong until its end.
-    Passed,
-    /// It isn't over.
-    Pending,
-    /// Another change has ended it early.
-    CutShort,
-    /// Something was wrong at its end, which a rollback may not have helped against.
-    Inconclusive,
-    /// It has taken the acceptance back.
-    Failed,
 }
 
 /// What decides the next step of a probation.
@@ -102,7 +88,10 @@ impl Rollout {
     #[must_use]
     pub fn probation_status(&self) -> Option<ProbationStatus> {
         if self.accepted.is_none() {
-            return self.revoked.map(|_| ProbationStatus::Failed);
+            let is_back = self.abort.is_some();
+            let status =
+                if is_back { ProbationStatus::RolledBack } else { ProbationStatus::Failed };
+            return self.revoked.map(|_| status);
         }
         if !self.has_probation() {
             return None;

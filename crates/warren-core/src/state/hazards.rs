@@ -5,11 +5,11 @@
 
 use super::writers::DataRef;
 use super::{Now, State};
-use crate::objects::scaling::ScaleChange;
 use crate::command::{Applied, Command, Rejection};
 use crate::hazard::{Acceptance, Consent, Hazard, HazardKind};
 use crate::id::{CopyId, NodeId, ServiceId};
 use crate::objects::app::{AppChange, Progress, Release, Step};
+use crate::objects::scaling::ScaleChange;
 use crate::objects::service::Service;
 use crate::objects::source::SourceChange;
 use crate::objects::transfer::{TransferChange, TransferRequest};
@@ -152,7 +152,8 @@ impl State {
 
             let old = self.own_service(app, &step.member.spec.name).filter(|old| !old.deleting);
             let stopped = old.as_ref().filter(|old| step.replaces_tasks_of(old));
-            let mut of_step = Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
+            let mut of_step =
+                Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
             of_step.extend(self.hazards_of_spec(old.as_deref(), &step.member.spec));
 
             let earlier_consent = self.consent_for(release, step);
@@ -375,7 +376,9 @@ impl State {
         // Keep only what's about its services, so that repeating a request can't grow the state.
         let mut merged = release.consent.clone();
         merged.merge(consent);
-        merged.retain(|subject| release.steps.iter().any(|step| step.member.spec.name.as_str() == subject));
+        merged.retain(|subject| {
+            release.steps.iter().any(|step| step.member.spec.name.as_str() == subject)
+        });
         let is_new = merged != release.consent;
         release.consent = merged;
 

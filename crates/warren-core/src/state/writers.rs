@@ -118,7 +118,9 @@ impl State {
         }
 
         // The consent to an older image has taken effect before that image ran.
-        if !rollout.has_placed_task && let Some(stable) = service.stable {
+        if !rollout.has_placed_task
+            && let Some(stable) = service.stable
+        {
             self.record_revision(id, stable);
         }
 

@@ -53,7 +53,7 @@ impl Clusters for Api {
         request: Request<v1::ListProblemsRequest>,
     ) -> RpcResult<v1::ListProblemsResponse> {
         self.read("ListProblems", request, |snapshot, request| {
-            self.visible_problems(snapshot, &request.name)
+            self.visible_problems(snapshot, &request)
         })
         .await
     }

@@ -15,6 +15,7 @@ use warren_core::problems::{CertificateFacts, Connections, Facts, Problem, Probl
 use warren_core::report::WaitReason;
 use warren_core::rollout::RolloutWait;
 use warren_core::spec::AppName;
+use warren_wire::convert::text;
 use warren_wire::render::{self, Sources};
 use warren_wire::status::ApiError;
 use warren_wire::v1;
@@ -25,21 +26,23 @@ const ROUNDS_PER_DELAY: u32 = 10;
 const PAUSE_PER_WORK: u32 = 20;
 
 impl Api {
-    /// The problems that the caller may see: all, or those of the app or the service called `name`.
+    /// The problems that the caller may see: all, or those of the requested app or service.
     pub(super) fn visible_problems(
         &self,
         snapshot: &Snapshot,
-        name: &str,
+        request: &v1::ListProblemsRequest,
     ) -> Result<v1::ListProblemsResponse, ApiError> {
         let sources = snapshot.sources();
         let known = &self.manager.known_certificates;
-        let app = name.parse().ok().filter(|app| snapshot.state.app(app).is_ok());
 
-        let mut problems = match (lookup::service(&snapshot.state, name), app) {
-            _ if name.is_empty() => self.all_problems(snapshot),
-            (Ok(service), _) => problems_of(&sources, known, &[&service]),
-            (Err(_), Some(app)) => problems_of_app(&sources, known, &app),
-            (Err(error), None) => return Err(error),
+        let mut problems = if !request.app.is_empty() {
+            let app = snapshot.state.app(&text("app", &request.app)?)?;
+            problems_of_app(&sources, known, &app.name)
+        } else if !request.service_id.is_empty() {
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
+            problems_of(&sources, known, &[&service])
+        } else {
+            self.all_problems(snapshot)
         };
 
         if scope::current().is_some() {

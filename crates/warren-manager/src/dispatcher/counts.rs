@@ -131,7 +131,7 @@ impl Dispatcher {
         self.judged = Instant::now();
 
         self.choose_queries();
-        // A release's monitoring period ends without a log entry.
+        // A user's watch ends without a log entry.
         if !self.counted_services.is_empty() {
             self.choose_reports();
         }

@@ -268,7 +268,8 @@ impl SourcePoller {
             return Ok(());
         }
         // An empty prefix matches any head.
-        if let Some(other) = [confirm, commit].iter().find(|meant| !poll.head.starts_with(**meant)) {
+        if let Some(other) = [confirm, commit].iter().find(|meant| !poll.head.starts_with(**meant))
+        {
             let message = format!("the head of the branch is {:.12}, not {other:.40}", poll.head);
             return Err(failed_precondition(message));
         }
@@ -374,7 +375,9 @@ fn describe_failure(name: &AppName, head: &str, error: &ApiError) -> String {
     }
 
     let names = warren_wire::convert::hazard::acceptances(&error.hazards);
-    format!("{why}. To go ahead, run `warren source sync {name} --commit {head:.12} --accept {names}`")
+    format!(
+        "{why}. To go ahead, run `warren source sync {name} --commit {head:.12} --accept {names}`"
+    )
 }
 
 fn deployed(state: &State, app: &AppName) -> Deployed {

@@ -101,7 +101,7 @@ fn healthy_release_passes_its_phases_in_order_without_an_urgent_problem() {
     phases.dedup();
     phases.retain(|phase| *phase != ReleasePhase::Verifying);
     let end = ReleasePhase::Ended(Outcome::Succeeded);
-    assert_eq!(phases, [ReleasePhase::Updating, ReleasePhase::Probation, end]);
+    assert_eq!(phases, [ReleasePhase::Deploying, ReleasePhase::Probation, end]);
 }
 
 #[test]

@@ -99,7 +99,9 @@ from_core! {
         HealthCheck, SmokeTest, Deadline, Hook, PreStart, ErrorRate, Latency, Analysis, Manual,
         Reverted
     }
-    v1::ProbationStatus = ProbationStatus { Pending, Passed, CutShort, Inconclusive, Failed }
+    v1::ProbationStatus = ProbationStatus {
+        Pending, Passed, CutShort, Inconclusive, Failed, RolledBack
+    }
     v1::ReleaseVerdict = ReleaseVerdict {
         Open, Live, Reached, Paused, Broken, Failed, RolledBack, Superseded
     }

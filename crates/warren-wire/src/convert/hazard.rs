@@ -74,7 +74,9 @@ pub(crate) fn summarize(hazards: &[Hazard]) -> Vec<v1::Hazard> {
         let (subject, description) = match same[..] {
             [] => continue,
             [only] => (only.subject().to_owned(), only.to_string()),
-            [first, ..] => (String::new(), format!("{first} (and {} more like it)", same.len() - 1)),
+            [first, ..] => {
+                (String::new(), format!("{first} (and {} more like it)", same.len() - 1))
+            }
         };
         summary.push(v1::Hazard { kind: kind.to_string(), subject, description });
     }

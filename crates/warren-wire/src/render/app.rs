@@ -176,7 +176,7 @@ impl Sources<'_> {
 fn release_status(phase: &ReleasePhase) -> ReleaseStatus {
     match phase {
         ReleasePhase::Saving => ReleaseStatus::Saving,
-        ReleasePhase::Updating => ReleaseStatus::Deploying,
+        ReleasePhase::Deploying => ReleaseStatus::Deploying,
         ReleasePhase::Verifying => ReleaseStatus::Verifying,
         ReleasePhase::Held(_, Hold::Advance | Hold::Decision) => ReleaseStatus::Waiting,
         ReleasePhase::Held(_, Hold::Failure | Hold::Data) => ReleaseStatus::Paused,

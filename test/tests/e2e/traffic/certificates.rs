@@ -170,7 +170,10 @@ async fn from_secret() -> anyhow::Result<()> {
     let expired = Certificate::create(&["*.shop.test"], 2020)?;
     let said = secret("create", &expired.secret()).await?;
     ensure!(said.code == Some(0), "{said:?}");
-    create_web(&node, Runtime::Process, "web", &["--route=eu.shop.test,tls=shop-pem"]).await?;
+    create_web(&node, Runtime::Process, "web", &[]).await?;
+    let said =
+        node.command(&["service", "update", "web", "--route=eu.shop.test,tls=shop-pem"]).await?;
+    ensure!(said.code == Some(1) && said.talk.contains("expired"), "it isn't live: {said:?}");
     has_problem(&node, "eu.shop.test", &["expired", "warren secret update shop-pem"]).await?;
 
     // Warren refuses what clients would not accept, and keeps the old certificate.

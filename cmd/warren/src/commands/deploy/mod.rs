@@ -138,7 +138,7 @@ impl Run for Deploy {
         let is_unfinished = !plan.changed && has_unfinished_release(&client, &app).await?;
         let is_up_to_date = !plan.changed && !is_unfinished;
         if is_up_to_date && !self.dry_run {
-            check_unchanged(&client, &app, &self.wait).await?;
+            check_unchanged(&client, crate::problems::Subject::App(&app), &self.wait).await?;
             release::warn_of_nodes(&client).await;
         }
 

@@ -3,11 +3,11 @@
 use super::follow::{await_services, await_success, summary};
 use super::history;
 use crate::client::{Client, change, failover_request};
+use crate::commands::accept::AcceptArgs;
 use crate::commands::confirm;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
 use std::time::{Duration, Instant};
-use crate::commands::accept::AcceptArgs;
 use warren_wire::v1;
 
 /// How long to wait until each silent node is either back or down.

@@ -98,7 +98,9 @@ async fn false_alarm() -> anyhow::Result<()> {
     // The second deploy changes nothing.
     let project = project(&fleet)?;
     for _ in 0..2 {
-        project.says(0, &format!("{DEPLOY} --on m2"), "warning: m2: containers").await?;
+        project
+            .says(0, &format!("{DEPLOY} --on m2"), "warning: m2: The node is up, but containers")
+            .await?;
     }
     ensure!(http::get((fleet.bed().machine(0).address, 8000).into(), "/").await?.0 == 200);
     Ok(())
