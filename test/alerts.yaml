@@ -189,7 +189,7 @@ tests:
     interval: 1m
     input_series:
       - {series: warren_raft_leading, values: 1+0x300}
-      - {series: 'warren_release_alert{service="web",version="v2"}', values: _x5 1+0x9 stale}
+      - {series: 'warren_release_degraded{service="web",version="v2"}', values: _x5 1+0x9 stale}
     promql_expr_test:
       - expr: count by (alertname, service) (ALERTS{alertstate="firing"})
         eval_time: 8m

@@ -124,7 +124,7 @@ groups:
           description: A step that waits for this metric pauses or fails its rollout.
           runbook: operational-runbooks.md#warrenmetricnotmeasured
       - alert: WarrenReleaseDegraded
-        expr: max by (service, version) (warren_release_alert) == 1
+        expr: max by (service, version) (warren_release_degraded) == 1
         labels: {severity: warning, sev: sev3}
         annotations:
           summary: '{{ $labels.version }} of {{ $labels.service }} went wrong during its probation, and still runs'

@@ -39,7 +39,7 @@ impl RolloutState {
     pub const fn label(self) -> &'static str {
         match self {
             Self::Fine => "In progress",
-            Self::Suspicious => "Suspicious",
+            Self::Suspicious => "Warning",
             Self::Waiting => "Needs you",
             Self::Failed => "Failed",
             Self::RolledBack => "Rolled back",
@@ -138,9 +138,9 @@ fn health(rollout: &v1::Rollout) -> Health {
         return Health::suspicious(format!("{new} went down, so v{old} serves until it recovers."));
     }
     if let Some(probation) = &rollout.probation {
-        return match probation.doubt.as_str() {
+        return match probation.warning.as_str() {
             "" => Health::neutral(format!("{new} is on probation, and hasn't failed it so far.")),
-            doubt => Health::suspicious(format!("{new} is on probation, and {doubt}.")),
+            warning => Health::suspicious(format!("{new} is on probation, and {warning}.")),
         };
     }
 
@@ -169,7 +169,7 @@ fn health(rollout: &v1::Rollout) -> Health {
         && Signs::of(analysis.evidence()) == Signs::Fault
     {
         return Health::suspicious(format!(
-            "{new} shows signs of a fault: {}.",
+            "{new} shows signs of a regression: {}.",
             describe_errors(analysis)
         ));
     }
@@ -194,7 +194,7 @@ fn health(rollout: &v1::Rollout) -> Health {
         }
         Some(analysis) => format!(", {}", describe_errors(analysis)),
     };
-    Health::neutral(format!("{new} shows no fault so far: {readiness}{requests}."))
+    Health::neutral(format!("{new} shows no regression so far: {readiness}{requests}."))
 }
 
 /// How a rollout has ended, or is about to end.
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(summary.state, RolloutState::Fine);
         assert_eq!(
             summary.health,
-            "v2 shows no fault so far: 2 of 2 tasks ready, 1 of 52 requests failed."
+            "v2 shows no regression so far: 2 of 2 tasks ready, 1 of 52 requests failed."
         );
         assert_eq!(summary.next, "v2 gets 50% of the traffic");
         assert_eq!((summary.next_in_ms, summary.to_do.as_str()), (Some(228_000), ""));
@@ -330,7 +330,7 @@ mod tests {
                 action_needed: action.into(),
                 approval_wanted: "step 2 needs 1 approval by approver, and has 0".into(),
                 pauses: vec!["by ann: lunch".into()],
-                waits: vec!["needs your attention: no node fits".into()],
+                waits: vec!["stalled: no node fits".into()],
                 ..canary()
             };
             let summary = Summary::of(&rollout);
@@ -343,7 +343,7 @@ mod tests {
             of(ActionNeeded::Resume),
             "Resume or roll back: the rollout is paused by ann: lunch."
         );
-        assert_eq!(of(ActionNeeded::Repair), "Look into it: needs your attention: no node fits.");
+        assert_eq!(of(ActionNeeded::Repair), "Look into it: stalled: no node fits.");
     }
 
     #[test]

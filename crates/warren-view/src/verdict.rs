@@ -33,8 +33,8 @@ fn of_judge(analysis: &v1::RequestAnalysis) -> MetricVerdict {
     let signs = Signs::of(analysis.evidence());
     let result = match (analysis.finding.as_str(), analysis.new_requests, signs) {
         ("", 0, _) => "no requests yet".to_owned(),
-        ("", _, Signs::None) if !analysis.flags.is_empty() => {
-            format!("flagged: {}", analysis.flags.join("; "))
+        ("", _, Signs::None) if !analysis.warnings.is_empty() => {
+            format!("warning: {}", analysis.warnings.join("; "))
         }
         ("", ..REQUESTS_MIN, Signs::None) => format!("too few {}s to compare", analysis.unit()),
         ("", _, Signs::None) => "not worse than the old version".to_owned(),

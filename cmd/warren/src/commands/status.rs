@@ -92,7 +92,7 @@ async fn check(client: &Client, format: Format) -> Result {
     if !found.is_empty() {
         return Err(Error::code(Exit::Failed as u8));
     }
-    output::say("nothing needs attention");
+    output::say("no problems");
     Ok(())
 }
 

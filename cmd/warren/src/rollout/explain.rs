@@ -26,8 +26,8 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
 
     if !rollout.verdict.is_empty() {
         text += &format!("; {}", rollout.verdict);
-        for flag in rollout.analysis.iter().flat_map(|analysis| &analysis.flags) {
-            text += &format!("; flagged: {flag}");
+        for warning in rollout.analysis.iter().flat_map(|analysis| &analysis.warnings) {
+            text += &format!("; warning: {warning}");
         }
     }
     text
@@ -47,7 +47,7 @@ pub fn checks(rollout: &v1::Rollout) -> String {
                 analysis.unit()
             ));
         }
-        checks.extend(analysis.flags.iter().map(|flag| format!("flagged: {flag}")));
+        checks.extend(analysis.warnings.iter().map(|warning| format!("warning: {warning}")));
     }
     checks.retain(|check| !check.is_empty());
     checks.join("; ")

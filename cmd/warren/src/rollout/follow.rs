@@ -547,7 +547,7 @@ mod tests {
             status: 500,
             stable_figures: side(52, 0, 31_000),
             new_figures: side(6, 6, 29_000),
-            flags: vec!["GET /search now returns 404".into()],
+            warnings: vec!["GET /search now returns 404".into()],
             ..Default::default()
         };
         let good = v1::Rollout {

@@ -223,7 +223,7 @@ recent events:
         let part = "
 requests:
   25 of 52 to the new version failed, 1 of 981 to the old one
-  signs of a fault
+  signs of a regression
 
 waiting:
 ";

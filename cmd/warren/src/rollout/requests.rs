@@ -21,7 +21,7 @@ pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let mut lines = vec![counts(analysis)];
     lines.extend(evidence(analysis, is_verbose));
     lines.extend_from_slice(&analysis.outlier_tasks);
-    lines.extend(analysis.flags.iter().map(|flag| format!("flagged: {flag}")));
+    lines.extend(analysis.warnings.iter().map(|warning| format!("warning: {warning}")));
     if rollout.kind() != RolloutKind::Rollback {
         return lines;
     }
@@ -55,7 +55,7 @@ fn evidence(analysis: &v1::RequestAnalysis, is_verbose: bool) -> Option<String> 
     let signs = Signs::of(evidence);
 
     // Without a control group, the evidence can stay low although a flag reports an outage.
-    if signs == Signs::None && !analysis.flags.is_empty() {
+    if signs == Signs::None && !analysis.warnings.is_empty() {
         return None;
     }
     if !is_verbose {
@@ -102,12 +102,15 @@ pub mod tests {
             requests(&failing(3.4)),
             [counts, "too early to tell (evidence 3, fails at 200)"]
         );
-        assert_eq!(requests(&failing(1.2))[1], "no sign of a fault (evidence 1, fails at 200)");
+        assert_eq!(
+            requests(&failing(1.2))[1],
+            "no sign of a regression (evidence 1, fails at 200)"
+        );
         let observed = with(|seen| {
             seen.mode = "observe".into();
             seen.evidence = Some(35.0);
         });
-        assert_eq!(observed[1], "signs of a fault (evidence 35, reported at 200)");
+        assert_eq!(observed[1], "signs of a regression (evidence 35, reported at 200)");
         let found = with(|seen| seen.finding = "after 4s at 10%, …".into());
         assert_eq!(found, [counts, "against the new version: after 4s at 10%, …"]);
     }
@@ -116,11 +119,11 @@ pub mod tests {
     fn failed_version_is_not_called_faultless() {
         assert!(requests(&v1::Rollout { paused_by_failure: true, ..failing(1.2) }).is_empty());
 
-        let flagged = with(|seen| {
+        let warned = with(|seen| {
             seen.evidence = Some(1.2);
-            seen.flags = vec!["25% of requests failed".into()];
+            seen.warnings = vec!["25% of requests failed".into()];
         });
-        assert_eq!(flagged[1..], ["flagged: 25% of requests failed"]);
+        assert_eq!(warned[1..], ["warning: 25% of requests failed"]);
     }
 
     #[test]

@@ -244,7 +244,7 @@ mod tests {
     fn trouble_and_required_actions_are_shown_without_internals() {
         assert_eq!(
             live(&failing(35.0))[1..],
-            ["  v2 shows signs of a fault: 25 of 52 requests failed."]
+            ["  v2 shows signs of a regression: 25 of 52 requests failed."]
         );
         let paused = v1::Rollout {
             action_needed: ActionNeeded::Resume.into(),

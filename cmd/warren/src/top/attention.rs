@@ -11,7 +11,7 @@ use warren_wire::v1::ProblemKind;
 /// Renders the page.
 pub fn write(sheet: &mut Sheet, data: &Overview) {
     if data.problems.is_empty() {
-        sheet.text("", "Nothing needs your attention.", STRONG.fg(Color::Green));
+        sheet.text("", "No problems.", STRONG.fg(Color::Green));
         sheet.text("", &data.size(), PLAIN);
     } else {
         let count = counted(data.problems.len(), "thing");
@@ -20,7 +20,7 @@ pub fn write(sheet: &mut Sheet, data: &Overview) {
 
     for problem in &data.problems {
         let is_of_rollout =
-            matches!(problem.kind(), ProblemKind::RolloutWaits | ProblemKind::RolloutSuspicious);
+            matches!(problem.kind(), ProblemKind::RolloutWaits | ProblemKind::RolloutWarning);
         let opens = is_of_rollout.then(|| Page::Rollout(problem.name.clone()));
 
         sheet.gap();

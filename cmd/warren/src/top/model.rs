@@ -9,7 +9,7 @@ use warren_view::format::version_change;
 
 /// The pages in the menu, each with the key that opens it after `g`. The dashboard has the same.
 pub const MENU: [(Page, &str, char); 3] = [
-    (Page::Attention, "Needs attention", 'a'),
+    (Page::Attention, "Problems", 'a'),
     (Page::Usage, "Services and nodes", 's'),
     (Page::Rollouts, "Rollouts", 'r'),
 ];
@@ -163,7 +163,7 @@ impl Model {
             return "Keyboard".to_owned();
         }
         match (&self.page, &self.content) {
-            (Page::Attention, _) => "Needs attention".to_owned(),
+            (Page::Attention, _) => "Problems".to_owned(),
             (Page::Usage, _) => "Services and nodes".to_owned(),
             (Page::Rollouts, _) => "Rollouts".to_owned(),
             (Page::Rollout(name), Some(Content::Rollout { rollout, .. })) => {

@@ -188,11 +188,11 @@ mod tests {
 
     #[test]
     fn first_page_shows_what_needs_attention() {
-        let menu = format!("{:<76}Live", "Needs attention   Services and nodes   Rollouts");
+        let menu = format!("{:<76}Live", "Problems   Services and nodes   Rollouts");
         let expected = [
             menu.as_str(),
             "",
-            "Needs attention",
+            "Problems",
             "1 thing to look at.",
             "",
             "web v1 → v2",
@@ -215,7 +215,7 @@ mod tests {
         model.now_ms += 5_000;
         let text = lines(&model, 80, 60).join("\n");
         for part in [
-            "web v1 → v2\nSuspicious  v2 is not ready: 1 of 2 tasks ready.\n",
+            "web v1 → v2\nWarning  v2 is not ready: 1 of 2 tasks ready.\n",
             "\nv1 ---------------##### v2 25%\n",
             "\nTraffic  All nodes use these weights.\n",
             "\nNext     v2 gets 50% of the traffic in 3m43s\n",

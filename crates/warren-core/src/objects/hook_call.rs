@@ -73,7 +73,7 @@ impl RolloutEvent {
             Self::SettingsKept { .. } => "settings-kept",
             Self::Retried { .. } => "retried",
             Self::Analysed { .. } => "analysed",
-            Self::Alerted { .. } => "alert",
+            Self::Alerted { .. } => "problem",
         };
         word.to_owned()
     }

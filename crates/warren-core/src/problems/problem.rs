@@ -40,7 +40,7 @@ pub enum ProblemKind {
     /// A rollout only continues once a person has done something.
     RolloutWaits,
     /// The new version of a rollout may be worse than the old one.
-    RolloutSuspicious,
+    RolloutWarning,
     /// A service's latest update has gone wrong after it was accepted, and still runs.
     ReleaseDegraded,
     /// The last run of a job didn't succeed.
@@ -124,7 +124,7 @@ impl Problem {
             | ProblemKind::TasksMissing
             | ProblemKind::FailingRequests
             | ProblemKind::RolloutWaits
-            | ProblemKind::RolloutSuspicious
+            | ProblemKind::RolloutWarning
             | ProblemKind::ReleaseDegraded => format!("warren why {name}"),
             ProblemKind::RolledBack => format!("warren rollout status {name}"),
             ProblemKind::JobFailed => format!("warren job runs {name}"),

@@ -36,10 +36,7 @@ impl Facts<'_> {
         }
 
         let text = self.suspicion(rollout)?;
-        Some(Problem {
-            urgency: Urgency::Announced,
-            ..of_kind(ProblemKind::RolloutSuspicious, text)
-        })
+        Some(Problem { urgency: Urgency::Announced, ..of_kind(ProblemKind::RolloutWarning, text) })
     }
 
     /// The wait of a service's rollout that only a person can end.

@@ -154,9 +154,9 @@ pub(super) fn too_few_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<R
     Some(RolloutWait::Stopped { why })
 }
 
-/// Why a step does not end while its requests show signs of a fault. If the new revision has a large weight, a short
-/// step would otherwise end just before the judge is sure. A step takes at most twice as long. After the last one, no
-/// more traffic moves.
+/// Why a step does not end while its requests show signs of a regression. If the new revision has a large weight, a
+/// short step would otherwise end just before the judge is sure. A step takes at most twice as long. After the last
+/// one, no more traffic moves.
 pub(super) fn signs_of_fault(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
     if rollout.is_last_step() {
         return None;

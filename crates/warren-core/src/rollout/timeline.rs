@@ -225,7 +225,7 @@ impl RolloutEvent {
                 write!(f, "the rollback doesn't undo the changes to: {}", names.join(", "))
             }
             Self::Analysed { text } => f.write_str(text),
-            Self::Alerted { text } => write!(f, "alert: {text}"),
+            Self::Alerted { text } => write!(f, "problem: {text}"),
         }
     }
 }

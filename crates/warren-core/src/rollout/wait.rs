@@ -116,7 +116,7 @@ pub enum RolloutWait {
         /// The reason.
         why: String,
     },
-    /// The requests to the new revision show signs of a fault. More of them will soon tell whether there is one.
+    /// The requests to the new revision show signs of a regression. More of them will soon tell whether there is one.
     Signs {
         /// The new revision.
         revision: RevisionNumber,
@@ -228,7 +228,7 @@ impl fmt::Display for RolloutWait {
             }
             Self::Stopped { why } => write!(f, "the step cannot end yet: {why}"),
             Self::Signs { revision, .. } => {
-                write!(f, "the step cannot end yet: {revision} shows signs of a fault")
+                write!(f, "the step cannot end yet: {revision} shows signs of a regression")
             }
             Self::Verdict { revision, why } => f.write_str(&verdict(*revision, why)),
             Self::Metrics { open } => write!(f, "metrics must be good: {}", open.join(", ")),
@@ -246,7 +246,7 @@ impl fmt::Display for RolloutWait {
                 "it has failed ({why}) but continues, because of its failure_action: roll back with `warren service rollback`"
             ),
             Self::Restoring => f.write_str("restoring the data from before the update"),
-            Self::Stalled { why } => write!(f, "needs your attention: {why}"),
+            Self::Stalled { why } => write!(f, "stalled: {why}"),
         }
     }
 }

@@ -73,7 +73,7 @@ impl State {
 
         if self.service(id).is_some_and(|service| service.analysed_rollout().is_some()) {
             let evidence = rollout.evidence.clone().unwrap_or_default();
-            let flags = evidence.flags.iter().map(|flag| format!("flagged: {flag}"));
+            let flags = evidence.flags.iter().map(|flag| format!("warning: {flag}"));
             for text in std::iter::once(evidence.summary()).chain(flags) {
                 self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
             }

@@ -39,7 +39,7 @@ warren_core::metrics! {
     gauge warren_rollout_held_for_data(service);
     /// 1 if the latest release of a service has gone wrong during its probation and still runs, by service and
     /// version. It stays until the next rollout.
-    gauge warren_release_alert(service, version);
+    gauge warren_release_degraded(service, version);
     /// Analyses of new versions: one every 2 seconds while a version gets requests, and one for each measurement.
     counter warren_canary_analysis_total();
     /// Analyses that found a new version worse than the stable one, or beyond a threshold.
@@ -364,7 +364,7 @@ pub(crate) fn set_gauges(state: &State) {
             && latest.alert.is_some()
             && latest.to == service.current
         {
-            warren_release_alert(name(), latest.to.to_string()).set(1.0);
+            warren_release_degraded(name(), latest.to.to_string()).set(1.0);
         }
 
         let Some(rollout) = &service.rollout else { continue };

@@ -25,7 +25,7 @@ struct Payload<'a> {
     at: String,
 }
 
-/// One line, as in `[production] Needs attention: m2, shop-db`.
+/// One line, as in `[production] Problems: m2, shop-db`.
 pub(super) fn title(message: &Message) -> String {
     let cluster = &message.cluster;
     let mut subjects = Vec::new();
@@ -43,7 +43,7 @@ pub(super) fn title(message: &Message) -> String {
     }
 
     match message.kind {
-        MessageKind::Problem => format!("[{cluster}] Needs attention: {subjects}"),
+        MessageKind::Problem => format!("[{cluster}] Problems: {subjects}"),
         MessageKind::Cleared => format!("[{cluster}] Cleared: {subjects}"),
         MessageKind::Event => format!("[{cluster}] Bad release: {subjects}"),
         MessageKind::Test => format!("[{cluster}] Test from Warren"),
@@ -147,7 +147,7 @@ mod tests {
             |index| Problem::new(format!("s{index}"), &"é".repeat(999), "warren why".into());
         let message = message((0..20).map(problem).collect());
 
-        assert_eq!(title(&message), "[production] Needs attention: s0, s1, s2 and 17 more");
+        assert_eq!(title(&message), "[production] Problems: s0, s1, s2 and 17 more");
         assert!(body(&message).contains("And 18 more (s2, s3, "));
         assert!(slack(&message).body.len() < 2_000);
     }

@@ -43,7 +43,7 @@ fn a_step_does_not_end_while_there_are_signs_of_a_fault() {
          > fault errors:v2=50%\n> update web --image web:2 --strategy canary --canary-steps 60:25s,100:1m\n\
          > wait web gating\n> show web\n> fault leader-change\n> wait web rolled-back\n",
     );
-    assert!(seen.contains("the step cannot end yet: v2 shows signs of a fault"), "{seen}");
+    assert!(seen.contains("the step cannot end yet: v2 shows signs of a regression"), "{seen}");
     assert!(seen.contains("rolls back at once: after "), "{seen}");
     assert!(!seen.contains("all traffic to v2"), "{seen}");
 }

@@ -177,7 +177,7 @@ fn release(strategy: &str, (_, _, expect, story): Case, seed: u64) -> Outcome {
     let in_time = |limit| seconds.is_none_or(|seconds| seconds <= limit);
     let is_right = match expect {
         Accept(limit) => accepted.is_some() && in_time(limit),
-        Flag(flag) => accepted.is_some() && find(&format!("flagged: {flag}")).is_some(),
+        Flag(flag) => accepted.is_some() && find(&format!("warning: {flag}")).is_some(),
         RollBack(limit, why) => {
             rolled_back.is_some_and(|line| line.contains(why)) && in_time(limit)
         }

@@ -155,7 +155,7 @@ impl Load {
 fn page(problem: &v1::Problem) -> String {
     let name = &problem.name;
     match problem.kind() {
-        ProblemKind::RolloutWaits | ProblemKind::RolloutSuspicious | ProblemKind::RolledBack => {
+        ProblemKind::RolloutWaits | ProblemKind::RolloutWarning | ProblemKind::RolledBack => {
             format!("rollouts/{name}")
         }
         ProblemKind::CrashLooping
@@ -179,7 +179,7 @@ fn page(problem: &v1::Problem) -> String {
 fn list(problems: &[v1::Problem]) -> Markup {
     let count = counted(problems.len(), "thing");
     html! {
-        p data-say={ "Needs attention: " (count) } { (count) " to look at." }
+        p data-say={ "Problems: " (count) } { (count) " to look at." }
         ul.items {
             @for problem in problems {
                 li {
@@ -194,7 +194,7 @@ fn list(problems: &[v1::Problem]) -> Markup {
 /// The all-clear message.
 fn all_clear(data: &Overview) -> Markup {
     html! {
-        p.fine data-say="Nothing needs your attention" { strong { "Nothing needs your attention." } }
+        p.fine data-say="No problems" { strong { "No problems." } }
         @if !data.nodes.is_empty() { p { (data.size()) } }
     }
 }
@@ -217,7 +217,7 @@ mod tests {
         ];
         let nodes = vec![v1::Node { status: NodeStatus::Up.into(), ..Default::default() }];
         let text = text(&Overview { problems: Vec::new(), services, nodes });
-        assert!(text.contains("Nothing needs your attention."), "{text}");
+        assert!(text.contains("No problems."), "{text}");
         assert!(text.contains("2 services on 1 node"), "{text}");
         assert!(text.contains("Rollouts in progress"), "{text}");
     }

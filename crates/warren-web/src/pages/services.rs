@@ -66,7 +66,7 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     let (label, class) = match service.status() {
         ServiceStatus::Running if fails_requests(service) => ("Failing requests", "failed"),
         ServiceStatus::Running if !service.closed_ports.is_empty() => ("Port closed", "suspicious"),
-        ServiceStatus::Running if service.degraded => ("Needs attention", "suspicious"),
+        ServiceStatus::Running if service.degraded => ("Problem", "suspicious"),
         ServiceStatus::Running => ("Running", "fine"),
         ServiceStatus::Completed => ("Completed", "fine"),
         ServiceStatus::Stopped => ("Stopped", "ended"),

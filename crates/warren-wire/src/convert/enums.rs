@@ -106,7 +106,7 @@ from_core! {
         Open, Live, Reached, Paused, Broken, Failed, RolledBack, Superseded
     }
     v1::ProblemKind = ProblemKind {
-        CrashLooping, TasksFailed, TasksMissing, FailingRequests, RolloutWaits, RolloutSuspicious,
+        CrashLooping, TasksFailed, TasksMissing, FailingRequests, RolloutWaits, RolloutWarning,
         ReleaseDegraded, JobFailed, NodeDown, NodeSilent, NodeReported, Certificate, VolumeBackup,
         StateBackup, Source, Channel, RolledBack, Incomplete
     }

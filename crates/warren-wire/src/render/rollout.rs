@@ -170,7 +170,7 @@ impl Sources<'_> {
 
     pub(super) fn probation(&self, rollout: &Rollout) -> Option<v1::Probation> {
         rollout.probation_until()?;
-        let doubt = match self.observed.standings.get(&rollout.id) {
+        let warning = match self.observed.standings.get(&rollout.id) {
             Some(Standing::Doubtful(why) | Standing::Failed(_, why)) => why.clone(),
             Some(Standing::Good) | None => String::new(),
         };
@@ -178,7 +178,7 @@ impl Sources<'_> {
             length_ms: millis(hold_of(rollout)),
             rolls_back: !matches!(rollout.data.mounts, Mounts::Watched | Mounts::Changed)
                 && rollout.settings.failure_action == FailureAction::Rollback,
-            doubt,
+            warning,
         })
     }
 
@@ -439,7 +439,7 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
         needed: EVIDENCE_THRESHOLD,
         finding: rollout.suspicion.clone().or(warning).unwrap_or_default(),
         outlier_tasks: evidence.outlier_tasks(),
-        flags: evidence.flags.clone(),
+        warnings: evidence.flags.clone(),
         endpoint: blamed_endpoint.unwrap_or_default(),
         endpoints: endpoint_figures.collect(),
         status: comparison.status.into(),

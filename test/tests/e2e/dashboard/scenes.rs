@@ -36,7 +36,7 @@ const OTHER_PAGES: [(&str, &str); 12] = [
 
 pub(super) async fn play(stage: &mut Stage) -> anyhow::Result<()> {
     for person in stage.people() {
-        person.sees("Nothing needs your attention.").await?;
+        person.sees("No problems.").await?;
     }
     watch_a_canary(stage).await.context("a canary")?;
     search_logs(stage).await.context("a search in the logs")?;

@@ -111,7 +111,7 @@ async fn top_shows_pages_and_restores_the_terminal() {
 async fn look_around() -> anyhow::Result<()> {
     let node = Node::start(Runtime::Process).await?;
     let mut top = Top::start(&node, "")?;
-    let sent = top.shows("Nothing needs your attention.").await?;
+    let sent = top.shows("No problems.").await?;
     ensure!(sent.contains("\x1b[38;5;"), "it has colours: {sent:?}");
     top.types("gr")?;
     top.shows("No rollout is in progress.").await?;
@@ -124,7 +124,7 @@ async fn look_around() -> anyhow::Result<()> {
     top.ends().await?;
 
     let mut top = Top::start(&node, "1")?;
-    let sent = top.shows("Nothing needs your attention.").await?;
+    let sent = top.shows("No problems.").await?;
     ensure!(!sent.contains("38;5;") && !sent.contains("48;5;"), "it has no colours: {sent:?}");
     kill(Pid::from_raw(top.child.id().context("it runs")?.try_into()?), Signal::SIGTERM)?;
     top.ends().await?;

@@ -99,7 +99,7 @@ fn describe_rollout(service: &Service) -> String {
         write!(text, " ({})", abort.trigger).unwrap();
     }
     if rollout.alert.is_some() {
-        text += ", alert";
+        text += ", problem";
     }
     if service.queued.is_some() {
         text += ", update queued";

@@ -92,8 +92,9 @@ impl Page for RolloutPage {
 
 fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
     let rollout = &data.rollout;
-    let is_flagged = rollout.analysis.as_ref().is_some_and(|analysis| !analysis.flags.is_empty());
-    let has_details = is_flagged || !rollout.metrics.is_empty();
+    let has_warnings =
+        rollout.analysis.as_ref().is_some_and(|analysis| !analysis.warnings.is_empty());
+    let has_details = has_warnings || !rollout.metrics.is_empty();
     vec![
         Part::new("now", headline(visit, data)),
         Part::new("steps", steps(rollout)),
@@ -265,7 +266,7 @@ mod tests {
         let data = Data { rollout: canary(), samples, ..Data::default() };
         let text = text(&data);
         for part in [
-            "v2 shows no fault so far: 2 of 2 tasks ready, 1 of 52 requests failed.",
+            "v2 shows no regression so far: 2 of 2 tasks ready, 1 of 52 requests failed.",
             "<span>v1 75% <code",
             "</code> v2 <strong>25%</strong></span>",
             "All nodes use these weights. v2 got 24.8% of the last requests.",

@@ -125,7 +125,7 @@ async fn every_kind_of_channel() -> anyhow::Result<()> {
     add_channels(&project).await?;
     project.expect(0, "warren deploy").await?;
 
-    let mut titles = vec!["[m1] Needs attention: site-web"];
+    let mut titles = vec!["[m1] Problems: site-web"];
     let trigger =
         super::docker(&fleet, 0, &["volume", "inspect", "-f{{.Mountpoint}}", "site_trigger"])?;
     let trigger = std::path::Path::new(trigger.trim()).join("crash");
@@ -232,7 +232,7 @@ async fn dead_nodes() -> anyhow::Result<()> {
     receivers.set_down(false)?;
 
     // Whether `moves` lacks a task for long enough to join the message depends on the machine's speed.
-    let attention = format!("[prod] Needs attention: {dead}, site-web*");
+    let attention = format!("[prod] Problems: {dead}, site-web*");
     let titles = ["[prod] Bad release: moves", &attention];
     let text = receivers.expect(&titles).await?;
     ensure!(text.contains("The node is") && !text.contains("new leader"), "{text}");
