@@ -307,7 +307,6 @@ impl Run for SyncNow {
         let old_source = list(&client).await?.into_iter().find(|source| source.name == *name);
 
         let source = self.sync(&client).await?;
-        check_poll(&source, self.commit.as_deref())?;
         if self.confirm.is_none() && !source.orphaned.is_empty() {
             print_orphans(&source);
         }
@@ -343,7 +342,11 @@ impl SyncNow {
             let response = client.sources().sync_source(poll_request(message.clone())?).await;
             let error = match response.map_err(Error::from) {
                 Err(error) if !error.hazards.is_empty() => error,
-                result => return Ok(result?.into_inner()),
+                result => {
+                    let source = result?.into_inner();
+                    check_poll(&source, self.commit.as_deref().unwrap_or(&message.commit))?;
+                    return Ok(source);
+                }
             };
 
             let source = list(client).await?.into_iter().find(|source| source.name == self.name);
@@ -364,17 +367,15 @@ async fn preview(client: &Client, name: &str, format: Format) -> Result {
     if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
 }
 
-/// Fails if the poll did, if the head of the branch isn't the expected commit, or if it has been rolled back.
-fn check_poll(source: &v1::Source, expected_commit: Option<&str>) -> Result {
+/// Fails if the poll did, if the head of the branch doesn't start with `expected`, or if it has been rolled back.
+fn check_poll(source: &v1::Source, expected: &str) -> Result {
     let name = &source.name;
     if source.state() == SourceState::Error {
         return Err(Error::new(Exit::Failed, format!("{name}: {}", source.detail)));
     }
 
     let head = short_id(&source.commit);
-    if let Some(expected) = expected_commit
-        && !source.commit.starts_with(expected)
-    {
+    if !source.commit.starts_with(expected) {
         let why = format!("the head of {} is {head}, not {expected}", source.branch);
         return Err(Error::new(Exit::Superseded, why));
     }

@@ -30,6 +30,9 @@ struct Writer {
     image: ResolvedImage,
     /// Whether its writes still count. If not, the entry only remembers its place among the images.
     has_written: bool,
+    /// Whether it has only run in a first deployment that wasn't accepted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_tentative: bool,
 }
 
 impl DataHistory {
@@ -65,19 +68,36 @@ impl DataHistory {
 
     /// Records that `service` has written with the image of `template`. A known writer keeps its place.
     pub(crate) fn record(&mut self, service: &ServiceName, template: &Template) {
-        match self.position(service, template) {
-            Some(position) => self.writers[position].has_written = true,
-            None => {
-                let image = ResolvedImage::of(template);
-                self.push(Writer { service: service.clone(), image, has_written: true });
-            }
+        self.record_as(service, template, false);
+    }
+
+    /// The same for a service without an accepted version.
+    pub(crate) fn record_tentative(&mut self, service: &ServiceName, template: &Template) {
+        self.record_as(service, template, true);
+    }
+
+    /// Forgets the failed attempts at a service's first version. Their order says nothing about their age: whoever
+    /// tries `postgres:17` on the data of 16 goes on with 16, and upgrades later.
+    pub(crate) fn forget_tentative(&mut self, service: &ServiceName) {
+        self.writers.retain(|writer| !writer.is_tentative || writer.service != *service);
+    }
+
+    fn record_as(&mut self, service: &ServiceName, template: &Template, is_tentative: bool) {
+        if let Some(position) = self.position(service, template) {
+            self.writers[position].has_written = true;
+            self.writers[position].is_tentative &= is_tentative;
+            return;
         }
+
+        let image = ResolvedImage::of(template);
+        let writer = Writer { service: service.clone(), image, has_written: true, is_tentative };
+        self.insert(self.index_after(service, template), writer);
     }
 
     /// Discounts the successors of an image that can evidently use the data, or whose user says so.
     pub(crate) fn rewind_to(&mut self, service: &ServiceName, template: &Template) {
-        let Some(position) = self.rank(service, template) else { return };
-        for writer in &mut self.writers[position + 1..] {
+        let next = self.index_after(service, template);
+        for writer in &mut self.writers[next..] {
             if writer.service == *service {
                 writer.has_written = false;
             }
@@ -95,20 +115,21 @@ impl DataHistory {
                 |own: &&mut Writer| own.service == restored.service && own.image == restored.image;
             match self.writers.iter_mut().find(is_same) {
                 Some(own) => own.has_written = restored.has_written,
-                None => self.push(restored.clone()),
+                None => self.insert(self.writers.len(), restored.clone()),
             }
         }
     }
 
-    fn push(&mut self, writer: Writer) {
-        let is_same_service = |known: &Writer| known.service == writer.service;
-        if self.writers.iter().filter(|known| is_same_service(known)).count() >= WRITERS_KEPT
+    fn insert(&mut self, index: usize, writer: Writer) {
+        let service = writer.service.clone();
+        self.writers.insert(index, writer);
+
+        let is_same_service = |known: &Writer| known.service == service;
+        if self.writers.iter().filter(|known| is_same_service(known)).count() > WRITERS_KEPT
             && let Some(oldest) = self.writers.iter().position(is_same_service)
         {
             self.writers.remove(oldest);
         }
-
-        self.writers.push(writer);
         let surplus = self.writers.len().saturating_sub(WRITERS_MAX);
         self.writers.drain(..surplus);
     }
@@ -119,16 +140,23 @@ impl DataHistory {
         service: &ServiceName,
         template: &Template,
     ) -> impl DoubleEndedIterator<Item = &'h Writer> {
-        let next = self.rank(service, template).map_or(self.writers.len(), |rank| rank + 1);
+        let next = self.index_after(service, template);
         self.writers[next..].iter().filter(move |writer| writer.service == *service)
     }
 
-    /// Where an image belongs among the writers. Tags such as `postgres:16` are rebuilt every few weeks, so an unknown
-    /// image counts as the last one with its tag.
-    fn rank(&self, service: &ServiceName, template: &Template) -> Option<usize> {
-        let has_tag =
-            |writer: &Writer| writer.service == *service && writer.image.image == template.image;
-        self.position(service, template).or_else(|| self.writers.iter().rposition(has_tag))
+    /// Where the successors of an image begin. Tags such as `postgres:16` are rebuilt every few weeks, so an unknown
+    /// image follows the last one with its tag. With a tag such as `latest`, which names no version, it's the newest.
+    fn index_after(&self, service: &ServiceName, template: &Template) -> usize {
+        let name = template.image.as_str().rsplit('/').next().unwrap_or_default();
+        let names_version =
+            name.split_once(':').is_some_and(|(_, tag)| tag.contains(|c: char| c.is_ascii_digit()));
+        let is_same_version = |writer: &Writer| {
+            names_version && writer.service == *service && writer.image.image == template.image
+        };
+
+        let position = self.position(service, template);
+        let position = position.or_else(|| self.writers.iter().rposition(is_same_version));
+        position.map_or(self.writers.len(), |position| position + 1)
     }
 
     fn position(&self, service: &ServiceName, template: &Template) -> Option<usize> {
@@ -177,6 +205,28 @@ mod tests {
         let history = history(&[("pg:16", 1), ("pg:17", 2)]);
         assert!(history.newer_than(&db(), &template("pg:16", 3)).is_some());
         assert!(history.newer_than(&db(), &template("pg:17", 3)).is_none());
+    }
+
+    #[test]
+    fn rebuilt_image_of_an_old_tag_stays_older_after_it_has_run() {
+        let history = history(&[("pg:16", 1), ("pg:17", 2), ("pg:16", 3)]);
+        assert!(history.newer_than(&db(), &template("pg:16", 3)).is_some());
+        assert!(history.newer_than(&db(), &template("pg:17", 2)).is_none());
+    }
+
+    #[test]
+    fn return_to_latest_is_an_upgrade() {
+        let history = history(&[("reg:5000/app", 1), ("reg:5000/app:1.4", 2)]);
+        assert!(history.newer_than(&db(), &template("reg:5000/app", 3)).is_none());
+    }
+
+    #[test]
+    fn failed_first_attempt_does_not_count_as_older() {
+        let mut history = DataHistory::default();
+        history.record_tentative(&db(), &template("pg:17", 2));
+        history.record(&db(), &template("pg:16", 1));
+        history.forget_tentative(&db());
+        assert!(history.newer_than(&db(), &template("pg:17", 2)).is_none());
     }
 
     #[test]

@@ -41,13 +41,18 @@ impl State {
         }
 
         let step = self.last_release_of(service).and_then(|last| last.step(&service.spec.name));
-        self.app_services(service).into_iter().find(|sibling| {
-            let is_client =
+        let mut clients = self.app_services(service);
+        clients.retain(|sibling| {
+            let is_dependency =
                 step.is_some_and(|(_, step)| step.member.depends_on(&sibling.spec.name));
-            !is_client
-                && service.may_be_store_of(&sibling.spec.template)
-                && (self.may_be_migrating(sibling) || self.has_migration_run(sibling))
-        })
+            !is_dependency && service.may_be_store_of(&sibling.spec.template)
+        });
+
+        // A run may only be waiting for a database that has never worked.
+        let has_worked = service.stable.is_some();
+        let starting = clients.iter().find(|client| self.may_be_migrating(client));
+        let running = || clients.iter().find(|client| has_worked && self.has_migration_run(client));
+        starting.or_else(running).copied()
     }
 
     /// Whether a service is running a `pre_start` step, or a job for a release. Both usually migrate something.
@@ -60,8 +65,11 @@ impl State {
             })
         };
 
-        let mut runs = service.runs.live();
-        runs.any(|run| matches!(run.cause, Cause::PreStart { .. }) || is_of_release(run.number))
+        // Each retry of a job has the next number.
+        service.runs.live().filter(|run| run.task.is_some()).any(|run| {
+            matches!(run.cause, Cause::PreStart { .. })
+                || is_of_release(run.number.saturating_sub(run.retry))
+        })
     }
 
     /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it replaces has ended.

@@ -92,8 +92,14 @@ impl State {
     /// Records the image of a new task unless nodes watch it. Even a known one needs that, because a restore may have
     /// taken it out of the history.
     pub(super) fn record_unwatched_writer(&mut self, service: &Service, revision: RevisionNumber) {
-        if service.stable.is_none_or(|stable| stable == revision) || service.has_changed_mounts() {
-            self.record_revision(service.id, revision);
+        let Some(kept) = service.revisions.get(&revision) else { return };
+        let name = &service.spec.name;
+        let template = &kept.template;
+
+        if service.stable.is_none() {
+            self.edit_histories(template, |history| history.record_tentative(name, template));
+        } else if service.stable == Some(revision) || service.has_changed_mounts() {
+            self.record_writer(name, template);
         }
     }
 
@@ -102,6 +108,7 @@ impl State {
         self.edit_histories(template, |history| {
             history.rewind_to(service, template);
             history.record(service, template);
+            history.forget_tentative(service);
         });
     }
 

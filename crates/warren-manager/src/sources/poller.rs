@@ -268,10 +268,13 @@ impl SourcePoller {
             return Ok(());
         }
         // An empty prefix matches any head.
-        if let Some(other) = [confirm, commit].iter().find(|meant| !poll.head.starts_with(**meant))
-        {
-            let message = format!("the head of the branch is {:.12}, not {other:.40}", poll.head);
+        if !poll.head.starts_with(confirm) {
+            let message = format!("the head of the branch is {:.12}, not {confirm:.40}", poll.head);
             return Err(failed_precondition(message));
+        }
+        // The caller sees the new head in the response, and the next poll deals with it without this consent.
+        if !poll.head.starts_with(commit) {
+            return Ok(());
         }
 
         let is_unchanged = applied.is_some_and(|applied| applied.digest == declaration.digest);

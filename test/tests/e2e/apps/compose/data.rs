@@ -125,7 +125,7 @@ async fn source_mounts_paths_like_deploy_and_keeps_their_data() {
 
         // The consent is for that commit, not for whatever has been pushed since.
         repository.commit(&[("compose.yaml", &file(&NESTED.replace("data/db", "other")))])?;
-        project.says(1, advice, "the head of the branch is").await?;
+        project.says(7, advice, "the head of").await?;
         project.expect(0, "warren source sync shop --accept leaves-data:shop-db").await.map(drop)
     };
     testbed::or_skip(
