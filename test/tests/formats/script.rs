@@ -187,6 +187,8 @@ impl Log {
         self.ok(MoveTasks { service, expect, moves: BTreeMap::from([(task, other)]), by: ann() });
         self.ok(once(2, ScaleService { service, expect: None, replicas: 2, by: ann() }));
         self.ok(RestartService { service, by: ann() });
+        let consent = std::iter::once(parse("interrupts-migration:web")).collect();
+        self.ok(RestartService { service, by: ann() }.accepting(consent));
         let incident = Incident::Recovered { after: Duration::from_secs(3) };
         self.ok(NoteIncidents { incidents: vec![(task, incident)] });
         let (target, detail) = ("web.1".to_owned(), "sh".to_owned());
