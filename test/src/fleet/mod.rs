@@ -79,7 +79,7 @@ impl Fleet {
     /// The same as for [`Self::build`].
     ///
     /// # Panics
-    /// The kernel has no NAT.
+    /// The kernel has no NAT, or `ethtool` is missing.
     pub async fn with_worker_behind_nat(engines: Engines) -> anyhow::Result<Self> {
         let nat = "add table ip cloud
              add chain ip cloud inbound { type nat hook prerouting priority -100; }
@@ -88,6 +88,11 @@ impl Fleet {
              add rule ip cloud outbound ip saddr 198.18.1.11 snat to 198.19.0.2";
 
         Self::build_with(Plan { machines: 2, links: 2, engines }, 1, |machine| {
+            // A real NIC completes checksums before a packet reaches the NAT. A veth leaves that undone, and with some
+            // kernels the hub's NAT then corrupts those of tunnelled packets.
+            let no_offload = ["--offload", "eth0", "tx", "off"];
+            machine.namespace.run("ethtool", &no_offload, "").expect("ethtool is installed");
+
             if machine.name == "m1" {
                 return Vec::new();
             }
