@@ -81,13 +81,15 @@ struct Applied {
 }
 
 impl Applied {
-    /// Even an unchanged one-off service is awaited. Otherwise, repeating a pipeline would pass although its migration
-    /// has failed.
+    /// Even an unchanged service is awaited if it's a one-off, or if its rollout has failed and paused. Otherwise,
+    /// repeating a failed pipeline would make it pass.
     fn needs_wait(&self) -> bool {
-        let is_incomplete = |service: &v1::Service| {
-            is_one_off(service) && service.status() != ServiceStatus::Completed
-        };
-        self.response.changed || self.response.service.as_ref().is_some_and(is_incomplete)
+        let Some(service) = &self.response.service else { return self.response.changed };
+        let is_incomplete = is_one_off(service) && service.status() != ServiceStatus::Completed;
+        let has_failed =
+            |rollout: &v1::Rollout| rollout.paused_by_failure || !rollout.data_hold.is_empty();
+
+        self.response.changed || is_incomplete || service.rollout.as_ref().is_some_and(has_failed)
     }
 }
 

@@ -3,10 +3,11 @@
 //! The cluster decides what each problem means for that. This only decides how long to wait for it to clear.
 
 use super::args::{MissingCertificate, WaitArgs};
-use crate::client::Client;
+use crate::client::{Client, failover_request};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use crate::problems::{self, Subject};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use warren_wire::v1::{self, NodeProblemKind, ProblemImpact, ProblemKind, ProblemUrgency};
 
@@ -14,6 +15,8 @@ use warren_wire::v1::{self, NodeProblemKind, ProblemImpact, ProblemKind, Problem
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// By then, the default restart policy has forgotten a task's crashes.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+/// A service without a ready task may only be restarting, but mustn't keep a pipeline waiting for long.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// An order for a certificate takes a few seconds.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Firewalls and hostnames are checked every 10s, so a problem may be from before the user fixed it.
@@ -24,25 +27,72 @@ const SHOWN: usize = 6;
 /// Checks an app or a service that a command leaves unchanged, so that repeating a failed CI job doesn't make it pass.
 ///
 /// # Errors
-/// It doesn't work, and the command isn't detached.
+/// It doesn't work or is replaced meanwhile, and the command isn't detached.
 pub async fn check_unchanged(client: &Client, subject: Subject<'_>, wait: &WaitArgs) -> Result {
     if wait.detach {
         return Ok(());
     }
-    let read = async || problems::read_for(client, subject).await;
     let (Subject::App(name) | Subject::Service(name)) = subject;
     let opening = format!("{name} is unchanged, and doesn't work");
-    await_working(read, &opening, &wait.awaiting_certificates()).await.map(drop)
+    check(client, subject, &opening, &wait.awaiting_certificates()).await
 }
 
 /// Checks a service before a command says that it's up or live.
 ///
 /// # Errors
-/// It doesn't work.
+/// It doesn't work, or is replaced meanwhile.
 pub async fn check_working(client: &Client, name: &str, wait: &WaitArgs) -> Result {
-    let read = async || problems::read_for(client, Subject::Service(name)).await;
     let opening = format!("the change is complete, but {name} doesn't work");
-    await_working(read, &opening, wait).await.map(drop)
+    check(client, Subject::Service(name), &opening, wait).await
+}
+
+/// Waits until `subject` works with the versions that it has now.
+async fn check(client: &Client, subject: Subject<'_>, opening: &str, wait: &WaitArgs) -> Result {
+    let before = versions(client, subject).await?;
+    let read = async || problems::read_for(client, subject).await;
+    let mut blocking = Box::pin(read()).await?;
+    blocking.retain(|problem| blocks(problem, wait));
+    await_working(read, opening, wait).await?;
+    if blocking.is_empty() {
+        return Ok(());
+    }
+
+    // A rollback clears a problem too, but then it's another version that works.
+    let after = versions(client, subject).await?;
+    for name in blocking.iter().flat_map(|problem| &problem.services) {
+        if let Some(version) = before.get(name)
+            && after.get(name) != Some(version)
+        {
+            let why = format!("v{version} of {name} didn't work, and was rolled back or replaced");
+            let hint = format!("see `warren rollout status {name}`");
+            return Err(Error::new(Exit::Failed, why).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// The version that each service of `subject` should run, by the service's name.
+async fn versions(client: &Client, subject: Subject<'_>) -> Result<BTreeMap<String, u32>> {
+    let names = match subject {
+        Subject::App(app) => {
+            let request = failover_request(v1::GetAppRequest { app: app.to_owned() });
+            client.apps().get_app(request).await?.into_inner().app.unwrap_or_default().services
+        }
+        Subject::Service(name) => vec![name.to_owned()],
+    };
+
+    let mut versions = BTreeMap::new();
+    for name in names {
+        let request = failover_request(v1::GetServiceRequest { service_id: name.clone() });
+        let service = match client.services().get_service(request).await {
+            Ok(response) => response.into_inner().service.unwrap_or_default(),
+            // An app still lists the services that are being deleted.
+            Err(status) if status.code() == tonic::Code::NotFound => continue,
+            Err(status) => return Err(status.into()),
+        };
+        versions.insert(name, service.version);
+    }
+    Ok(versions)
 }
 
 /// Waits until `read` returns no problem that stands in the way of success. Warns of the others, and returns them.
@@ -102,6 +152,7 @@ fn blocks(problem: &v1::Problem, wait: &WaitArgs) -> bool {
 fn timeout(problem: &v1::Problem) -> Duration {
     match (problem.impact(), problem.kind()) {
         (ProblemImpact::Unsettled, ProblemKind::Certificate) => ORDER_TIMEOUT,
+        (ProblemImpact::Unsettled, ProblemKind::TasksMissing) => RESTART_TIMEOUT,
         (ProblemImpact::Unsettled, _) => RECOVERY_TIMEOUT,
         (_, ProblemKind::Certificate) => RECHECK_TIMEOUT,
         _ if is_firewalled(problem) => RECHECK_TIMEOUT,
@@ -121,7 +172,8 @@ fn announcement(problem: &v1::Problem) -> String {
         ProblemKind::CrashLooping => {
             format!("{name} has crashed recently; waiting to see whether it stays up")
         }
-        _ => "waiting until the leader has heard from all nodes".to_owned(),
+        ProblemKind::Incomplete => "waiting until the leader has heard from all nodes".to_owned(),
+        _ => format!("{} Waiting to see whether it recovers.", problems::line(problem)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The problems of rollouts: those that wait for a person, look bad, or have gone wrong lately.
 
-use super::{Facts, Problem, ProblemKind, Urgency};
+use super::{Facts, Impact, Problem, ProblemKind, Urgency};
 use crate::analysis::checks::Verdict;
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
@@ -18,6 +18,8 @@ impl Facts<'_> {
     /// Flags a rollout in progress that waits for a person, or whose new version may be worse than the old one.
     pub(super) fn of_rollout(&self, service: &Service) -> Option<Problem> {
         let rollout = service.rollout.as_ref()?;
+        // While the old version stands in, visitors don't get the one that was deployed.
+        let has_stand_in = rollout.stand_in_since.is_some();
         let of_kind = |kind, text| Problem {
             subject: version_change(service, rollout),
             ..Problem::of_service(kind, &service.spec.name, text)
@@ -32,11 +34,14 @@ impl Facts<'_> {
                 ActionNeeded::Repair => "Look into it",
             };
             let wait = wait.describe_for(&service.spec.name);
-            return Some(of_kind(ProblemKind::RolloutWaits, format!("{request}: {wait}.")));
+            let problem = of_kind(ProblemKind::RolloutWaits, format!("{request}: {wait}."));
+            let impact = if has_stand_in { Impact::Broken } else { Impact::Warning };
+            return Some(Problem { impact, ..problem });
         }
 
-        let text = self.suspicion(rollout)?;
-        Some(Problem { urgency: Urgency::Announced, ..of_kind(ProblemKind::RolloutWarning, text) })
+        let impact = if has_stand_in { Impact::Unsettled } else { Impact::Warning };
+        let problem = of_kind(ProblemKind::RolloutWarning, self.suspicion(rollout)?);
+        Some(Problem { urgency: Urgency::Announced, impact, ..problem })
     }
 
     /// The wait of a service's rollout that only a person can end.

@@ -43,8 +43,8 @@ impl Facts<'_> {
 
     /// Flags a service that is missing tasks. A rollout may explain that, but not that it has none.
     fn of_tasks(&self, service: &Service) -> Option<Problem> {
-        let ServiceReport { status, desired, ready, .. } =
-            *self.report.services.get(&service.id)?;
+        let report = self.report.services.get(&service.id)?;
+        let ServiceReport { status, desired, ready, .. } = *report;
         let is_down = desired > 0 && ready == 0;
 
         let rollout = service.active_rollout().filter(|rollout| !rollout.phase.is_accepted());
@@ -79,17 +79,7 @@ impl Facts<'_> {
             | ServiceStatus::Deleting => return None,
         };
 
-        let (kind, impact) = if status == ServiceStatus::Failed {
-            (ProblemKind::TasksFailed, Impact::Broken)
-        } else if status != ServiceStatus::CrashLooping {
-            (ProblemKind::TasksMissing, Impact::Warning)
-        } else if ready >= desired {
-            // Tasks that crashed until their database was up may stay ready this time.
-            (ProblemKind::CrashLooping, Impact::Unsettled)
-        } else {
-            (ProblemKind::CrashLooping, Impact::Broken)
-        };
-
+        let (kind, impact) = classify(report, is_moving);
         let mut text = format!("{what}: {ready} of {} ready.", counted(desired, "task"));
         if kind == ProblemKind::TasksFailed
             && let Some(how) = self.last_failure(service)
@@ -139,6 +129,25 @@ impl Facts<'_> {
             ..Problem::of_service(ProblemKind::FailingRequests, &service.spec.name, text)
         }
     }
+}
+
+/// The kind of problem of a service that is missing tasks, and whether it works. `is_moving` says whether a rollout is
+/// replacing them.
+fn classify(report: &ServiceReport, is_moving: bool) -> (ProblemKind, Impact) {
+    let ServiceReport { status, desired, ready, .. } = *report;
+    if status == ServiceStatus::Failed {
+        return (ProblemKind::TasksFailed, Impact::Broken);
+    }
+
+    if status == ServiceStatus::CrashLooping {
+        // Tasks that crashed until their database was up may stay ready this time.
+        let impact = if ready >= desired { Impact::Unsettled } else { Impact::Broken };
+        return (ProblemKind::CrashLooping, impact);
+    }
+
+    // A service that still has a task still serves, and a rollout has its own verdict. Otherwise, it may be restarting.
+    let impact = if ready > 0 || is_moving { Impact::Warning } else { Impact::Unsettled };
+    (ProblemKind::TasksMissing, impact)
 }
 
 /// Flags a job whose last run didn't succeed, even if the next one has begun.

@@ -7,7 +7,7 @@ use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::app::{Member, Outcome};
 use warren_core::objects::service::Service;
-use warren_core::problems::{Connections, Facts, Problem, ProblemKind, Urgency};
+use warren_core::problems::{Connections, Facts, Impact, Problem, ProblemKind, Urgency};
 use warren_core::release_phase::{Hold, ReleasePhase, Verdict};
 use warren_sim::{Behaviour, Cluster};
 
@@ -200,4 +200,48 @@ fn automatic_rollback_keeps_what_a_user_has_scaled_meanwhile() {
     cluster.advance(secs(600));
     let spec = &service(&cluster, "web").spec;
     assert_eq!((spec.template.image.to_string(), spec.mode.replicas()), ("shop:1".into(), Some(3)));
+}
+
+fn lose_readiness(cluster: &mut Cluster, name: &str, revision: RevisionNumber) {
+    cluster.set_behaviour(revision, Behaviour::NeverReady);
+    let tasks = cluster.state().tasks_of(service(cluster, name).id);
+    let running = tasks.filter(|task| task.is_live() && task.revision == revision);
+    for task in running.map(|task| task.id).collect::<Vec<_>>() {
+        cluster.sicken(task, Behaviour::NeverReady);
+    }
+    cluster.advance(secs(20));
+}
+
+#[test]
+fn release_is_not_live_while_the_old_version_stands_in() {
+    let blue_green = json!({ "strategy": "blue-green", "standby": "1h" });
+    let mut cluster = in_release(&blue_green, Behaviour::Healthy);
+    assert_eq!(verdict(&mut cluster), Verdict::Live);
+
+    lose_readiness(&mut cluster, "web", V2);
+    assert_eq!(cluster.serving(service(&cluster, "web").id), [V1].into());
+    assert_eq!(phase(&cluster).verdict(&problems(&cluster)), Verdict::Open);
+}
+
+#[test]
+fn service_is_broken_if_it_pauses_while_the_old_version_stands_in() {
+    let update = json!({ "strategy": "blue-green", "standby": "1h", "failure_action": "pause" });
+    let mut cluster = in_release(&update, Behaviour::Healthy);
+    assert_eq!(verdict(&mut cluster), Verdict::Live);
+
+    lose_readiness(&mut cluster, "web", V2);
+    cluster.advance(secs(600));
+    let found = problems(&cluster);
+    assert_eq!((found[0].kind, found[0].impact), (ProblemKind::RolloutWaits, Impact::Broken));
+}
+
+#[test]
+fn release_is_not_live_while_a_service_has_no_ready_task() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    assert_eq!(verdict(&mut cluster), Verdict::Live);
+    cluster.advance(secs(3_600));
+
+    lose_readiness(&mut cluster, "cache", V1);
+    assert_eq!(kinds(&cluster), [ProblemKind::TasksMissing]);
+    assert_eq!(phase(&cluster).verdict(&problems(&cluster)), Verdict::Open);
 }

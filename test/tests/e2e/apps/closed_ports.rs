@@ -61,6 +61,29 @@ async fn close_each_version() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn unchanged_deploy_fails_while_the_old_version_stands_in() {
+    let test = concat!(module_path!(), "::unchanged_deploy_fails_while_the_old_version_stands_in");
+    testbed::or_skip(test, Box::pin(repeat_deploy()).await);
+}
+
+async fn repeat_deploy() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &["nginx:v1"]).await?;
+    let project = Project::new(&fleet, &[("compose.yaml", COMPOSE)])?;
+    project.expect(0, "warren deploy").await?;
+
+    let update = "{strategy: blue-green, healthy_deadline: 40s, monitor: 1s, standby: 10m}";
+    let green = COMPOSE.replace("VERSION: v1", "VERSION: v2");
+    project.write("compose.yaml", &format!("{green}    x-warren: {{update: {update}}}\n"))?;
+    project.expect(0, "warren deploy --analysis off").await?;
+    listen_on(&fleet, "v2", 81)?;
+    await_version(&fleet, "v1").await?;
+
+    // Green's rollback ends the problem, but doesn't make the app up to date.
+    project.says(1, "warren deploy", "v2 of site-web didn't work").await?;
+    Ok(())
+}
+
 /// Moves the nginx of a version to another port.
 fn listen_on(fleet: &Fleet, version: &str, port: u16) -> anyhow::Result<()> {
     let config = format!("server {{ listen {port}; return 200 {version}; }}");

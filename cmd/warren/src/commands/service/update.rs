@@ -158,6 +158,9 @@ impl AcceptedUpdate<'_> {
         let Self { name, response } = self;
         let wait = &wait.awaiting_certificates();
         if is_already_stable(&response) {
+            if !wait.detach {
+                progress::check_working(client, name, wait).await?;
+            }
             output::say(format_args!("{name}: v{} stays the stable version", response.version));
             return Ok(());
         }
