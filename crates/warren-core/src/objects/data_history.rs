@@ -1,7 +1,7 @@
 //! Which images have written to a volume or a bind mount (ADR-054).
 
 use crate::rollout::ResolvedImage;
-use crate::spec::{ServiceName, Template};
+use crate::spec::{Image, ServiceName, Template};
 use serde::{Deserialize, Serialize};
 
 /// The number of writers that a history keeps of each service. That's beyond the revisions and releases that can be
@@ -9,11 +9,13 @@ use serde::{Deserialize, Serialize};
 const WRITERS_KEPT: usize = 24;
 /// The same for all services together, whose names can change.
 const WRITERS_MAX: usize = 256;
+/// Enough for a year, and too few for a Git hash that happens to have no letter.
+const VERSION_DIGITS_MAX: usize = 4;
 
 /// The images that have changed some data, or may have, oldest first.
 ///
-/// Warren can't read a version from an image, so "older" means "ran earlier in the same service". Unrelated images may
-/// share data, and are never compared.
+/// Warren can't read a version from an image, so "older" means "ran earlier in the same service". Only an image that
+/// the service hasn't run is placed by the version in its tag. Unrelated images may share data, and are never compared.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataHistory {
@@ -144,25 +146,85 @@ impl DataHistory {
         self.writers[next..].iter().filter(move |writer| writer.service == *service)
     }
 
-    /// Where the successors of an image begin. Tags such as `postgres:16` are rebuilt every few weeks, so an unknown
-    /// image follows the last one with its tag. With a tag such as `latest`, which names no version, it's the newest.
+    /// Where the successors of an image begin. With a tag such as `latest`, which names no version, an unknown image
+    /// is the newest.
     fn index_after(&self, service: &ServiceName, template: &Template) -> usize {
+        if let Some(position) = self.position(service, template) {
+            return position + 1;
+        }
+
+        // Tags such as `postgres:16` are rebuilt every few weeks, so an image follows the last one with its tag.
         let name = template.image.as_str().rsplit('/').next().unwrap_or_default();
         let names_version =
             name.split_once(':').is_some_and(|(_, tag)| tag.contains(|c: char| c.is_ascii_digit()));
-        let is_same_version = |writer: &Writer| {
-            names_version && writer.service == *service && writer.image.image == template.image
-        };
+        let has_same_tag =
+            |writer: &Writer| writer.service == *service && writer.image.image == template.image;
+        if names_version && let Some(position) = self.writers.iter().rposition(has_same_tag) {
+            return position + 1;
+        }
 
-        let position = self.position(service, template);
-        let position = position.or_else(|| self.writers.iter().rposition(is_same_version));
-        position.map_or(self.writers.len(), |position| position + 1)
+        self.first_higher_version(service, &template.image).unwrap_or(self.writers.len())
+    }
+
+    /// Where the latest writers of `service` begin whose tags all have a higher version than that of `image`.
+    fn first_higher_version(&self, service: &ServiceName, image: &Image) -> Option<usize> {
+        let version = TagVersion::of(image)?;
+
+        // Skip failed first attempts, whose tag may only have been a typo.
+        let mut first = None;
+        for (index, writer) in self.writers.iter().enumerate().rev() {
+            if writer.service != *service || writer.is_tentative {
+                continue;
+            }
+            if !TagVersion::of(&writer.image.image).is_some_and(|other| version.is_below(&other)) {
+                break;
+            }
+            first = Some(index);
+        }
+        first
     }
 
     fn position(&self, service: &ServiceName, template: &Template) -> Option<usize> {
         self.writers
             .iter()
             .position(|writer| writer.service == *service && writer.image.is_image_of(template))
+    }
+}
+
+/// The version in a tag such as `postgres:16.4-alpine` or `web:v2`.
+struct TagVersion<'i> {
+    repository: &'i str,
+    numbers: Vec<u32>,
+}
+
+impl<'i> TagVersion<'i> {
+    /// `None` unless the tag starts with a dotted number.
+    fn of(image: &'i Image) -> Option<Self> {
+        let name = image.as_str().split('@').next()?;
+        let (repository, tag) = name.rsplit_once(':')?;
+        let version = tag.strip_prefix('v').unwrap_or(tag).split('-').next()?;
+
+        let mut numbers = Vec::new();
+        for part in version.split('.') {
+            if part.len() > VERSION_DIGITS_MAX {
+                return None;
+            }
+            numbers.push(part.parse().ok()?);
+        }
+        Some(Self { repository, numbers })
+    }
+
+    /// Only the numbers that both have count, because `16` follows the newest `16.x`.
+    fn is_below(&self, other: &Self) -> bool {
+        let shared = self.numbers.len().min(other.numbers.len());
+        let is_same_scheme =
+            self.repository == other.repository && self.is_date() == other.is_date();
+        is_same_scheme && self.numbers[..shared] < other.numbers[..shared]
+    }
+
+    /// Whether it starts with a year. Some projects have gone from `2021.12` to `1.0`.
+    fn is_date(&self) -> bool {
+        self.numbers.first().is_some_and(|first| (2000..2100).contains(first))
     }
 }
 
@@ -181,7 +243,7 @@ impl ResolvedImage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::{Image, PinnedImage};
+    use crate::spec::PinnedImage;
 
     fn db() -> ServiceName {
         "db".parse().unwrap()
@@ -212,6 +274,39 @@ mod tests {
         let history = history(&[("pg:16", 1), ("pg:17", 2), ("pg:16", 3)]);
         assert!(history.newer_than(&db(), &template("pg:16", 3)).is_some());
         assert!(history.newer_than(&db(), &template("pg:17", 2)).is_none());
+    }
+
+    #[test]
+    fn unknown_image_is_older_if_its_tag_has_a_lower_version() {
+        let cases = [
+            ("pg:17", "pg:16", true),
+            ("pg:17.2-alpine", "pg:17.1", true),
+            ("reg:5000/app:v1.10.0", "reg:5000/app:v1.9.3", true),
+            ("app:2027.01", "app:2026.12", true),
+            ("pg:16", "pg:17", false),
+            ("app:2021.12", "app:1.0", false),
+            ("pg:17.2", "pg:17", false),
+            ("mysql:8", "mariadb:5", false),
+            ("app:9876543", "app:1234567", false),
+            ("app:9a", "app:1b", false),
+            ("app:latest", "app:1", false),
+        ];
+        for (running, next, is_older) in cases {
+            let history = history(&[(running, 1)]);
+            let newer = history.newer_than(&db(), &template(next, 2));
+            assert_eq!(newer.is_some(), is_older, "{next} after {running}");
+        }
+    }
+
+    #[test]
+    fn lower_version_stays_older_although_it_ran_later() {
+        let mut history = history(&[("pg:17", 1)]);
+        history.rewind_to(&db(), &template("pg:16", 2));
+        history.record(&db(), &template("pg:16", 2));
+        assert!(history.newer_than(&db(), &template("pg:17", 1)).is_none());
+
+        history.record(&db(), &template("pg:17", 1));
+        assert!(history.newer_than(&db(), &template("pg:16", 2)).is_some());
     }
 
     #[test]

@@ -172,7 +172,7 @@ fn updating_with_job(tag: u32, converts_at: &str) -> Cluster {
 fn old_image_does_not_start_on_what_a_failed_job_has_changed() {
     assert_eq!(finish(&mut updating_with_job(13, "never")), Outcome::RolledBack);
 
-    for way_out in [with_job(3, "start"), accepting("older-image", rollback())] {
+    for way_out in [with_job(14, "start"), accepting("older-image", rollback())] {
         let mut cluster = updating_with_job(13, "start");
         assert_eq!(finish(&mut cluster), Outcome::Failed);
         assert_eq!(service(&cluster).spec.mode.replicas(), Some(0));

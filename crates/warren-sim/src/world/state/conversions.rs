@@ -12,8 +12,6 @@ pub(crate) struct Conversions {
     pub(in crate::world) writes: BTreeMap<ServiceId, u64>,
     /// The image that converted each volume last.
     pub(in crate::world) format: BTreeMap<VolumeName, Image>,
-    /// The images that have converted each volume, in the order of their first time.
-    pub(in crate::world) succession: BTreeMap<VolumeName, Vec<Image>>,
     /// What `format` was when each copy was made.
     pub(in crate::world) saved: BTreeMap<CopyId, BTreeMap<VolumeName, Image>>,
     /// The tasks whose latest start found another format. They're migrating until they are ready.
@@ -35,11 +33,6 @@ impl Conversions {
 
         *self.writes.entry(assignment.service).or_default() += 1;
         for volume in template.volumes(assignment.slot) {
-            let succession = self.succession.entry(volume.clone()).or_default();
-            if !succession.contains(&template.image) {
-                succession.push(template.image.clone());
-            }
-
             let found = self.format.insert(volume, template.image.clone());
             if moment == "start" && found.is_some_and(|found| found != template.image) {
                 self.migrations.insert(assignment.task);
@@ -47,13 +40,13 @@ impl Conversions {
         }
     }
 
-    /// Whether `volume` has the format of a successor of `image`.
+    /// Whether `volume` has the format of a later version than `image`.
     pub(crate) fn is_too_new_for(&self, volume: &VolumeName, image: &Image) -> bool {
-        let (Some(format), Some(succession)) =
-            (self.format.get(volume), self.succession.get(volume))
-        else {
-            return false;
-        };
-        succession.iter().skip_while(|earlier| *earlier != image).skip(1).any(|next| next == format)
+        self.format.get(volume).is_some_and(|format| version(format) > version(image))
     }
+}
+
+/// Simulated images are numbered in the order of their age.
+fn version(image: &Image) -> Option<u32> {
+    image.as_str().rsplit_once(':')?.1.parse().ok()
 }
