@@ -40,6 +40,19 @@ impl State {
             return Some(service);
         }
 
+        let mut clients = self.possible_clients(service).into_iter();
+        clients.find(|client| self.may_be_migrating(client)).or_else(|| self.run_using(service))
+    }
+
+    /// A sibling of `service` that's running a migration, and may use it as its database.
+    pub(crate) fn run_using<'s>(&'s self, service: &'s Service) -> Option<&'s Service> {
+        // A run may only be waiting for a database that has never worked.
+        service.stable?;
+        self.possible_clients(service).into_iter().find(|client| self.has_migration_run(client))
+    }
+
+    /// The services that may keep their data in `service`.
+    fn possible_clients<'s>(&'s self, service: &'s Service) -> Vec<&'s Service> {
         let step = self.last_release_of(service).and_then(|last| last.step(&service.spec.name));
         let mut clients = self.app_services(service);
         clients.retain(|sibling| {
@@ -47,12 +60,7 @@ impl State {
                 step.is_some_and(|(_, step)| step.member.depends_on(&sibling.spec.name));
             !is_dependency && service.may_be_store_of(&sibling.spec.template)
         });
-
-        // A run may only be waiting for a database that has never worked.
-        let has_worked = service.stable.is_some();
-        let starting = clients.iter().find(|client| self.may_be_migrating(client));
-        let running = || clients.iter().find(|client| has_worked && self.has_migration_run(client));
-        starting.or_else(running).copied()
+        clients
     }
 
     /// Whether a service is running a `pre_start` step, or a job for a release. Both usually migrate something.

@@ -103,16 +103,22 @@ impl World {
         };
         let Some(run) = container.run() else { return };
 
-        // `true` and `false` exit on their own, as the real commands do.
+        // `true`, `false` and `sleep` exit on their own, as the real commands do.
         let record = self.state.task(task);
         let template = record.and_then(|task| self.state.service(task.service)?.template_of(task));
+        let is_sleep = template.as_ref().is_some_and(|template| template.args == ["sleep"]);
         let exit_code = match template {
+            Some(_) if is_sleep => Some(0),
             Some(template) if template.args == ["true"] => Some(0),
             Some(template) if template.args == ["false"] => Some(1),
             _ => None,
         };
 
         let next_change = match (change, container.how) {
+            (Change::Ready, _) if is_sleep => {
+                container.ready = true;
+                Some((Duration::from_secs(100), Change::End))
+            }
             (Change::Ready, _) if exit_code.is_some() => {
                 Some((Duration::from_secs(5), Change::End))
             }

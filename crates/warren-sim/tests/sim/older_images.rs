@@ -102,3 +102,33 @@ fn database_is_not_restarted_under_a_migration_job() {
     let restart = Command::RestartService { service: db_id(&cluster), by: by() };
     assert_eq!(refused_hazards(&mut cluster, restart), "interrupts-migration:db");
 }
+
+#[test]
+fn automatic_rollback_does_not_restart_the_database_under_a_job() {
+    let members = |tag: u32, job: &str, worker: &str| {
+        let mut db = db(&json!({}));
+        db["env"]["SETTING"] = tag.to_string().into();
+        let job = json!({ "name": "migrate", "image": "shop", "mode": "job", "args": [job] });
+        let worker = json!({ "name": "worker", "image": "shop", "args": [worker] });
+        let after = [("db", Condition::Ready)];
+        vec![member(db, 1, &[]), member(job, tag, &after), member(worker, tag, &after)]
+    };
+
+    for (job, expected) in [("sleep", Outcome::RolledBack), ("hang", Outcome::PartlyRolledBack)] {
+        let mut cluster = cluster_after(&[deploy(members(1, "true", "work"))]);
+        cluster.request(deploy(members(2, job, "false"))).unwrap();
+
+        let mut has_waited = false;
+        while last(&cluster).outcome().is_none() {
+            cluster.advance(secs(1));
+            let state = cluster.state();
+            let migrate = state.service_named(&"migrate".parse().unwrap()).unwrap();
+            if migrate.runs.live().next().is_some() {
+                assert_eq!(state.service(db_id(&cluster)).unwrap().current, RevisionNumber(2));
+                has_waited |= last(&cluster).failure.is_some();
+            }
+        }
+        assert!(has_waited, "the release has to fail while its job runs");
+        assert_eq!(finish(&mut cluster), expected, "with {job}");
+    }
+}

@@ -87,7 +87,39 @@ impl ReleasePlanner<'_, '_> {
             let why = format!("waiting until {name} has started, because it may be migrating data");
             return self.wait(step, why);
         }
+        if let Some(name) = self.run_in_the_way(step, &service, failed) {
+            return self.await_run(index, &name);
+        }
         Some(Transition::Step(index, Progress::Reverting))
+    }
+
+    /// A service that's running a migration, and would lose its database if the step's `service` went back.
+    fn run_in_the_way(
+        &self,
+        step: &Step,
+        service: &Service,
+        failed: Option<&Step>,
+    ) -> Option<ServiceName> {
+        // If it's the database that has failed, the run is probably only waiting for it.
+        let has_failed = failed.is_some_and(|failed| failed.member.spec.name == service.spec.name);
+        if has_failed || !step.changes_template() {
+            return None;
+        }
+        Some(self.planner.state.run_using(service)?.spec.name.clone())
+    }
+
+    /// Holds the rollback of a database for the run of `client`. If that takes too long, the database stays as it is.
+    fn await_run(&mut self, index: usize, client: &ServiceName) -> Option<Transition> {
+        let step = &self.release.steps[index];
+        let since = self.release.changed.max(self.planner.observed.since);
+        if self.has_passed(since.after(step.member.spec.update.healthy_deadline)) {
+            let why = format!("{client} is still running, and may be migrating its data");
+            return Some(Transition::Keep(index, why));
+        }
+        self.wait(
+            step,
+            format!("waiting until {client} has finished, because it may be migrating data"),
+        )
     }
 
     /// How a member's rollback has ended. `None` while it's in progress.
