@@ -17,6 +17,9 @@ use std::time::Duration;
 /// The number of restarts in place after which a service is reported as crash-looping instead of starting.
 const CRASH_LOOP_RESTARTS: u32 = 2;
 
+/// A task that exits with 0 after this long has done some work. Docker resets its restart delay after the same time.
+const BATCH_MIN: Duration = Duration::from_secs(10);
+
 /// A crash loop is over once a task has stayed up this many times as long as it did between its crashes.
 const RECOVERY_FACTOR: u32 = 2;
 
@@ -239,10 +242,21 @@ fn last_recovery(service: &Service, tasks: &[TaskView<'_>]) -> Option<Recovery> 
     recoveries.max_by_key(|recovery| recovery.at)
 }
 
-fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<ClusterTime> {
-    let status = task.status.filter(|status| status.restarts >= CRASH_LOOP_RESTARTS)?;
+/// Whether a task has restarted often enough for a crash loop. Some workers exit with 0 after each batch, to be
+/// restarted, and that isn't one.
+fn keeps_restarting(task: &TaskView<'_>) -> bool {
+    task.status.is_some_and(|status| {
+        let works_in_batches = status.crashes == 0 && status.last_uptime >= BATCH_MIN;
+        status.restarts >= CRASH_LOOP_RESTARTS && !works_in_batches
+    })
+}
 
-    // Some workers exit with 0 after each batch, to be restarted.
+fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<ClusterTime> {
+    if !keeps_restarting(task) {
+        return None;
+    }
+
+    let status = task.status?;
     let uptime = if status.crashes > 0 { status.last_uptime } else { Duration::ZERO };
     Some(status.ready_since?.after(service.spec.update.min_ready.max(uptime * RECOVERY_FACTOR)))
 }
@@ -272,7 +286,7 @@ fn status(
     is_recovering: bool,
 ) -> ServiceStatus {
     let is_crashing = |task: &TaskView<'_>| {
-        task.is_wanted() && task.restarts() >= CRASH_LOOP_RESTARTS && task.ready_since().is_none()
+        task.is_wanted() && keeps_restarting(task) && task.ready_since().is_none()
     };
     let is_outdated = |task: &TaskView<'_>| {
         task.is_wanted() && (task.revision != service.current || task.round != service.round)

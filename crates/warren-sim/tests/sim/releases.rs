@@ -453,3 +453,19 @@ fn slow_crash_loop_never_shows_as_running() {
     cluster.advance(secs(90));
     assert_eq!(status(&cluster), ServiceStatus::Running);
 }
+
+#[test]
+fn worker_that_exits_after_each_batch_is_not_crash_looping() {
+    let mut cluster = Cluster::new(1, 1);
+    let worker = json!({ "name": "worker", "image": "shop", "args": ["sleep"] });
+    cluster.request(deploy(vec![member(worker, 1, &[])])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    let mut statuses = Vec::new();
+    for _ in 0..900 {
+        cluster.advance(secs(1));
+        statuses.extend(cluster.report().services.values().map(|service| service.status));
+    }
+    assert!(cluster.observed().tasks.values().any(|task| task.restarts >= 2));
+    assert!(!statuses.contains(&ServiceStatus::CrashLooping));
+}
