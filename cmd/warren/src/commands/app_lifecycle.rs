@@ -77,7 +77,9 @@ impl Run for Start {
         let name = self.app.name()?;
         let client = client.connect().await?;
         let app = release::get(&client, &name).await?;
-        start(&client, &app, &self.wait.with_shared_timeout()).await
+        let wait = self.wait.with_shared_timeout();
+        start(&client, &app, &wait).await?;
+        check(&client, &app, &wait).await
     }
 }
 
@@ -112,10 +114,18 @@ impl Run for Restart {
             }
 
             let service = super::service::restart(&client, name, &self.accept).await?;
-            progress::wait(&client, name, Goal::of(&service), &wait).await?;
+            await_tasks(&client, name, &service, &wait).await?;
         }
-        Ok(())
+        check(&client, &app, &wait).await
     }
+}
+
+/// Checks the app at the end, so that a problem such as a closed port doesn't leave half of it stopped.
+async fn check(client: &Client, app: &v1::App, wait: &WaitArgs) -> Result {
+    if wait.detach {
+        return Ok(());
+    }
+    progress::check_app(client, &app.name, wait).await
 }
 
 async fn start(client: &Client, app: &v1::App, wait: &WaitArgs) -> Result {
@@ -157,7 +167,23 @@ async fn await_ready(client: &Client, name: &str, wait: &WaitArgs) -> Result {
     if progress::is_job(&service) {
         return Ok(());
     }
-    progress::wait(client, name, Goal::of(&service), wait).await
+    await_tasks(client, name, &service, wait).await
+}
+
+async fn await_tasks(
+    client: &Client,
+    name: &str,
+    service: &v1::Service,
+    wait: &WaitArgs,
+) -> Result {
+    let goal = Goal::of(service);
+    if wait.detach {
+        // This only says that the work continues.
+        return progress::wait(client, name, goal, wait).await;
+    }
+
+    output::say(progress::reach(client, name, goal, wait).await?);
+    Ok(())
 }
 
 /// Waits until a service `is_done`. `goal` names that state in the error.

@@ -6,7 +6,7 @@ mod working;
 
 pub use args::{WAIT_TIMEOUT, WaitArgs};
 pub use display::ProgressLines;
-pub use working::{await_working, check_unchanged, check_working, warn_of};
+pub use working::{await_working, check_app, check_unchanged, check_working, warn_of};
 
 use crate::client::{Client, Update, read_spec};
 use crate::error::{Error, Exit, Result};
@@ -67,6 +67,19 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     }
 
     let shared_wait = wait.with_shared_timeout();
+    let line = reach(client, name, goal, wait).await?;
+    if goal != Goal::Gone {
+        check_working(client, name, &shared_wait).await?;
+    }
+    output::say(line);
+    Ok(())
+}
+
+/// Waits for a service's tasks like [`wait`], but doesn't check its problems. Returns the line that reports success.
+///
+/// # Errors
+/// As for [`wait`].
+pub async fn reach(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> Result<String> {
     let timeout = wait.wait_timeout.unwrap_or(WAIT_TIMEOUT);
     let mut display = ProgressLines::new();
     let mut last_snapshot = v1::WatchServiceResponse::default();
@@ -86,13 +99,7 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     if last_snapshot.service.as_ref().is_some_and(is_one_off) {
         task_output::show(client, &last_snapshot).await;
     }
-
-    let line = result?;
-    if last_snapshot.service.is_some() {
-        check_working(client, name, &shared_wait).await?;
-    }
-    output::say(line);
-    Ok(())
+    result
 }
 
 fn continue_hint(name: &str) -> String {

@@ -46,6 +46,15 @@ pub async fn check_working(client: &Client, name: &str, wait: &WaitArgs) -> Resu
     check(client, Subject::Service(name), &opening, wait).await
 }
 
+/// Checks an app whose services have all been started or restarted.
+///
+/// # Errors
+/// It doesn't work, or is replaced meanwhile.
+pub async fn check_app(client: &Client, name: &str, wait: &WaitArgs) -> Result {
+    let opening = format!("all services have started, but {name} doesn't work");
+    check(client, Subject::App(name), &opening, wait).await
+}
+
 /// Waits until `subject` works with the versions that it has now.
 async fn check(client: &Client, subject: Subject<'_>, opening: &str, wait: &WaitArgs) -> Result {
     let before = versions(client, subject).await?;
