@@ -56,7 +56,7 @@ impl ComparedMetric {
     #[must_use]
     pub fn limit(&self, rollout: &v1::Rollout) -> Option<f64> {
         let threshold = |metric: &v1::MetricStatus| {
-            let query = metric.query.strip_prefix("proxy: ")?;
+            let query = metric.request_metric.as_str();
             match self.query {
                 "error_rate" if query == "success_rate" => Some(1.0 - metric.limit_min?),
                 own if own != query => None,
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(limits(&limited("latency_p95", None, Some(0.5))), "|||500ms||");
         assert_eq!(limits(&limited("request_rate", Some(10.0), None)), "|||||10.0");
         let mut other = limited("error_rate", None, Some(0.05));
-        other.metrics[0].query = "prometheus: error_rate".to_owned();
+        other.metrics[0].request_metric.clear();
         assert_eq!(limits(&other), "|||||", "this may count something else");
     }
 

@@ -243,7 +243,7 @@ fn next(rollout: &v1::Rollout) -> (String, Option<u64>) {
         (RolloutPhase::Probation, Some(_)) => (format!("The probation of v{new} ends"), left_ms),
         (RolloutPhase::Standby, Some(_)) => (format!("The tasks of v{old} stop"), left_ms),
         _ => match rollout.waits.first() {
-            Some(wait) => (format!("Now waiting: {wait}."), None),
+            Some(wait) => (format!("Now waiting: {}.", wait.reason), None),
             None => ("The next step begins in a moment.".to_owned(), None),
         },
     }
@@ -255,7 +255,7 @@ fn to_do(rollout: &v1::Rollout) -> String {
         return String::new();
     }
 
-    let wait = rollout.waits.first().map(String::as_str).unwrap_or_default();
+    let wait = rollout.waits.first().map_or("", |wait| &wait.reason);
     match rollout.action_needed() {
         ActionNeeded::Approve => format!("Approve or roll back: {}.", rollout.approval_wanted),
         ActionNeeded::Resume => {
@@ -273,6 +273,10 @@ fn to_do(rollout: &v1::Rollout) -> String {
 mod tests {
     use super::*;
     use crate::tests::canary;
+
+    fn wait(reason: &str) -> v1::Wait {
+        v1::Wait { reason: reason.to_owned(), ..Default::default() }
+    }
 
     // req: A4
     #[test]
@@ -293,7 +297,7 @@ mod tests {
         let summary = Summary::of(&approved);
         assert_eq!(summary.next, "Warren asks for an approval");
         assert_eq!((summary.next_in_ms, summary.to_do.as_str()), (Some(228_000), ""));
-        let waits = |text: &str| v1::Rollout { waits: vec![text.into()], ..canary() };
+        let waits = |text: &str| v1::Rollout { waits: vec![wait(text)], ..canary() };
         let running = Summary::of(&waits("holding for another 228s"));
         assert_eq!(running, Summary::of(&canary()));
         let stopped = Summary::of(&v1::Rollout {
@@ -330,7 +334,7 @@ mod tests {
                 action_needed: action.into(),
                 approval_wanted: "step 2 needs 1 approval by approver, and has 0".into(),
                 pauses: vec!["by ann: lunch".into()],
-                waits: vec!["stalled: no node fits".into()],
+                waits: vec![wait("stalled: no node fits")],
                 ..canary()
             };
             let summary = Summary::of(&rollout);

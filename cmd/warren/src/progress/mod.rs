@@ -356,26 +356,25 @@ fn lines(
     };
     let is_hidden = |task: &v1::Task| !is_verbose && is_routine(task);
 
-    let mut task_lines = Vec::new();
+    let mut listed = Vec::new();
     for task in &snapshot.tasks {
         let is_pending = !task.has_ended() && !fills_slot(service, task, goal);
         if is_pending && !is_hidden(task) && !is_explained(task, &snapshot.waits) {
-            task_lines.push(task_line(name, task));
+            listed.push(task);
         }
     }
 
     // Nothing is shown twice: a task shows its own reason, and the summary shows how many tasks are ready.
     let is_redundant = |wait: &v1::Wait| {
-        let subject = format!("{} on ", wait.subject);
         let is_about = |task: &v1::Task| wait.task_id == task.id && !task.id.is_empty();
-        task_lines.iter().any(|line| line.starts_with(&subject))
+        listed.iter().any(|task| wait.subject == format!("{name}.{}", task.slot))
             || snapshot.tasks.iter().any(|task| is_about(task) && is_hidden(task))
             || (service.stable_version == 0 && wait.kind() == v1::WaitKind::NewTasks)
     };
     let waits = snapshot.waits.iter().filter(|wait| !is_redundant(wait));
     let mut lines: Vec<_> =
         waits.map(|wait| format!("{}: {}", wait.subject, wait.reason)).collect();
-    lines.extend(task_lines);
+    lines.extend(listed.iter().map(|task| task_line(name, task)));
 
     if lines.len() > LINES_MAX {
         let omitted_count = lines.len() - LINES_MAX;

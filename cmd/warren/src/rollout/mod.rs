@@ -106,7 +106,11 @@ pub mod tests {
             progress_percent: 25,
             started_by: "ann".into(),
             started_unix_ms: 1_000_000,
-            waits: vec!["holding for another 228s".into()],
+            waits: vec![v1::Wait {
+                reason: "holding for another 228s".into(),
+                kind: v1::WaitKind::Hold.into(),
+                ..Default::default()
+            }],
             kind: RolloutKind::Update.into(),
             weight_per_mille: Some(250),
             phase_for_ms: 72_000,

@@ -31,11 +31,11 @@ pub fn page(rollout: &v1::Rollout) -> String {
     list(&mut text, "metrics", metrics(rollout).into_iter());
 
     // Omit the pauses if a wait already mentions one, because its text also says how to continue.
-    let is_pause_explained = rollout.waits.iter().any(|wait| wait.starts_with("paused"));
+    let is_pause_explained = rollout.waits.iter().any(|wait| wait.kind() == v1::WaitKind::Pause);
     if !is_pause_explained {
         list(&mut text, "paused", rollout.pauses.iter().cloned());
     }
-    list(&mut text, "waiting", rollout.waits.iter().cloned());
+    list(&mut text, "waiting", rollout.waits.iter().map(|wait| wait.reason.clone()));
     list(&mut text, "approval needed", non_empty(&rollout.approval_wanted).into_iter());
     list(&mut text, "approvals", rollout.approvals.iter().cloned());
     list(&mut text, "queued", rollout.queued.iter().map(view::queued));

@@ -96,10 +96,9 @@ pub fn notes(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let is_blocked =
         summary.state == RolloutState::Waiting || rollout.phase() == RolloutPhase::Queued;
     if is_verbose || is_blocked || rollout.phase_for_ms >= SLOW_MS {
-        // The wait that begins with the phase is the countdown of a hold.
-        let phase = rollout.phase().to_string();
-        let waits = rollout.waits.iter().filter(|wait| !wait.starts_with(&phase));
-        notes.extend(waits.take(WAITS_MAX).map(|wait| format!("waiting: {wait}")));
+        // The countdown of a hold is already in the headline.
+        let waits = rollout.waits.iter().filter(|wait| wait.kind() != v1::WaitKind::Hold);
+        notes.extend(waits.take(WAITS_MAX).map(|wait| format!("waiting: {}", wait.reason)));
     }
 
     if is_verbose {
@@ -248,11 +247,15 @@ mod tests {
         );
         let paused = v1::Rollout {
             action_needed: ActionNeeded::Resume.into(),
-            waits: vec!["paused by ann: lunch".into()],
+            waits: vec![wait("paused by ann: lunch")],
             phase_for_ms: 0,
             ..healthy()
         };
         assert_eq!(live(&paused)[1..], ["  waiting: paused by ann: lunch"]);
+    }
+
+    fn wait(reason: &str) -> v1::Wait {
+        v1::Wait { reason: reason.to_owned(), ..Default::default() }
     }
 
     /// The messages about a slow rolling update of this many tasks.
@@ -268,7 +271,9 @@ mod tests {
                 phase_for_ms: u64::from(ready) * 20_000,
                 hold_ms,
                 tasks: vec![tasks],
-                waits: vec![format!("{ready} of {replicas} tasks have been ready long enough")],
+                waits: vec![wait(&format!(
+                    "{ready} of {replicas} tasks have been ready long enough"
+                ))],
                 ..canary()
             }
         };
@@ -288,7 +293,8 @@ mod tests {
         all.extend(
             (1..replicas).map(|ready| at(RolloutPhase::Updating, 3, 500, 0, (ready, ready + 1))),
         );
-        let waits = vec!["monitoring for another 12s".into()];
+        let kind = v1::WaitKind::Hold.into();
+        let waits = vec![v1::Wait { kind, ..wait("monitoring for another 12s") }];
         all.push(v1::Rollout {
             waits,
             ..at(RolloutPhase::Monitoring, 3, 1000, 30_000, (replicas, replicas))

@@ -79,7 +79,7 @@ impl AuditEntry {
     /// The author whose chain contains the entry: a person, a script, `warren`, or `nodes` for all nodes together.
     #[must_use]
     pub fn author(&self) -> &str {
-        if self.by.name.starts_with("node ") { NODES } else { &self.by.name }
+        if self.by.is_node() { NODES } else { &self.by.name }
     }
 }
 

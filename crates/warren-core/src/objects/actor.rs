@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// The names of tokens contain no space, so no user can pass for a node.
+const NODE_PREFIX: &str = "node ";
+
 /// Who did something, as the audit and `history` show it: a user of the API, or a part of Warren.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -25,6 +28,18 @@ impl Actor {
     #[must_use]
     pub fn warren() -> Self {
         Self::named("warren")
+    }
+
+    /// A node, acting with its own certificate.
+    #[must_use]
+    pub fn node(id: impl fmt::Display) -> Self {
+        Self::named(format!("{NODE_PREFIX}{id}"))
+    }
+
+    /// Whether the actor is a node.
+    #[must_use]
+    pub fn is_node(&self) -> bool {
+        self.name.starts_with(NODE_PREFIX)
     }
 
     /// Whether the actor is a user rather than Warren itself.

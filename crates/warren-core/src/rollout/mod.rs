@@ -67,4 +67,4 @@ pub(crate) use step::{step, task_goal};
 pub use task_goal::TaskGoal;
 pub use timeline::{Promotion, RolloutEvent, TIMELINE_KEPT, TimelineEntry};
 pub use transition::Transition;
-pub use wait::{ActionNeeded, RolloutWait, paused};
+pub use wait::{ActionNeeded, RolloutWait, describe_pause};

@@ -184,8 +184,7 @@ impl fmt::Display for RolloutWait {
         match self {
             Self::Frozen { by, reason } => write!(f, "rollouts are frozen by {by}: {reason}"),
             Self::Paused { pause, by, reason } => {
-                f.write_str(&paused(*pause, by, reason))?;
-                write!(f, "; {}", remedy(*pause))
+                write!(f, "paused {}; {}", describe_pause(*pause, by, reason), remedy(*pause))
             }
             Self::Declared(advance) => {
                 write!(f, "it has reached `advance: {advance}`; raise that to continue")
@@ -356,18 +355,18 @@ impl RolloutWait {
     }
 }
 
-/// Describes a pause with its actor and reason, as in `paused after a failure: slot 2 of v2: exit code 1`.
+/// Describes a pause with its actor and reason, to follow the word "paused": `after a failure: exit code 1`.
 #[must_use]
-pub fn paused(pause: Pause, by: &Actor, reason: &str) -> String {
+pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
     let who = match pause {
-        Pause::User => format!("paused by {by}"),
+        Pause::User => format!("by {by}"),
         Pause::FailureAction
         | Pause::Inconclusive
         | Pause::Provider
         | Pause::ChangedData
         | Pause::NoReplicas
         | Pause::Disturbed
-        | Pause::Migration => format!("paused {pause}"),
+        | Pause::Migration => pause.to_string(),
     };
     if reason.is_empty() { who } else { format!("{who}: {reason}") }
 }

@@ -196,7 +196,7 @@ impl Principal {
         let name = match self {
             Self::Local { uid: 0 } => "root".to_owned(),
             Self::Local { uid } => format!("uid {uid}"),
-            Self::Node { node, .. } | Self::Removed { node } => format!("node {node}"),
+            Self::Node { node, .. } | Self::Removed { node } => Actor::node(node).name,
             Self::Person { name, .. } => name.clone(),
             Self::Anonymous { address: Some(address) } => address.to_string(),
             Self::Anonymous { address: None } => "unknown".to_owned(),

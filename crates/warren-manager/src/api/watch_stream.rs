@@ -120,12 +120,7 @@ impl WatchMessage for WatchServiceResponse {
 
     fn without_ages(&self) -> Self {
         let tasks = self.tasks.iter().map(|task| v1::Task { phase_age_ms: 0, ..task.clone() });
-        let waits = self.waits.iter().map(|wait| v1::Wait {
-            waited_ms: 0,
-            due_ms: None,
-            reason: without_countdown(&wait.reason),
-            ..wait.clone()
-        });
+        let waits = self.waits.iter().map(wait_without_ages);
         let service = self.service.clone().map(|service| v1::Service {
             rollout: service.rollout.map(rollout_without_ages),
             ..service
@@ -151,14 +146,12 @@ impl WatchMessage for WatchReleaseResponse {
 }
 
 fn rollout_without_ages(rollout: v1::Rollout) -> v1::Rollout {
-    let waits = rollout.waits.iter().map(|wait| without_countdown(wait)).collect();
+    let waits = rollout.waits.iter().map(wait_without_ages).collect();
     v1::Rollout { phase_for_ms: 0, held_ms: 0, duration_ms: 0, waits, ..rollout }
 }
 
-/// Removes the countdown from the reason of a wait.
-fn without_countdown(reason: &str) -> String {
-    match reason.split_once(" for another ") {
-        Some((what, _)) => what.to_owned(),
-        None => reason.to_owned(),
-    }
+fn wait_without_ages(wait: &v1::Wait) -> v1::Wait {
+    let is_countdown = wait.kind() == v1::WaitKind::Hold;
+    let reason = if is_countdown { String::new() } else { wait.reason.clone() };
+    v1::Wait { waited_ms: 0, due_ms: None, reason, ..wait.clone() }
 }

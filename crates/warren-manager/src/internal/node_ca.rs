@@ -344,7 +344,7 @@ impl NodeCa {
         let node = state.node_with_key(&key.to_string()).cloned();
         let node = node.ok_or_else(|| ApiError::new(Code::NotFound, "it is no longer a node"))?;
 
-        let by = Actor::named(format!("node {}", node.id));
+        let by = Actor::node(node.id);
         let status = self.raft.status();
         let is_raft_member =
             status.voters.contains_key(&node.id) || status.learners.contains_key(&node.id);

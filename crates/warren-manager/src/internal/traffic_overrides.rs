@@ -30,7 +30,7 @@ pub(crate) async fn record(
 ) -> Result<(), ApiError> {
     let by = match principal {
         Some(principal) => principal.actor(),
-        None => Actor { name: format!("node {}", raft.status().node), from: String::new() },
+        None => Actor::node(raft.status().node),
     };
     let id: RequestId = text("id", &report.id)?;
     let request = id.request(&by.name, "ReportTrafficChange", report);

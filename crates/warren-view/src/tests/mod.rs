@@ -67,7 +67,7 @@ pub(crate) fn samples() -> Vec<v1::TrafficSample> {
 
 /// A canary with a threshold on `query`.
 pub(crate) fn limited(query: &str, limit_min: Option<f64>, limit_max: Option<f64>) -> v1::Rollout {
-    let query = format!("proxy: {query}");
-    let metric = v1::MetricStatus { query, limit_min, limit_max, ..Default::default() };
+    let request_metric = query.to_owned();
+    let metric = v1::MetricStatus { request_metric, limit_min, limit_max, ..Default::default() };
     v1::Rollout { metrics: vec![metric], ..canary() }
 }

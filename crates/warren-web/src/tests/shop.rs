@@ -319,6 +319,7 @@ impl Shop {
             good: 3,
             limit: "> 1%".to_owned(),
             query: "proxy: error_rate".to_owned(),
+            request_metric: "error_rate".to_owned(),
             limit_max: Some(0.01),
             ..Default::default()
         };

@@ -27,7 +27,6 @@ use warren_core::objects::task::{Desired, Task, TaskPhase};
 use warren_core::observed::Observed;
 use warren_core::problems::degradation;
 use warren_core::report::{Report, ServiceReport, ServiceStatus, Wait, WaitReason};
-use warren_core::rollout::RolloutWait;
 use warren_core::spec::{AddressMode, Image, Mode, PinnedImage, Signal, Template};
 use warren_core::time::{ClusterTime, millis};
 
@@ -245,9 +244,10 @@ impl Sources<'_> {
             }
             other => other.to_string(),
         };
-        let is_of_new_tasks =
-            matches!(wait.reason, WaitReason::Rollout(RolloutWait::NewTasks { .. }));
-        let kind = if is_of_new_tasks { v1::WaitKind::NewTasks } else { v1::WaitKind::Unspecified };
+        let kind = match &wait.reason {
+            WaitReason::Rollout(reason) => rollout::wait_kind(reason),
+            _ => v1::WaitKind::Unspecified,
+        };
 
         v1::Wait {
             subject: wait.slot.map_or_else(|| name.to_string(), |slot| format!("{name}.{slot}")),

@@ -14,7 +14,7 @@ use warren_core::objects::task::Task;
 use warren_core::observed::{Observed, TaskObserved};
 use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
-    RolloutWait, Standing, Trigger, Undo, paused, unanalysed,
+    RolloutWait, Standing, Trigger, Undo, describe_pause, unanalysed,
 };
 use warren_core::spec::{FailureAction, Mode, Step};
 use warren_core::time::{ClusterTime, millis};
@@ -266,8 +266,14 @@ impl Sources<'_> {
         }
     }
 
-    fn rollout_waits(&self, service: &Service) -> Vec<String> {
-        self.report.rollout_waits(service).map(|wait| self.describe_wait(service, wait)).collect()
+    fn rollout_waits(&self, service: &Service) -> Vec<v1::Wait> {
+        let render = |wait| v1::Wait {
+            subject: service.spec.name.to_string(),
+            reason: self.describe_wait(service, wait),
+            kind: wait_kind(wait).into(),
+            ..v1::Wait::default()
+        };
+        self.report.rollout_waits(service).map(render).collect()
     }
 
     pub(super) fn action_needed(&self, service: &Service) -> ActionNeeded {
@@ -497,11 +503,16 @@ pub(super) fn probation_status(rollout: &Rollout) -> v1::ProbationStatus {
 
 /// Why the rollout is paused, as texts that follow the word "paused".
 pub(super) fn pauses(rollout: &Rollout) -> Vec<String> {
-    let pauses = rollout.pauses.iter().map(|(pause, by)| {
-        let text = paused(*pause, &by.by, &by.reason);
-        text.strip_prefix("paused ").unwrap_or(&text).to_owned()
-    });
-    pauses.collect()
+    rollout.pauses.iter().map(|(pause, by)| describe_pause(*pause, &by.by, &by.reason)).collect()
+}
+
+pub(super) const fn wait_kind(wait: &RolloutWait) -> v1::WaitKind {
+    match wait {
+        RolloutWait::NewTasks { .. } => v1::WaitKind::NewTasks,
+        RolloutWait::Hold { .. } => v1::WaitKind::Hold,
+        RolloutWait::Paused { .. } => v1::WaitKind::Pause,
+        _ => v1::WaitKind::Unspecified,
+    }
 }
 
 fn failures(rollout: &Rollout) -> Vec<String> {

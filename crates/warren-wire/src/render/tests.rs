@@ -340,7 +340,8 @@ fn remaining_hold_counts_down_between_plans() {
         (sources.waits(service), sources.live_or_last(service).unwrap())
     });
     assert_eq!(waits[0].reason, "rollout: monitoring for another 59s");
-    assert_eq!(live.waits, ["monitoring for another 59s"]);
+    assert_eq!(live.waits[0].reason, "monitoring for another 59s");
+    assert_eq!(live.waits[0].kind(), v1::WaitKind::Hold);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::v1::{self, MetricResult, MetricVerdict};
 use warren_core::analysis::checks::Rule;
 use warren_core::objects::service::Service;
 use warren_core::rollout::Rollout;
-use warren_core::spec::Bound;
+use warren_core::spec::{Bound, MetricSource};
 
 /// The metrics of a rollout that can be measured, with their measurements in its current step.
 pub(super) fn metrics(service: &Service, rollout: &Rollout) -> Vec<v1::MetricStatus> {
@@ -28,6 +28,7 @@ pub(super) fn metrics(service: &Service, rollout: &Rollout) -> Vec<v1::MetricSta
             failed: tally.failed,
             limit: failure_thresholds(&rule),
             query: query(&rule),
+            request_metric: request_metric(&rule),
             limit_max: passing_bound(&rule, Extreme::Highest, stable),
             limit_min: passing_bound(&rule, Extreme::Lowest, stable),
         }
@@ -67,6 +68,10 @@ fn passing_bound(rule: &Rule, extreme: Extreme, stable: Option<f64>) -> Option<f
     });
     // Every threshold must hold, so take the strictest.
     values.reduce(if is_max { f64::min } else { f64::max })
+}
+
+fn request_metric(rule: &Rule) -> String {
+    if rule.check.source == MetricSource::Proxy { rule.check.query.clone() } else { String::new() }
 }
 
 /// The source's kind and its query, on one line. The server's URL is left out because its path may contain a secret.
