@@ -3,7 +3,7 @@
 
 use crate::format::{counted, share};
 use warren_wire::Signs;
-use warren_wire::v1::{self, ActionNeeded, MetricVerdict, RolloutOutcome, RolloutPhase};
+use warren_wire::v1::{self, ActionNeeded, RolloutOutcome, RolloutPhase};
 
 /// The phases in which tasks of the new version start. In the others, all of them should be ready.
 const STARTING: [RolloutPhase; 5] = [
@@ -133,35 +133,14 @@ fn health(rollout: &v1::Rollout) -> Health {
     if rollout.has_ended() || rollout.is_aborted() {
         return Health::neutral(ended(rollout, &new));
     }
-    if rollout.old_version_stands_in {
-        let old = rollout.from_version;
-        return Health::suspicious(format!("{new} went down, so v{old} serves until it recovers."));
+    if !rollout.warning.is_empty() {
+        return Health::suspicious(rollout.warning.clone());
     }
-    if let Some(probation) = &rollout.probation {
-        return match probation.warning.as_str() {
-            "" => Health::neutral(format!("{new} is on probation, and hasn't failed it so far.")),
-            warning => Health::suspicious(format!("{new} is on probation, and {warning}.")),
-        };
+    if rollout.probation.is_some() {
+        return Health::neutral(format!("{new} is on probation, and hasn't failed it so far."));
     }
 
     let analysis = rollout.analysis.as_ref();
-    if let Some(v1::RequestAnalysis { finding, .. }) = analysis
-        && !finding.is_empty()
-    {
-        return Health::suspicious(format!("{new} is worse than the version before: {finding}."));
-    }
-    let breached_metric = rollout
-        .metrics
-        .iter()
-        .find(|metric| matches!(metric.last(), MetricVerdict::Warn | MetricVerdict::Fail));
-    if let Some(v1::MetricStatus { name, text, .. }) = breached_metric {
-        return Health::suspicious(format!("{name} of {new} is beyond its limit: {text}."));
-    }
-    if let Some(failure) = rollout.failures.first() {
-        let count = counted(rollout.failures.len(), "task");
-        return Health::suspicious(format!("{count} of {new} failed: {failure}."));
-    }
-
     let describe_errors = |analysis: &v1::RequestAnalysis| {
         format!("{} of {} {}s failed", analysis.new_errors, analysis.new_requests, analysis.unit())
     };
@@ -352,26 +331,10 @@ mod tests {
 
     #[test]
     fn warning_signs_are_reported_before_a_failure() {
-        let analysis = |evidence, finding: &str| {
-            let seen = canary().analysis.unwrap();
-            Some(v1::RequestAnalysis { evidence, finding: finding.into(), ..seen })
-        };
-        let signs = v1::Rollout { analysis: analysis(Some(35.0), ""), ..canary() };
-        let worse = v1::Rollout { analysis: analysis(None, "slower"), ..canary() };
-        let failed = v1::Rollout { failures: vec!["slot 2: exit code 1".into()], ..canary() };
-        let metric = v1::MetricStatus {
-            name: "error_rate".into(),
-            last: MetricVerdict::Warn.into(),
-            text: "2.10% in 1000 requests, above 1%".into(),
-            ..Default::default()
-        };
-        let beyond = v1::Rollout { metrics: vec![metric], ..canary() };
-        for (rollout, words) in [
-            (signs, "signs of"),
-            (worse, "slower"),
-            (failed, "exit code"),
-            (beyond, "error_rate of v2 is beyond its limit: 2.10%"),
-        ] {
+        let analysis = v1::RequestAnalysis { evidence: Some(35.0), ..canary().analysis.unwrap() };
+        let signs = v1::Rollout { analysis: Some(analysis), ..canary() };
+        let failed = v1::Rollout { warning: "Task 2 of v2 failed.".into(), ..canary() };
+        for (rollout, words) in [(signs, "signs of"), (failed, "Task 2 of v2 failed.")] {
             let summary = Summary::of(&rollout);
             assert_eq!(summary.state, RolloutState::Suspicious);
             assert!(summary.health.contains(words), "{summary:?}");

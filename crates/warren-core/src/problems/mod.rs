@@ -7,7 +7,7 @@ mod rollouts;
 mod services;
 
 pub use problem::{Impact, Problem, ProblemKind, Urgency, with_cause};
-pub use rollouts::degradation;
+pub use rollouts::{degradation, rollout_warning};
 
 use crate::id::NodeId;
 use crate::objects::service::Service;

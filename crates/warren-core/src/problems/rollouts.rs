@@ -4,6 +4,7 @@ use super::{Facts, Impact, Problem, ProblemKind, Urgency};
 use crate::analysis::checks::Verdict;
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
+use crate::observed::Observed;
 use crate::outside_faults;
 use crate::report::ServiceStatus;
 use crate::rollout::{ActionNeeded, Kind, Outcome, Rollout, RolloutWait, Standing, Trigger};
@@ -40,54 +41,14 @@ impl Facts<'_> {
         }
 
         let impact = if has_stand_in { Impact::Unsettled } else { Impact::Warning };
-        let problem = of_kind(ProblemKind::RolloutWarning, self.suspicion(rollout)?);
+        let problem =
+            of_kind(ProblemKind::RolloutWarning, rollout_warning(self.observed, rollout)?);
         Some(Problem { urgency: Urgency::Announced, impact, ..problem })
     }
 
     /// The wait of a service's rollout that only a person can end.
     pub(super) fn awaited_action(&self, service: &Service) -> Option<&RolloutWait> {
         self.report.rollout_waits(service).find(|wait| wait.action_needed().is_some())
-    }
-
-    fn suspicion(&self, rollout: &Rollout) -> Option<String> {
-        let new = rollout.to;
-        if rollout.phase.is_back() {
-            return None;
-        }
-
-        if let (Some(_), Some(old)) = (rollout.stand_in_since, rollout.from) {
-            return Some(format!("{new} went down, so {old} serves until it recovers."));
-        }
-        if rollout.probation_until().is_some() {
-            return match self.observed.standings.get(&rollout.id)? {
-                Standing::Good => None,
-                Standing::Doubtful(why) | Standing::Failed(_, why) => {
-                    Some(format!("{new} is on probation, and {why}."))
-                }
-            };
-        }
-
-        let warning =
-            self.observed.judgements.get(&rollout.id).and_then(|own| own.warning.as_ref());
-        if let Some(finding) = rollout.suspicion.as_ref().or(warning) {
-            return Some(format!("{new} is worse than the version before: {finding}."));
-        }
-
-        let tallies = rollout.tallies().map(|tallies| &tallies.metrics[..]).unwrap_or_default();
-        for (rule, tally) in rollout.rules().iter().zip(tallies) {
-            if let Some(last) = &tally.last
-                && matches!(last.verdict, Verdict::Warn | Verdict::Fail)
-            {
-                return Some(format!(
-                    "{} of {new} is beyond its limit: {}.",
-                    rule.title(),
-                    last.text
-                ));
-            }
-        }
-
-        let (slot, why) = rollout.failed_slots.first_key_value()?;
-        Some(format!("Task {slot} of {new} failed: {why}."))
     }
 
     /// Flags an update that Warren has rolled back, or that has gone wrong after its acceptance and still runs.
@@ -162,6 +123,44 @@ impl Facts<'_> {
             latest.to, service.spec.name
         ))
     }
+}
+
+/// Why the new version of a rollout in progress may be worse than the old one, as a sentence.
+#[must_use]
+pub fn rollout_warning(observed: &Observed, rollout: &Rollout) -> Option<String> {
+    let new = rollout.to;
+    if rollout.phase.is_back() {
+        return None;
+    }
+
+    if let (Some(_), Some(old)) = (rollout.stand_in_since, rollout.from) {
+        return Some(format!("{new} went down, so {old} serves until it recovers."));
+    }
+    if rollout.probation_until().is_some() {
+        return match observed.standings.get(&rollout.id)? {
+            Standing::Good => None,
+            Standing::Doubtful(why) | Standing::Failed(_, why) => {
+                Some(format!("{new} is on probation, and {why}."))
+            }
+        };
+    }
+
+    let warning = observed.judgements.get(&rollout.id).and_then(|own| own.warning.as_ref());
+    if let Some(finding) = rollout.suspicion.as_ref().or(warning) {
+        return Some(format!("{new} is worse than the version before: {finding}."));
+    }
+
+    let tallies = rollout.tallies().map(|tallies| &tallies.metrics[..]).unwrap_or_default();
+    for (rule, tally) in rollout.rules().iter().zip(tallies) {
+        if let Some(last) = &tally.last
+            && matches!(last.verdict, Verdict::Warn | Verdict::Fail)
+        {
+            return Some(format!("{} of {new} is beyond its limit: {}.", rule.title(), last.text));
+        }
+    }
+
+    let (slot, why) = rollout.failed_slots.first_key_value()?;
+    Some(format!("Task {slot} of {new} failed: {why}."))
 }
 
 /// What has gone wrong with a service's latest update after its acceptance, unless that is being undone or is long ago.

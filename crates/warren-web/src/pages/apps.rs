@@ -81,13 +81,14 @@ async fn app_view(
     sources.retain(|source| source.name == name);
 
     let volumes = volumes::table(api, Some(name)).await?;
-    let logs = logs(api, &members, reader).await;
+    let problems = services::problems(api).await?;
+    let logs = logs(api, &members, &problems, reader).await;
     let urls = html! {
         @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
     };
     let parts = vec![
         Part::new("actions", app_rollback::button(visit, &app)),
-        Part::new("services", html! { (urls) (services::table(&members)) }),
+        Part::new("services", html! { (urls) (services::table(&members, &problems)) }),
         Part::new("volumes", volumes),
         Part::new("logs", logs),
         Part::new("sources", table(&sources)),
@@ -97,12 +98,17 @@ async fn app_view(
 }
 
 /// The last lines of one task of each service. What's failing comes first.
-async fn logs(api: &Api, members: &[v1::Service], reader: &last_lines::Reader) -> Markup {
+async fn logs(
+    api: &Api,
+    members: &[v1::Service],
+    problems: &[v1::Problem],
+    reader: &last_lines::Reader,
+) -> Markup {
     if members.is_empty() {
         return Markup::default();
     }
     let mut members: Vec<_> = members.iter().collect();
-    members.sort_by_key(|service| services::state(service).class != "failed");
+    members.sort_by_key(|service| services::state(service, problems).class != "failed");
 
     let mut tasks = Vec::new();
     for service in members.iter().take(LOGS_SHOWN) {

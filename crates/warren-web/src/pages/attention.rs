@@ -29,11 +29,10 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 impl Page for Attention {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let api = visit.api();
-        let mut clusters = api.clusters();
         let mut services = api.services();
         let mut nodes = api.nodes();
         let (problems, services, nodes, apps) = tokio::join!(
-            clusters.list_problems(read(v1::ListProblemsRequest::default())),
+            services::problems(api),
             services.list_services(read(v1::ListServicesRequest {})),
             nodes.list_nodes(read(v1::ListNodesRequest {})),
             apps::all(api),
@@ -41,7 +40,7 @@ impl Page for Attention {
 
         let apps = apps?;
         let data = Overview {
-            problems: problems?.into_inner().problems,
+            problems: problems?,
             services: services?.into_inner().services,
             nodes: if_permitted(nodes)?.nodes,
         };
@@ -72,7 +71,7 @@ fn parts(data: &Overview) -> Vec<Part> {
     listed_services.sort_by(|one, other| one.app.cmp(&other.app));
     let (shown, hidden) = listed_services.split_at(listed_services.len().min(SERVICES_SHOWN));
     let services = html! {
-        (services::table(shown))
+        (services::table(shown, &data.problems))
         @if !hidden.is_empty() { p { a href="services" { (counted(hidden.len(), "more service")) } } }
     };
 

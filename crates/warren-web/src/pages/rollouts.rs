@@ -1,7 +1,7 @@
 //! All services, with the state of their rollouts.
 
 use super::rollout::{bar, class};
-use super::services::{ServiceState, state};
+use super::services::{ServiceState, problems, state};
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
@@ -26,6 +26,7 @@ impl Page for Rollouts {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let request = read(v1::ListServicesRequest {});
         let services = visit.api().services().list_services(request).await?.into_inner().services;
+        let problems = problems(visit.api()).await?;
         let (live, idle): (Vec<_>, Vec<_>) =
             services.into_iter().partition(|service| service.rollout.is_some());
         let rollouts: Vec<v1::Rollout> =
@@ -34,7 +35,7 @@ impl Page for Rollouts {
         let none = html! { p { "No rollout is in progress." } };
         let parts = vec![
             Part::new("live", if rollouts.is_empty() { none } else { table(&rollouts) }),
-            Part::new("idle", others(&idle)),
+            Part::new("idle", others(&idle, &problems)),
         ];
         Ok(View { title: "Rollouts".to_owned(), parts, ..View::default() })
     }
@@ -70,7 +71,7 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
     }
 }
 
-fn others(services: &[v1::Service]) -> Markup {
+fn others(services: &[v1::Service], problems: &[v1::Problem]) -> Markup {
     let named = services.iter().filter_map(|service| Some((&service.spec.as_ref()?.name, service)));
     html! {
         @if !services.is_empty() {
@@ -79,7 +80,7 @@ fn others(services: &[v1::Service]) -> Markup {
                 thead { tr { th { "Service" } th { "Version" } th { "State" } } }
                 tbody {
                     @for (name, service) in named {
-                        @let ServiceState { label, class, tasks } = state(service);
+                        @let ServiceState { label, class, tasks } = state(service, problems);
                         tr {
                             td { a href={ "rollouts/" (name) } data-row { (name) } }
                             td { "v" (service.version) }
@@ -105,7 +106,7 @@ mod tests {
         assert!(text.contains("<small>Next: v2 gets 50% of the traffic</small>"), "{text}");
         let spec = Some(v1::ServiceSpec { name: "<b>".into(), ..Default::default() });
         let idle = v1::Service { spec, version: 3, ..Default::default() };
-        let text = others(&[idle]).into_string();
+        let text = others(&[idle], &[]).into_string();
         assert!(text.contains("&lt;b&gt;") && text.contains("v3"), "{text}");
     }
 }

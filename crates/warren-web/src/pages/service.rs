@@ -1,7 +1,7 @@
 //! One service: whether it works, what it waits for, and its tasks.
 
 use super::service_actions;
-use super::services::{ServiceState, name_of, state};
+use super::services::{ServiceState, name_of, problems, state};
 use crate::api::read;
 use crate::chart;
 use crate::failure::Failure;
@@ -49,13 +49,14 @@ impl Page for ServicePage {
 
         let v1::GetServiceResponse { service, tasks, .. } = response.into_inner();
         let service = service.unwrap_or_default();
+        let problems = problems(visit.api()).await?;
 
         // The chart takes its versions from a rollout. Without one, make one up whose target is the stable version.
         let placeholder = v1::Rollout { to_version: service.stable_version, ..Default::default() };
         let rollout = service.rollout.as_ref().unwrap_or(&placeholder);
 
         let parts = vec![
-            Part::new("now", headline(visit, &service)),
+            Part::new("now", headline(visit, &service, &problems)),
             Part::new("why", why(&waits.into_inner().waits)),
             Part::new("charts", chart::traffic(&history.into_inner().samples, rollout)),
             Part::new("tasks", table(&tasks)),
@@ -68,9 +69,9 @@ impl Page for ServicePage {
     }
 }
 
-fn headline(visit: &Visit, service: &v1::Service) -> Markup {
+fn headline(visit: &Visit, service: &v1::Service, problems: &[v1::Problem]) -> Markup {
     let name = name_of(service);
-    let ServiceState { label, class, tasks } = state(service);
+    let ServiceState { label, class, tasks } = state(service, problems);
     let spec = service.spec.as_ref();
     let [cpu, memory] = usage(service.usage);
 
@@ -225,7 +226,7 @@ mod tests {
         let spec = Some(v1::ServiceSpec { name: "web".into(), ..Default::default() });
         let (status, ready) = (ServiceStatus::Running.into(), Some(2));
         let service = v1::Service { spec, status, ready, desired: 2, ..Default::default() };
-        let text = headline(&visit("services/web", &["deploy"]), &service).into_string();
+        let text = headline(&visit("services/web", &["deploy"]), &service, &[]).into_string();
         for part in [
             r#"<p class="state fine""#,
             "<strong>Running</strong> 2 of 2 tasks ready.",

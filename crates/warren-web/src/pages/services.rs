@@ -1,7 +1,7 @@
 //! All services, and whether they work.
 
 use super::search;
-use crate::api::read;
+use crate::api::{Api, read};
 use crate::failure::Failure;
 use crate::live;
 use crate::markup::{TRAFFIC, badge, traffic, usage_cells, usage_head};
@@ -11,13 +11,10 @@ use axum::Extension;
 use axum::response::Response;
 use maud::{Markup, html};
 use warren_view::format::{counted, image_of, images, version_change};
-use warren_wire::v1::{self, ServiceStatus};
+use warren_wire::v1::{self, ProblemKind, ProblemUrgency, ServiceStatus};
 
 /// The field with a part of the name.
 const NAME: &str = "name";
-
-/// The share of failed requests from which a service is failing, as for the proxy's problems.
-const FAILING_SHARE: f64 = 0.2;
 
 struct Services;
 
@@ -41,13 +38,14 @@ impl Page for Services {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let request = read(v1::ListServicesRequest {});
         let mut shown = visit.api().services().list_services(request).await?.into_inner().services;
+        let problems = problems(visit.api()).await?;
         let part = visit.fields.get(NAME).to_lowercase();
         shown.retain(|service| name_of(service).contains(&part));
         shown.sort_by(|one, other| one.app.cmp(&other.app));
         Ok(View {
             title: "Services".to_owned(),
             fixed: search::field(visit, NAME, "Name"),
-            parts: vec![Part::new("services", table(&shown))],
+            parts: vec![Part::new("services", table(&shown, &problems))],
         })
     }
 
@@ -61,12 +59,25 @@ pub(super) fn name_of(service: &v1::Service) -> &str {
     service.spec.as_ref().map_or("", |spec| spec.name.as_str())
 }
 
-/// How a service is doing.
-pub(super) fn state(service: &v1::Service) -> ServiceState {
+/// Everything that needs attention and that the visitor may see.
+pub(super) async fn problems(api: &Api) -> Result<Vec<v1::Problem>, Failure> {
+    let request = read(v1::ListProblemsRequest::default());
+    Ok(api.clusters().list_problems(request).await?.into_inner().problems)
+}
+
+/// How a service is doing. `problems` may include those of others.
+pub(super) fn state(service: &v1::Service, problems: &[v1::Problem]) -> ServiceState {
+    let is_own = |problem: &&v1::Problem| {
+        problem.urgency() != ProblemUrgency::Resolved
+            && problem.services.iter().any(|name| name == name_of(service))
+    };
+    let kinds: Vec<_> = problems.iter().filter(is_own).map(v1::Problem::kind).collect();
+
     let (label, class) = match service.status() {
-        ServiceStatus::Running if fails_requests(service) => ("Failing requests", "failed"),
-        ServiceStatus::Running if !service.closed_ports.is_empty() => ("Port closed", "suspicious"),
-        ServiceStatus::Running if service.degraded => ("Problem", "suspicious"),
+        ServiceStatus::Running if kinds.contains(&ProblemKind::FailingRequests) => {
+            ("Failing requests", "failed")
+        }
+        ServiceStatus::Running if !kinds.is_empty() => ("Problem", "suspicious"),
         ServiceStatus::Running => ("Running", "fine"),
         ServiceStatus::Completed => ("Completed", "fine"),
         ServiceStatus::Stopped => ("Stopped", "ended"),
@@ -84,15 +95,8 @@ pub(super) fn state(service: &v1::Service) -> ServiceState {
     ServiceState { label: label.to_owned(), class, tasks }
 }
 
-fn fails_requests(service: &v1::Service) -> bool {
-    service.traffic.is_some_and(|traffic| {
-        traffic.errors_per_second > 0.0
-            && traffic.errors_per_second >= traffic.requests_per_second * FAILING_SHARE
-    })
-}
-
 /// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
-pub(super) fn table(services: &[v1::Service]) -> Markup {
+pub(super) fn table(services: &[v1::Service], problems: &[v1::Problem]) -> Markup {
     if services.is_empty() {
         return html! { p { "There are no services here." } };
     }
@@ -111,16 +115,16 @@ pub(super) fn table(services: &[v1::Service]) -> Markup {
                     tr.group { th colspan="9" scope="rowgroup" { a href={ "apps/" (group[0].app) } { (group[0].app) } } }
                 }
                 @for service in group {
-                    (service_row(service))
+                    (service_row(service, problems))
                 }
             } }
         }
     }
 }
 
-fn service_row(service: &v1::Service) -> Markup {
+fn service_row(service: &v1::Service, problems: &[v1::Problem]) -> Markup {
     let name = name_of(service);
-    let state = state(service);
+    let state = state(service, problems);
     let (version, image) = match (&service.rollout, &service.spec) {
         (Some(rollout), _) => {
             (version_change(rollout), images(&rollout.from_image, &rollout.to_image))
@@ -163,7 +167,7 @@ mod tests {
             status: ServiceStatus::CrashLooping.into(),
             ..Default::default()
         };
-        let text = table(&[service]).into_string();
+        let text = table(&[service], &[]).into_string();
         for part in [
             r#"<a href="services/web" data-row>web</a>"#,
             r#"<td><span class="mark failed">Crash looping</span></td>"#,
@@ -171,17 +175,25 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(table(&[]).into_string().contains("There are no services here."));
+        assert!(table(&[], &[]).into_string().contains("There are no services here."));
     }
 
     #[test]
-    fn running_service_whose_requests_fail_is_not_green() {
-        let class = |errors_per_second| {
-            let traffic =
-                Some(v1::Traffic { requests_per_second: 0.1, errors_per_second, p95_ms: None });
-            state(&v1::Service { traffic, ..crate::tests::service(None, ServiceStatus::Running) })
-                .class
+    fn running_service_with_a_problem_is_not_green() {
+        let web = crate::tests::service(None, ServiceStatus::Running);
+        let class = |kind: ProblemKind, urgency: ProblemUrgency, name: &str| {
+            let problem = v1::Problem {
+                kind: kind.into(),
+                urgency: urgency.into(),
+                services: vec![name.to_owned()],
+                ..Default::default()
+            };
+            state(&web, &[problem]).class
         };
-        assert_eq!([0.0, 0.05].map(class), ["fine", "failed"]);
+
+        assert_eq!(class(ProblemKind::FailingRequests, ProblemUrgency::High, "web"), "failed");
+        assert_eq!(class(ProblemKind::Certificate, ProblemUrgency::Low, "web"), "suspicious");
+        assert_eq!(class(ProblemKind::RolledBack, ProblemUrgency::Resolved, "web"), "fine");
+        assert_eq!(class(ProblemKind::FailingRequests, ProblemUrgency::High, "db"), "fine");
     }
 }

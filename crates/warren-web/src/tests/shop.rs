@@ -332,6 +332,7 @@ impl Shop {
             from_image: self.text("registry.example/web:v1"),
             to_image: self.text("registry.example/web:v2"),
             failures: vec![self.text("slot 2: exit code 70")],
+            warning: self.text("Task 2 of v2 failed: exit code 70."),
             nodes_behind: vec![self.text("berlin-2")],
             metrics: vec![metric],
             timeline: vec![moment(0, "ann", "started"), moment(6, "warren", "v2 gets 25%")],

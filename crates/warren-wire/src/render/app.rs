@@ -149,7 +149,7 @@ impl Sources<'_> {
             progress: StepProgress::from(step.progress).into(),
             detail,
             probation_status: rollout.map_or(0, |(_, rollout)| probation_status(rollout).into()),
-            probation: rollout.and_then(|(_, rollout)| self.probation(rollout)),
+            probation: rollout.and_then(|(_, rollout)| Self::probation(rollout)),
             old_image,
             image: image_name(&spec.template.image, spec.template.pinned.as_ref()),
             version: step.revision.map_or(0, |number| number.0),

@@ -18,14 +18,12 @@ use crate::v1::{
     TaskHealth,
 };
 use warren_core::State;
-use warren_core::closed_ports::closed_ports;
 use warren_core::id::NodeId;
 use warren_core::objects::event::Event;
 use warren_core::objects::node::Node;
 use warren_core::objects::service::{Revision, Service};
 use warren_core::objects::task::{Desired, Task, TaskPhase};
 use warren_core::observed::Observed;
-use warren_core::problems::degradation;
 use warren_core::report::{Report, ServiceReport, ServiceStatus, Wait, WaitReason};
 use warren_core::spec::{AddressMode, Image, Mode, PinnedImage, Signal, Template};
 use warren_core::time::{ClusterTime, millis};
@@ -68,7 +66,6 @@ impl Sources<'_> {
             Some(_) | None => String::new(),
         };
         let advice = self.observed.advice.get(&service.id);
-        let closed = closed_ports(self.state, self.observed, &service.spec);
 
         v1::Service {
             id: service.id.to_string(),
@@ -89,8 +86,6 @@ impl Sources<'_> {
             queued: service.queued.is_some(),
             freeze: self.freeze_of(service),
             virtual_address,
-            degraded: degradation(service, self.now).is_some(),
-            closed_ports: closed.iter().map(node_problem::render).collect(),
             deployment_labels: service.deployment_labels(service.current).into_iter().collect(),
             traffic: None,
             usage: Some(self.observed.total_usage(self.state.all_tasks_of(service.id)).into()),

@@ -12,9 +12,10 @@ use warren_core::id::{RevisionNumber, RolloutId};
 use warren_core::objects::service::{Freeze, QueuedUpdate, Service};
 use warren_core::objects::task::Task;
 use warren_core::observed::{Observed, TaskObserved};
+use warren_core::problems::rollout_warning;
 use warren_core::rollout::{
     Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
-    RolloutWait, Standing, Trigger, Undo, describe_pause, unanalysed,
+    RolloutWait, Trigger, Undo, describe_pause, unanalysed,
 };
 use warren_core::spec::{FailureAction, Mode, Step};
 use warren_core::time::{ClusterTime, millis};
@@ -129,7 +130,7 @@ impl Sources<'_> {
             has_unwatched_data: rollout.data.is_elsewhere,
             data_restored: rollout.data.undo == Undo::Restored,
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
-            probation: self.probation(rollout),
+            probation: Self::probation(rollout),
             probation_status: probation_status(rollout).into(),
             metrics: metrics(service, rollout),
             ..if end.is_none() { self.progress(service, rollout) } else { v1::Rollout::default() }
@@ -141,7 +142,7 @@ impl Sources<'_> {
         let hold = hold_of(rollout);
         v1::Rollout {
             waits: self.rollout_waits(service),
-            old_version_stands_in: rollout.stand_in_since.is_some(),
+            warning: rollout_warning(self.observed, rollout).unwrap_or_default(),
             held_ms: millis(time_held(rollout, self.now).min(hold)),
             hold_ms: millis(hold),
             tasks: self.tasks_per_revision(service, rollout),
@@ -168,17 +169,12 @@ impl Sources<'_> {
         waits.peek().is_some() && !waits.any(is_timer)
     }
 
-    pub(super) fn probation(&self, rollout: &Rollout) -> Option<v1::Probation> {
+    pub(super) fn probation(rollout: &Rollout) -> Option<v1::Probation> {
         rollout.probation_until()?;
-        let warning = match self.observed.standings.get(&rollout.id) {
-            Some(Standing::Doubtful(why) | Standing::Failed(_, why)) => why.clone(),
-            Some(Standing::Good) | None => String::new(),
-        };
         Some(v1::Probation {
             length_ms: millis(hold_of(rollout)),
             rolls_back: !matches!(rollout.data.mounts, Mounts::Watched | Mounts::Changed)
                 && rollout.settings.failure_action == FailureAction::Rollback,
-            warning,
         })
     }
 
