@@ -8,7 +8,7 @@ use warren_core::spec::FieldError;
 use warren_manifest::ManifestFile;
 #[cfg(node)]
 use warren_node::error::Kind;
-use warren_wire::convert::hazard::acceptances;
+use warren_wire::convert::hazard::hazard_names;
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
@@ -86,7 +86,7 @@ impl Error {
             hazards.iter().map(|hazard| hazard.description.as_str()).collect();
         let hint = format!(
             "nothing was changed. To go ahead, repeat the command with --accept {}",
-            acceptances(hazards)
+            hazard_names(hazards)
         );
         Self { hint, hazards: hazards.into(), ..Self::new(Exit::Usage, descriptions.join("\n")) }
     }

@@ -81,10 +81,10 @@ pub enum HazardKind {
     UncheckedNode,
 }
 
-/// Accepts one kind of hazard. Users write `older-image`, or `older-image:db` to limit it to one service or node.
+/// The name by which a user accepts hazards: `older-image`, or `older-image:db` for only one service or node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Acceptance {
+pub struct HazardName {
     /// The kind.
     pub kind: HazardKind,
     /// The name of the service or node. Absent for all that the command affects.
@@ -94,10 +94,10 @@ pub struct Acceptance {
 /// The hazards that the author of a command accepts. By default, none.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Consent(BTreeSet<Acceptance>);
+pub struct Consent(BTreeSet<HazardName>);
 
 impl Hazard {
-    /// Its name.
+    /// Its kind.
     #[must_use]
     pub const fn kind(&self) -> HazardKind {
         match self {
@@ -120,10 +120,10 @@ impl Hazard {
         }
     }
 
-    /// The narrowest acceptance that covers it.
+    /// The name by which a user accepts just this one.
     #[must_use]
-    pub fn acceptance(&self) -> Acceptance {
-        Acceptance { kind: self.kind(), subject: Some(self.subject().to_owned()) }
+    pub fn name(&self) -> HazardName {
+        HazardName { kind: self.kind(), subject: Some(self.subject().to_owned()) }
     }
 }
 
@@ -180,7 +180,7 @@ impl HazardKind {
     }
 }
 
-impl FromStr for Acceptance {
+impl FromStr for HazardName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -198,7 +198,7 @@ impl FromStr for Acceptance {
     }
 }
 
-impl fmt::Display for Acceptance {
+impl fmt::Display for HazardName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.subject {
             Some(subject) => write!(f, "{}:{subject}", self.kind),
@@ -211,7 +211,7 @@ impl Consent {
     /// The consent to exactly these hazards.
     #[must_use]
     pub fn to(hazards: &[Hazard]) -> Self {
-        hazards.iter().map(Hazard::acceptance).collect()
+        hazards.iter().map(Hazard::name).collect()
     }
 
     /// Whether it accepts nothing.
@@ -245,8 +245,8 @@ impl Consent {
     }
 }
 
-impl FromIterator<Acceptance> for Consent {
-    fn from_iter<I: IntoIterator<Item = Acceptance>>(accepted: I) -> Self {
+impl FromIterator<HazardName> for Consent {
+    fn from_iter<I: IntoIterator<Item = HazardName>>(accepted: I) -> Self {
         Self(accepted.into_iter().collect())
     }
 }
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn there_is_no_wildcard() {
         for text in ["", "all", "*", "yes", "older-image:", "older-image:*", ":db"] {
-            assert!(text.parse::<Acceptance>().is_err(), "{text}");
+            assert!(text.parse::<HazardName>().is_err(), "{text}");
         }
     }
 }

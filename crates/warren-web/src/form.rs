@@ -125,7 +125,7 @@ pub(crate) fn hazard_checkboxes(hazards: &[v1::Hazard]) -> Markup {
     html! {
         @for hazard in hazards {
             label.hazard {
-                input type="checkbox" name={ (ACCEPT) (hazard.acceptance()) } required;
+                input type="checkbox" name={ (ACCEPT) (hazard.name()) } required;
                 " " (hazard.description) ". Go ahead anyway."
             }
         }

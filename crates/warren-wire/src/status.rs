@@ -144,7 +144,7 @@ impl From<Rejection> for ApiError {
         }
         if let Rejection::Unaccepted(hazards) = &rejection {
             error.hazards = hazard::summarize(hazards).into();
-            let names = hazard::acceptances(&error.hazards);
+            let names = hazard::hazard_names(&error.hazards);
             error.hint = Some(format!("nothing was changed; to go ahead, accept {names}"));
         }
         error

@@ -8,7 +8,7 @@ use clap::builder::{PossibleValue, TypedValueParser};
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
 use std::str::FromStr;
-use warren_core::hazard::{Acceptance, HazardKind};
+use warren_core::hazard::{HazardKind, HazardName};
 use warren_wire::convert::hazard::Accepts;
 use warren_wire::v1;
 
@@ -16,16 +16,16 @@ use warren_wire::v1;
 #[derive(Args, Clone, Debug, Default)]
 pub struct AcceptArgs {
     /// Go ahead despite this hazard to data; HAZARD:NAME limits that to one service or node (repeatable)
-    #[arg(long, value_name = "HAZARD", value_delimiter = ',', value_parser = AcceptanceParser)]
-    accept: Vec<Acceptance>,
+    #[arg(long, value_name = "HAZARD", value_delimiter = ',', value_parser = HazardNameParser)]
+    accept: Vec<HazardName>,
     /// Whether `--yes` has turned questions off.
     #[arg(skip)]
     is_unattended: bool,
 }
 
-/// Parses like [`Acceptance::from_str`], and tells help and shell completion the kinds.
+/// Parses like [`HazardName::from_str`], and tells help and shell completion the kinds.
 #[derive(Clone)]
-struct AcceptanceParser;
+struct HazardNameParser;
 
 impl AcceptArgs {
     /// The same for a command with `--yes`, which accepts no hazard: it fails instead of asking.
@@ -72,7 +72,7 @@ impl AcceptArgs {
             output::say(format_args!("{}.", hazard.description));
         }
         confirm(false, "Go ahead anyway?")?;
-        message.accept_mut().extend(hazards.iter().map(v1::Hazard::acceptance));
+        message.accept_mut().extend(hazards.iter().map(v1::Hazard::name));
         Ok(())
     }
 }
@@ -81,21 +81,21 @@ impl AcceptArgs {
 pub fn describe(hazards: &[v1::Hazard]) -> String {
     let mut text = String::new();
     for hazard in hazards {
-        text += &format!("hazard: {} (--accept {})\n", hazard.description, hazard.acceptance());
+        text += &format!("hazard: {} (--accept {})\n", hazard.description, hazard.name());
     }
     text
 }
 
-impl TypedValueParser for AcceptanceParser {
-    type Value = Acceptance;
+impl TypedValueParser for HazardNameParser {
+    type Value = HazardName;
 
     fn parse_ref(
         &self,
         command: &clap::Command,
         arg: Option<&clap::Arg>,
         value: &OsStr,
-    ) -> Result<Acceptance, clap::Error> {
-        Acceptance::from_str.parse_ref(command, arg, value)
+    ) -> Result<HazardName, clap::Error> {
+        HazardName::from_str.parse_ref(command, arg, value)
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {

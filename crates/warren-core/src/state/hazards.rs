@@ -1,12 +1,12 @@
 //! Finds the [`Hazard`]s of a command, and refuses it unless its author has accepted them (ADR-054).
 //!
-//! A command is tried on a copy of the state. That shows which specs it leads to, whether it's an update, a rollback, a
+//! A command is tried on a copy of the state. That shows which specs result, whether it's an update, a rollback, a
 //! release or a commit, so the rules here don't depend on how the user has asked.
 
 use super::writers::DataRef;
 use super::{Now, State};
 use crate::command::{Applied, Command, Rejection};
-use crate::hazard::{Acceptance, Consent, Hazard, HazardKind};
+use crate::hazard::{Consent, Hazard, HazardKind, HazardName};
 use crate::id::{CopyId, NodeId, ServiceId};
 use crate::objects::app::{AppChange, Progress, Release, Step};
 use crate::objects::scaling::ScaleChange;
@@ -83,9 +83,9 @@ impl State {
         Ok(applied)
     }
 
-    /// The hazards of a change that leads from this state to `after`.
+    /// The hazards of a change from this state to `after`.
     fn hazards(&self, after: &Self, change: &Change, applied: &Applied) -> Vec<Hazard> {
-        let hazards = match change {
+        match change {
             Change::Spec => self.hazards_of_update(after, applied),
             Change::Tasks(id) => self.hazards_of_scaling(after, *id),
             Change::Release(app) => self.hazards_of_release(after, app, applied),
@@ -93,30 +93,31 @@ impl State {
                 let Applied::Transfer(id) = applied else { return Vec::new() };
                 after.hazards_of_restore(*id)
             }
-            Change::Removal(node) => Some(self.lost_copies(*node).into_iter().collect()),
-        };
-        hazards.unwrap_or_default()
+            Change::Removal(node) => self.lost_copies(*node).into_iter().collect(),
+        }
     }
 
-    fn hazards_of_update(&self, after: &Self, applied: &Applied) -> Option<Vec<Hazard>> {
-        let (id, _) = applied.service()?;
-        let old = self.service(id).map(AsRef::as_ref);
-        let new = after.service(id)?;
+    fn hazards_of_update(&self, after: &Self, applied: &Applied) -> Vec<Hazard> {
+        let Some(new) = applied.service().and_then(|(id, _)| after.service(id)) else {
+            return Vec::new();
+        };
+        let old = self.service(new.id).map(AsRef::as_ref);
 
         // A queued update stops no task before the rollout ahead of it has ended.
         if matches!(applied, Applied::Queued { .. }) {
-            return Some(self.hazards_of_spec(old, &new.queued.as_ref()?.spec));
+            let Some(queued) = &new.queued else { return Vec::new() };
+            return self.hazards_of_spec(old, &queued.spec);
         }
 
         let stopped = old.filter(|old| old.spec.loses_tasks_to(&new.spec));
         let mut hazards = Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
         hazards.extend(self.hazards_of_spec(old, &new.spec));
-        Some(hazards)
+        hazards
     }
 
-    fn hazards_of_scaling(&self, after: &Self, id: ServiceId) -> Option<Vec<Hazard>> {
-        let old = self.service(id)?;
-        let new = after.service(id)?;
+    fn hazards_of_scaling(&self, after: &Self, id: ServiceId) -> Vec<Hazard> {
+        let Some(old) = self.service(id) else { return Vec::new() };
+        let Some(new) = after.service(id) else { return Vec::new() };
 
         let mut hazards = Vec::new();
         if new.round != old.round || old.spec.loses_tasks_to(&new.spec) {
@@ -126,16 +127,13 @@ impl State {
         if new.spec.mode.replicas() > old.spec.mode.replicas() && !old.has_changed_mounts() {
             hazards.extend(self.older_image(Some(old), &new.spec));
         }
-        Some(hazards)
+        hazards
     }
 
-    fn hazards_of_release(
-        &self,
-        after: &Self,
-        app: &AppName,
-        applied: &Applied,
-    ) -> Option<Vec<Hazard>> {
-        let release = after.app(app).ok()?.active_release()?;
+    fn hazards_of_release(&self, after: &Self, app: &AppName, applied: &Applied) -> Vec<Hazard> {
+        let Some(release) = after.app(app).ok().and_then(|app| app.active_release()) else {
+            return Vec::new();
+        };
         let is_repeat = matches!(applied, Applied::Release { changed: false, .. });
 
         let mut hazards = Vec::new();
@@ -159,7 +157,7 @@ impl State {
             let earlier_consent = self.consent_for(release, step);
             hazards.extend(of_step.into_iter().filter(|hazard| !earlier_consent.accepts(hazard)));
         }
-        Some(hazards)
+        hazards
     }
 
     /// The hazard of a rollback with data whose snapshots a newer image has written to. That takes an update of the
@@ -183,8 +181,8 @@ impl State {
         })
     }
 
-    fn hazards_of_restore(&self, id: CopyId) -> Option<Vec<Hazard>> {
-        let transfer = self.transfer(id)?;
+    fn hazards_of_restore(&self, id: CopyId) -> Vec<Hazard> {
+        let Some(transfer) = self.transfer(id) else { return Vec::new() };
 
         let mut hazards = Vec::new();
         for service in self.services_mounting(transfer) {
@@ -205,7 +203,7 @@ impl State {
                 });
             }
         }
-        Some(hazards)
+        hazards
     }
 
     /// The hazards of giving a service the spec `new`, apart from stopping its tasks. `old` is absent if it's new.
@@ -332,7 +330,7 @@ impl State {
         let mut consent = release.consent.clone();
         if self.covers_mounts(release, step) {
             let subject = Some(step.member.spec.name.to_string());
-            let own_data = Acceptance { kind: HazardKind::OlderImage, subject };
+            let own_data = HazardName { kind: HazardKind::OlderImage, subject };
             consent.merge(&Consent::from_iter([own_data]));
         }
         consent

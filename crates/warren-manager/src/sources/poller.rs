@@ -377,7 +377,7 @@ fn describe_failure(name: &AppName, head: &str, error: &ApiError) -> String {
         return why;
     }
 
-    let names = warren_wire::convert::hazard::acceptances(&error.hazards);
+    let names = warren_wire::convert::hazard::hazard_names(&error.hazards);
     format!(
         "{why}. To go ahead, run `warren source sync {name} --commit {head:.12} --accept {names}`"
     )

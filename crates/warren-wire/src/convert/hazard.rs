@@ -39,7 +39,7 @@ accepts!(
 impl v1::Hazard {
     /// The narrowest entry of `accept` that covers it.
     #[must_use]
-    pub fn acceptance(&self) -> String {
+    pub fn name(&self) -> String {
         if self.subject.is_empty() {
             return self.kind.clone();
         }
@@ -85,8 +85,8 @@ pub(crate) fn summarize(hazards: &[Hazard]) -> Vec<v1::Hazard> {
 
 /// The entries of `accept` that cover these hazards, separated by commas.
 #[must_use]
-pub fn acceptances(hazards: &[v1::Hazard]) -> String {
-    let mut names: Vec<_> = hazards.iter().map(v1::Hazard::acceptance).collect();
+pub fn hazard_names(hazards: &[v1::Hazard]) -> String {
+    let mut names: Vec<_> = hazards.iter().map(v1::Hazard::name).collect();
     names.dedup();
     names.join(",")
 }

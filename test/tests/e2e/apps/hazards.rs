@@ -316,7 +316,7 @@ impl Site {
 
         let Err(error) = result.map_err(ApiError::from) else { return Ok(None) };
         ensure!(error.reason == "UNACCEPTED_HAZARD", "{error}");
-        Ok(Some(error.hazards.iter().map(v1::Hazard::acceptance).collect()))
+        Ok(Some(error.hazards.iter().map(v1::Hazard::name).collect()))
     }
 }
 
