@@ -298,7 +298,12 @@ impl Due {
 /// triggers. These watch the new revision as long as it gets requests, whatever its weight.
 fn due(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> Vec<Due> {
     let LeaderView { observed, now, .. } = view;
-    let attempt = rollout.attempt_at.max(observed.since);
+    let mut attempt = rollout.attempt_at.max(observed.since);
+    // No window may include a fault of the infrastructure. A rollback doesn't record when that has ended.
+    if rollout.infrastructure_disturbance().is_some() && !rollout.phase.is_back() {
+        attempt = attempt.max(rollout.undisturbed_since(now));
+    }
+
     // A gradual rollback changes the split every minute.
     let split = if rollout.phase.is_back() { attempt } else { attempt.max(service.split.since) };
     let tallies = rollout.tallies();

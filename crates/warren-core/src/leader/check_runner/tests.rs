@@ -9,7 +9,7 @@ use crate::leader::observer::Observer;
 use crate::objects::service::Actor;
 use crate::objects::task;
 use crate::observed::Observed;
-use crate::rollout::{MetricFacts, MetricFinding, Phase, Transition};
+use crate::rollout::{DisturbanceCause, MetricFacts, MetricFinding, Phase, Transition};
 use crate::spec::{Image, Measuring, MetricName, Step, StepAnalysis, Strategy};
 use crate::state::tests::Feed;
 use crate::time::ClusterTime;
@@ -174,6 +174,20 @@ fn response_after_a_traffic_shift_is_ignored() {
     late.iter().for_each(|question| stage.record(question, Sample::of(1.0)));
     stage.advance(MINUTE);
     assert_eq!(stage.asks().len(), 2);
+}
+
+#[test]
+fn no_window_includes_an_outage_of_docker() {
+    let mut stage = Stage::new(&["score"]);
+    stage.moves(Transition::Disturb(DisturbanceCause::RuntimeDown("a".to_owned())));
+    stage.advance(MINUTE * 2);
+    assert!(stage.asks().is_empty());
+
+    stage.moves(Transition::Recover);
+    stage.advance(MINUTE - CELL);
+    assert!(stage.asks().is_empty());
+    stage.advance(MINUTE);
+    assert_eq!(stage.asks(), ["score v2", "score v1"]);
 }
 
 #[test]
