@@ -90,7 +90,7 @@ enum Command {
     /// Set up, run and check off-site backups
     #[command(subcommand)]
     Backup(backup::Backup),
-    /// Get a message when something needs attention
+    /// Get a message when there is a problem
     #[command(subcommand)]
     Notify(notify::Notify),
     /// Temporarily block rollouts

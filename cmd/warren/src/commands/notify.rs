@@ -11,7 +11,7 @@ use warren_core::spec::ChannelName;
 use warren_view::backups::age;
 use warren_wire::v1::{self, ChannelKind};
 
-/// Get a message when something needs attention
+/// Get a message when there is a problem
 #[derive(Subcommand, Debug)]
 pub enum Notify {
     Add(Add),
@@ -53,7 +53,7 @@ impl From<Kind> for ChannelKind {
 
 /// Add a channel for notifications, after sending it a test message
 ///
-/// Each channel gets one message when something starts to need attention, and one when it clears. The URL and the
+/// Each channel gets one message when a problem begins, and one when it clears. The URL and the
 /// password are stored encrypted, and are never shown again.
 ///
 /// A cluster that's down can't tell you so. For that, add a heartbeat with the URL of an outside monitor.

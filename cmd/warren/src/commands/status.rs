@@ -18,7 +18,7 @@ const SECTION_LINES_MAX: usize = 10;
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren status", "warren status --check"))]
 pub struct Status {
-    /// Only list what needs attention, and exit with 1 if anything does
+    /// Only list the problems, and exit with 1 if there are any
     #[arg(long, conflicts_with = "stale")]
     check: bool,
     #[command(flatten)]

@@ -72,7 +72,7 @@ pub(super) fn body(message: &Message) -> String {
         if !others.is_empty() {
             body += &format!(" ({:.OTHERS_CHARS_MAX$})", others.join(", "));
         }
-        body += ": `warren status --check` lists what needs attention now.\n\n";
+        body += ": `warren status --check` lists the current problems.\n\n";
     }
     // A message may have waited for its channel for hours.
     body + &format!("As of {}", message.at)
