@@ -186,8 +186,7 @@ pub(crate) async fn send(
 /// The message with which a user tries a channel.
 pub(crate) fn test_message(state: &State) -> Message {
     let at = wall_now();
-    let text =
-        "You'll get a message here when there is a problem, and another when it clears.";
+    let text = "You'll get a message here when there is a problem, and another when it clears.";
     Message {
         // It isn't stored, so it can't get an ID from the state. The time is far above all of those.
         id: NotificationId(at.0),

@@ -15,6 +15,7 @@ use warren_test::{testbed, wait};
 use warren_wire::request::RequestId;
 use warren_wire::status::ApiError;
 use warren_wire::v1::apps_client::AppsClient;
+use warren_wire::v1::nodes_client::NodesClient;
 use warren_wire::v1::services_client::ServicesClient;
 use warren_wire::v1::{self, ServiceSpec};
 
@@ -88,24 +89,48 @@ async fn interrupting_a_migration_needs_consent_through_every_entry() {
 
 #[tokio::test]
 async fn hazards_of_nodes_need_consent() {
-    let run = async {
-        let mut fleet = fleet_with(2, &["node:v1"]).await?;
-        let project = Project::new(&fleet, &[("compose.yaml", &START.compose_file())])?;
-        project.expect(0, "warren deploy --on m1").await?;
-        project.expect(0, "warren volume snapshot site_data --node m2").await?;
+    let test = concat!(module_path!(), "::hazards_of_nodes_need_consent");
+    testbed::or_skip(test, Box::pin(lose_a_node()).await);
+}
 
-        fleet.lose(1).await?;
-        fleet.is(0, 1, "down").await?;
-        project.says(UNACCEPTED, "warren deploy -p second --yes", "unchecked-node:m2").await?;
-        project.expect(0, "warren deploy -p second --accept unchecked-node:m2").await?;
+async fn lose_a_node() -> anyhow::Result<()> {
+    let mut fleet = fleet_with(2, &["node:v1"]).await?;
+    let project = Project::new(&fleet, &[("compose.yaml", &START.compose_file())])?;
+    project.expect(0, "warren deploy --on m1").await?;
+    project.expect(0, "warren volume snapshot site_data --node m2").await?;
+    fleet.lose(1).await?;
+    fleet.is(0, 1, "down").await?;
 
-        project.says(UNACCEPTED, "warren node rm m2 --force --yes", "loses-copies:m2").await?;
-        project.expect(0, "warren node rm m2 --accept loses-copies").await.map(drop)
-    };
-    testbed::or_skip(
-        concat!(module_path!(), "::hazards_of_nodes_need_consent"),
-        Box::pin(run).await,
-    );
+    create_volumes_unchecked(&fleet, &project).await?;
+
+    let request = v1::RemoveNodeRequest { node_id: "m2".into(), force: true, ..Default::default() };
+    let result = NodesClient::new(connect(&fleet).await?).remove_node(request).await;
+    ensure!(refused_hazards(result)?.as_deref() == Some("loses-copies:m2"));
+    project.says(UNACCEPTED, "warren node rm m2 --force --yes", "loses-copies:m2").await?;
+    project.expect(0, "warren node rm m2 --accept loses-copies").await.map(drop)
+}
+
+/// Starts a new app with a volume through each entry that can, while m2 is down.
+async fn create_volumes_unchecked(fleet: &Fleet, project: &Project) -> anyhow::Result<()> {
+    let name = "unchecked-node:m2";
+    project.says(UNACCEPTED, "warren deploy -p second --yes", name).await?;
+    project.expect(0, &format!("warren deploy -p second --accept {name}")).await?;
+
+    let mut spec = spec_of_web(fleet).await?;
+    spec.name = "third-web".into();
+    spec.mounts[0].volume = "third_data".into();
+    let members = vec![v1::Member { spec: Some(spec), ..Default::default() }];
+    let mut request = v1::ReleaseRequest { app: "third".into(), members, ..Default::default() };
+    let mut apps = AppsClient::new(connect(fleet).await?);
+    ensure!(refused_hazards(apps.apply_release(request.clone()).await)?.as_deref() == Some(name));
+    request.accept = vec![name.into()];
+    apps.apply_release(request).await?;
+
+    let mut repository = Repository::create()?;
+    repository.commit(&[("compose.yaml", &START.compose_file().replace("site", "fourth"))])?;
+    add_source(project, &mut repository, "fourth").await?;
+    project.says(UNACCEPTED, "warren source sync fourth --detach", name).await?;
+    project.expect(0, &format!("warren source sync fourth --accept {name}")).await.map(drop)
 }
 
 async fn through_every_entry(hazard: &str, hazardous: Version) -> anyhow::Result<()> {
@@ -175,9 +200,7 @@ impl Site {
         let manifest = project.expect(0, "warren service inspect site-web --output yaml").await?;
         project.write("start.yaml", &manifest)?;
 
-        let request = v1::GetServiceRequest { service_id: "site-web".into() };
-        let found = ServicesClient::new(connect(&fleet).await?).get_service(request).await?;
-        let spec = found.into_inner().service.and_then(|service| service.spec).context("a spec")?;
+        let spec = spec_of_web(&fleet).await?;
         Ok(Self { fleet, project, repository: Repository::create()?, spec })
     }
 
@@ -220,11 +243,7 @@ impl Site {
         }
 
         self.repository.commit(&[("compose.yaml", &START.compose_file())])?;
-        let url = self.repository.serve_ssh("host-key").await?;
-        let said =
-            self.project.expect(0, &format!("warren source add site --adopt --git {url}")).await?;
-        let key = said.lines().find(|line| line.starts_with("ssh-")).context("a deploy key")?;
-        self.repository.authorize(key)
+        add_source(&self.project, &mut self.repository, "site --adopt").await
     }
 
     /// Asks for [`START`], and accepts the hazards in the comma-separated list. Returns the refusal, if there is one.
@@ -313,11 +332,32 @@ impl Site {
                 v1::ReleaseRequest { app: "site".into(), members, accept, ..Default::default() };
             AppsClient::new(channel).apply_release(request).await.map(drop)
         };
-
-        let Err(error) = result.map_err(ApiError::from) else { return Ok(None) };
-        ensure!(error.reason == "UNACCEPTED_HAZARD", "{error}");
-        Ok(Some(error.hazards.iter().map(v1::Hazard::name).collect()))
+        refused_hazards(result)
     }
+}
+
+/// The names of the hazards for which a call was refused. `None` if it has succeeded.
+fn refused_hazards<T>(result: Result<T, tonic::Status>) -> anyhow::Result<Option<String>> {
+    let Err(error) = result.map_err(ApiError::from) else { return Ok(None) };
+    ensure!(error.reason == "UNACCEPTED_HAZARD", "{error}");
+    Ok(Some(error.hazards.iter().map(v1::Hazard::name).collect()))
+}
+
+async fn add_source(
+    project: &Project,
+    repository: &mut Repository,
+    arguments: &str,
+) -> anyhow::Result<()> {
+    let url = repository.serve_ssh("host-key").await?;
+    let said = project.expect(0, &format!("warren source add {arguments} --git {url}")).await?;
+    let key = said.lines().find(|line| line.starts_with("ssh-")).context("a deploy key")?;
+    repository.authorize(key)
+}
+
+async fn spec_of_web(fleet: &Fleet) -> anyhow::Result<ServiceSpec> {
+    let request = v1::GetServiceRequest { service_id: "site-web".into() };
+    let found = ServicesClient::new(connect(fleet).await?).get_service(request).await?;
+    found.into_inner().service.and_then(|service| service.spec).context("a spec")
 }
 
 async fn connect(fleet: &Fleet) -> anyhow::Result<Channel> {
