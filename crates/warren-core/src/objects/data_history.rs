@@ -63,6 +63,22 @@ impl DataHistory {
         Some(&self.successors(service, template).next_back()?.image)
     }
 
+    /// Whether `service` has had the image of `template`, and not after that of `current`.
+    pub(crate) fn precedes(
+        &self,
+        service: &ServiceName,
+        template: &Template,
+        current: &Template,
+    ) -> bool {
+        let position = self.position(service, template);
+        position.is_some_and(|position| position < self.index_after(service, current))
+    }
+
+    /// The services that have used the data, with repetitions.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.writers.iter().map(|writer| &writer.service)
+    }
+
     /// Whether any service has written with the image of `template`.
     pub(crate) fn has_image_of(&self, template: &Template) -> bool {
         self.writers.iter().any(|writer| writer.has_written && writer.image.is_image_of(template))

@@ -64,7 +64,7 @@ impl State {
     }
 
     /// Whether a service is running a `pre_start` step, or a job for a release. Both usually migrate something.
-    fn has_migration_run(&self, service: &Service) -> bool {
+    pub(super) fn has_migration_run(&self, service: &Service) -> bool {
         let app = service.app.as_ref().and_then(|name| self.app(name).ok());
         let is_of_release = |number| {
             let mut releases = app.iter().flat_map(|app| &app.releases);
@@ -98,8 +98,12 @@ impl State {
         let inherits_risk =
             !shares_data && (is_converted || !self.watched_revisions(id).is_empty());
 
-        // Exempt only rollbacks to an older revision. One can also lead forward, to a version that has failed before.
-        let is_back = kind == Kind::Rollback && Some(revision) < service.stable;
+        // Exempt only rollbacks to an older image. One can also go forward: to a version that has failed before, or
+        // from a downgrade.
+        let is_back = kind == Kind::Rollback
+            && Some(revision) < service.stable
+            && (service.spec.mode == Mode::Job
+                || self.is_earlier_writer(&service.spec.name, new, old));
         if (old.has_image_of(new) || is_back) && !inherits_risk {
             return None;
         }

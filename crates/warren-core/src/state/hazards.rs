@@ -16,6 +16,7 @@ use crate::objects::transfer::{TransferChange, TransferRequest};
 use crate::spec::{
     AppName, Mode, Mount, MountKind, OnChangedData, ServiceName, ServiceSpec, Template,
 };
+use std::collections::BTreeSet;
 
 /// The kinds of commands that can have hazards.
 enum Change {
@@ -248,8 +249,10 @@ impl State {
     /// The hazard of running `new` on its data, if its image is too old for that. `old` is absent for a new service.
     pub(super) fn older_image(&self, old: Option<&Service>, new: &ServiceSpec) -> Option<Hazard> {
         // It's the version that has the data now which knows whether older ones can read it.
-        let is_allowed = runs_on_any_data(old.map_or(new, |old| &old.spec))
-            || old.is_some_and(|old| old.restores_for(&new.template));
+        let is_allowed = match old {
+            Some(old) => runs_on_any_data(&old.spec) || old.restores_for(&new.template),
+            None => new.mode == Mode::Job,
+        };
         if is_allowed {
             return None;
         }
@@ -262,7 +265,15 @@ impl State {
                 history.record(&new.name, writer);
             }
 
-            if let Some(newer) = history.newer_than(&new.name, &new.template) {
+            // A new service may be an earlier one under another name.
+            let mut names = BTreeSet::from([&new.name]);
+            if old.is_none() {
+                names.extend(history.services().filter(|name| !self.has_service_named(name)));
+            }
+
+            if let Some(newer) =
+                names.iter().find_map(|name| history.newer_than(name, &new.template))
+            {
                 return Some(Hazard::OlderImage {
                     service: new.name.clone(),
                     image: new.template.image.clone(),
@@ -271,6 +282,10 @@ impl State {
             }
         }
         None
+    }
+
+    fn has_service_named(&self, name: &ServiceName) -> bool {
+        self.service_named(name).is_some_and(|service| !service.deleting)
     }
 
     /// What runs in `old` without being in the history yet, and would go unwatched during a change to `new`.
@@ -431,6 +446,8 @@ fn runs_on_any_data(spec: &ServiceSpec) -> bool {
 fn writes_to(template: &Template, data: &DataRef) -> bool {
     template.mounts.iter().filter(|mount| mount.holds_data()).any(|mount| match data {
         DataRef::Volume(name) => mount.kind.may_be(name),
-        DataRef::Bind(path) => matches!(&mount.kind, MountKind::Bind(own) if own == path),
+        DataRef::Bind(_) => {
+            matches!(&mount.kind, MountKind::Bind(own) if DataRef::bind(own) == *data)
+        }
     })
 }

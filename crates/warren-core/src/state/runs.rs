@@ -163,6 +163,11 @@ impl State {
         }
         let task = self.add_tasks(now, service, &[Placing { slot: Slot::RUN, revision, node }])?;
         self.run_mut(service.id, number)?.task = task.first().copied();
+
+        // Leave out jobs, or the services with their image could never roll back. Nodes watch a release's jobs instead.
+        if service.spec.mode != Mode::Job {
+            self.record_unwatched_writer(service, revision);
+        }
         Ok(Applied::Done)
     }
 

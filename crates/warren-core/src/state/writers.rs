@@ -17,9 +17,19 @@ use std::sync::Arc;
 const BINDS_MAX: usize = 10_000;
 
 /// Data that a template writes to.
+#[derive(PartialEq, Eq)]
 pub(super) enum DataRef {
     Volume(VolumeName),
+    /// The path, in the spelling of [`DataRef::bind`].
     Bind(String),
+}
+
+impl DataRef {
+    /// The data in a directory, whether or not its path has repeated or trailing slashes.
+    pub(super) fn bind(path: &str) -> Self {
+        let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
+        Self::Bind(format!("/{}", names.join("/")))
+    }
 }
 
 impl State {
@@ -33,6 +43,19 @@ impl State {
         data.iter().find_map(|data| self.history(data)?.newer_than(service, template))
     }
 
+    /// Whether the image of `template` is known to be older than that of `current`, or has no data to convert.
+    pub(super) fn is_earlier_writer(
+        &self,
+        service: &ServiceName,
+        template: &Template,
+        current: &Template,
+    ) -> bool {
+        let data = self.data_of(template);
+        let histories: Vec<_> = data.iter().filter_map(|data| self.history(data)).collect();
+        histories.is_empty()
+            || histories.iter().any(|history| history.precedes(service, template, current))
+    }
+
     /// Whether any service has written to the data of `template` with its image.
     pub(crate) fn has_written(&self, template: &Template) -> bool {
         let data = self.data_of(template);
@@ -41,15 +64,18 @@ impl State {
 
     /// The existing volumes and the bind mounts that `template` may write to.
     pub(super) fn data_of(&self, template: &Template) -> Vec<DataRef> {
-        let mut data = Vec::new();
-        for mount in template.mounts.iter().filter(|mount| mount.holds_data()) {
-            if let MountKind::Bind(path) = &mount.kind {
-                data.push(DataRef::Bind(path.clone()));
-            }
-            let volumes = self.volumes_of_mount(&mount.kind);
-            data.extend(volumes.iter().map(|volume| DataRef::Volume(volume.name.clone())));
+        let writable = template.mounts.iter().filter(|mount| mount.holds_data());
+        writable.flat_map(|mount| self.data_of_mount(&mount.kind)).collect()
+    }
+
+    /// The bind mount, or the existing volumes, that tasks get for a mount.
+    pub(super) fn data_of_mount(&self, source: &MountKind) -> Vec<DataRef> {
+        if let MountKind::Bind(path) = source {
+            return vec![DataRef::bind(path)];
         }
-        data
+
+        let volumes = self.volumes_of_mount(source);
+        volumes.iter().map(|volume| DataRef::Volume(volume.name.clone())).collect()
     }
 
     /// The existing volumes that tasks get for a mount, in any slot.
@@ -116,6 +142,11 @@ impl State {
     pub(super) fn record_writer_of_rollout(&mut self, id: ServiceId, outcome: Outcome) {
         let Some(service) = self.service(id).cloned() else { return };
         let Some(rollout) = &service.rollout else { return };
+
+        // The version of a job, or of a service at 0 replicas, is accepted without having run.
+        if rollout.phase.is_accepted() && !rollout.has_placed_task {
+            return;
+        }
 
         if rollout.phase.is_accepted() || outcome == Outcome::RolledBack {
             if let Some(stable) = service.stable_template() {

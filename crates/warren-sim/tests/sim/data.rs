@@ -197,6 +197,16 @@ fn version_that_fails_after_its_job_has_converted_the_data_is_held() {
     assert!(is_held(&cluster));
 }
 
+#[test]
+fn job_that_changes_nothing_does_not_prevent_a_rollback() {
+    let mut cluster = updating_with_job(2, "never");
+    while service(&cluster).current != V2 {
+        cluster.advance(secs(1));
+    }
+    cluster.set_behaviour(V2, Behaviour::Crash { after: secs(1) });
+    assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+}
+
 fn rollback_with_data() -> Command {
     accepting("interrupts-migration", change(AppChange::Rollback { to: None, with_data: true }))
 }

@@ -132,3 +132,63 @@ fn automatic_rollback_does_not_restart_the_database_under_a_job() {
         assert_eq!(finish(&mut cluster), expected, "with {job}");
     }
 }
+
+#[test]
+fn rollback_of_a_downgrade_is_guarded_like_an_upgrade() {
+    let mut older = db(&json!({}));
+    older["env"]["SETTING"] = "new".into();
+    let downgrade = accepting("older-image", deploy(vec![member(older, 1, &[])]));
+    let mut cluster = cluster_after(&[release(1, &json!({})), release(2, &json!({})), downgrade]);
+
+    // The newer image has the lower revision. It converts the data again, and fails.
+    let service = db_id(&cluster);
+    let to = RevisionNumber(2);
+    cluster.set_behaviour(to, Behaviour::Crash { after: secs(1) });
+    let reason = String::new();
+    let back = Back::Immediate;
+    cluster
+        .request(Command::RollbackService { service, to: Some(to), back, by: by(), reason })
+        .unwrap();
+    cluster.advance(secs(900));
+
+    assert_eq!(cluster.broken(), None);
+    assert!(!cluster.serving(service).contains(&RevisionNumber(3)));
+}
+
+#[test]
+fn recreated_service_is_still_too_old_for_its_data() {
+    let with = |name: &str, path: &str, update: Value, tag| {
+        let mut db = db(&update);
+        db["name"] = name.into();
+        db["mounts"] = json!([{ "bind": path, "target": "/data" }]);
+        deploy(vec![member(db, tag, &[])])
+    };
+    let first = [with("db", "/srv/db", json!({}), 1), with("db", "/srv/db", json!({}), 2)];
+    let mut cluster = cluster_after(&first);
+    cluster.request(Command::DeleteService { service: db_id(&cluster), by: by() }).unwrap();
+    cluster.advance(secs(60));
+
+    let cases = [
+        ("store", "/srv/db", json!({})),
+        ("db", "/srv/db/", json!({})),
+        ("db", "/srv/db", json!({ "on_changed_data": "rollback" })),
+    ];
+    for (name, path, update) in cases {
+        let refused = refused_hazards(&mut cluster, with(name, path, update, 1));
+        assert_eq!(refused, format!("older-image:{name}"), "on {path}");
+    }
+}
+
+#[test]
+fn version_that_never_ran_has_written_nothing() {
+    let mut cluster = cluster_after(&[release(1, &json!({}))]);
+    let service = db_id(&cluster);
+    cluster
+        .request(Command::ScaleService { service, expect: None, replicas: 0, by: by() })
+        .unwrap();
+    cluster.request(release(2, &json!({}))).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(600));
+
+    assert_eq!(refused_hazards(&mut cluster, release(1, &json!({}))), "");
+}
