@@ -91,7 +91,7 @@ mod tests {
     fn digest_distinguishes_methods_messages_and_ids() {
         let id = RequestId([1; 16]);
         let web = RestartServiceRequest { service_id: "web".to_owned(), accept: Vec::new() };
-        let same = DeleteServiceRequest { service_id: "web".to_owned() };
+        let same = DeleteServiceRequest { service_id: "web".to_owned(), accept: Vec::new() };
         let first = id.request("ann", "RestartService", &web);
         assert_eq!(first, id.request("ann", "RestartService", &web));
         assert_ne!(first.digest, id.request("ann", "DeleteService", &same).digest);

@@ -282,6 +282,8 @@ pub struct Rm {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -305,7 +307,10 @@ impl Run for Rm {
         };
         confirm(self.yes, &format!("Delete {}{data_clause}?", app.services.join(", ")))?;
 
-        client.apps().delete_app(change(v1::DeleteAppRequest { app: app.name })?).await?;
+        let mut message = v1::DeleteAppRequest { app: app.name, accept: self.accept.names() };
+        let call = async |message| Ok(client.apps().delete_app(change(message)?).await?);
+        self.accept.with_yes(self.yes).send(&mut message, call).await?;
+
         let wait = self.wait.with_shared_timeout();
         if !wait.detach {
             for service in &app.services {

@@ -241,19 +241,22 @@ impl Template {
         self.mounts.iter().any(Mount::holds_data)
     }
 
-    /// The mounts with data that the tasks of `next` wouldn't find. One that only moves to another path doesn't count,
-    /// unless something else takes its place.
-    pub fn data_left_behind(&self, next: &Self) -> impl Iterator<Item = &Mount> {
-        self.mounts.iter().filter(|old| old.holds_data()).filter(|old| {
+    /// The mounts that the tasks of `next` wouldn't find. One that moves to another path only counts if something else
+    /// takes its place, or if the image stays: a new one may expect its data elsewhere.
+    pub fn mounts_left_behind(&self, next: &Self) -> impl Iterator<Item = &Mount> {
+        self.mounts.iter().filter(|old| {
             let volume = old.kind.volume(Slot(1));
             let is_same = |new: &&Mount| {
                 new.kind == old.kind || (volume.is_some() && new.kind.volume(Slot(1)) == volume)
             };
+            let has_same_target =
+                |new: &Mount| new.target.trim_end_matches('/') == old.target.trim_end_matches('/');
 
-            let stays = next.mounts.iter().filter(is_same).any(|new| new.target == old.target);
-            let only_moves =
-                !next.has_mount_at(&old.target) && next.mounts.iter().any(|new| is_same(&new));
-            !stays && !only_moves
+            let stays = next.mounts.iter().filter(is_same).any(has_same_target);
+            let follows_image = !self.has_image_of(next)
+                && !next.has_mount_at(&old.target)
+                && next.mounts.iter().any(|new| is_same(&new));
+            !stays && !follows_image
         })
     }
 

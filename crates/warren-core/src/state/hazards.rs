@@ -9,6 +9,7 @@ use crate::command::{Applied, Command, Rejection};
 use crate::hazard::{Consent, Hazard, HazardKind, HazardName};
 use crate::id::{CopyId, NodeId, ServiceId};
 use crate::objects::app::{AppChange, Progress, Release, Step};
+use crate::objects::data_history::DataHistory;
 use crate::objects::scaling::ScaleChange;
 use crate::objects::service::Service;
 use crate::objects::source::SourceChange;
@@ -24,6 +25,10 @@ enum Change {
     Spec,
     /// Stops or starts the tasks of a service, and keeps their template.
     Tasks(ServiceId),
+    /// Deletes a service. Its data stays.
+    ServiceDeletion(ServiceId),
+    /// The same for all services of an app.
+    AppDeletion(AppName),
     /// Starts a release.
     Release(AppName),
     /// Replaces the data of volumes.
@@ -47,6 +52,10 @@ impl Change {
                 change: AppChange::Release { .. } | AppChange::Rollback { .. },
                 ..
             } => Self::Release(name.clone()),
+            Command::DeleteService { service, .. } => Self::ServiceDeletion(*service),
+            Command::ChangeApp { name, change: AppChange::Remove, .. } => {
+                Self::AppDeletion(name.clone())
+            }
             Command::ChangeSource { name, change, .. }
                 if matches!(**change, SourceChange::Sync { members: Some(_), .. }) =>
             {
@@ -89,6 +98,14 @@ impl State {
         match change {
             Change::Spec => self.hazards_of_update(after, applied),
             Change::Tasks(id) => self.hazards_of_scaling(after, *id),
+            Change::ServiceDeletion(id) => {
+                let service = self.service(*id);
+                Vec::from_iter(service.and_then(|service| self.interrupted_by_deletion(service)))
+            }
+            Change::AppDeletion(app) => {
+                let services = self.services_of(app);
+                services.filter_map(|service| self.interrupted_by_deletion(service)).collect()
+            }
             Change::Release(app) => self.hazards_of_release(after, app, applied),
             Change::Restore => {
                 let Applied::Transfer(id) = applied else { return Vec::new() };
@@ -158,6 +175,12 @@ impl State {
             let earlier_consent = self.consent_for(release, step);
             hazards.extend(of_step.into_iter().filter(|hazard| !earlier_consent.accepts(hazard)));
         }
+
+        if !is_repeat {
+            for old in release.removed.iter().filter_map(|name| self.own_service(app, name)) {
+                hazards.extend(self.hazards_of_pruning(release, &old));
+            }
+        }
         hazards
     }
 
@@ -188,6 +211,14 @@ impl State {
         let mut hazards = Vec::new();
         for service in self.services_mounting(transfer) {
             let ServiceSpec { name, template, .. } = &service.spec;
+
+            // A migration needn't finish if all that it writes to is replaced.
+            let is_restored =
+                |mount: &Mount| transfer.items.iter().any(|item| mount.kind.may_be(&item.volume));
+            if !template.mounts.iter().filter(|mount| mount.holds_data()).all(is_restored) {
+                hazards.extend(self.interrupted_migration(&service));
+            }
+
             let mut items = transfer.items.iter().filter(|item| template.may_mount(&item.volume));
             let newer = items.find_map(|item| match self.restored_history(item) {
                 Some(history) => history.newer_than(name, template),
@@ -221,19 +252,15 @@ impl State {
 
     fn data_left_behind(&self, old: &Service, new: &ServiceSpec) -> Vec<Hazard> {
         let current = &old.spec.template;
-        let has_data = |mount: &Mount| {
-            matches!(mount.kind, MountKind::Bind(_))
-                || self.volumes_of_mount(&mount.kind).iter().any(|volume| volume.used.is_some())
-        };
         // Undoing or correcting an unaccepted update leaves nothing behind, and neither does repeating it.
         let is_established = |mount: &Mount| {
             let stable = old.stable_template().unwrap_or(current);
-            stable.data_left_behind(&new.template).any(|left| left.kind == mount.kind)
+            stable.mounts_left_behind(&new.template).any(|left| left.kind == mount.kind)
         };
 
         let mut hazards = Vec::new();
-        for mount in current.data_left_behind(&new.template) {
-            if has_data(mount) && is_established(mount) {
+        for mount in current.mounts_left_behind(&new.template) {
+            if self.has_data_in(old, mount) && is_established(mount) {
                 let successor = new.template.mounts.iter().find(|new| new.target == mount.target);
                 hazards.push(Hazard::LeavesData {
                     service: new.name.clone(),
@@ -244,6 +271,64 @@ impl State {
             }
         }
         hazards
+    }
+
+    /// Whether `service` may have written to one of its mounts, even if that's read-only now.
+    fn has_data_in(&self, service: &Service, mount: &Mount) -> bool {
+        if mount.holds_data() {
+            let volumes = self.volumes_of_mount(&mount.kind);
+            return matches!(mount.kind, MountKind::Bind(_))
+                || volumes.iter().any(|volume| volume.used.is_some());
+        }
+
+        let data = self.data_of_mount(&mount.kind);
+        let histories = data.iter().filter_map(|data| self.history(data));
+        histories.flat_map(DataHistory::services).any(|name| *name == service.spec.name)
+    }
+
+    /// The hazards of deleting the service `old` in a release. A new service with an unused mount at the same path is
+    /// probably the same one, renamed along with its volume.
+    fn hazards_of_pruning(&self, release: &Release, old: &Service) -> Vec<Hazard> {
+        let mut hazards = Vec::from_iter(self.interrupted_by_deletion(old));
+        let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
+        let is_kept = |mount: &Mount| {
+            specs.iter().flat_map(|spec| &spec.template.mounts).any(|own| own.kind == mount.kind)
+        };
+        let is_unused = |mount: &Mount| {
+            let volumes = self.volumes_of_mount(&mount.kind);
+            mount.holds_data() && volumes.iter().all(|volume| volume.used.is_none())
+        };
+
+        for mount in &old.spec.template.mounts {
+            if is_kept(mount) || !self.has_data_in(old, mount) {
+                continue;
+            }
+            for new in specs.iter().filter(|spec| !self.has_service_named(&spec.name)) {
+                let successor = new.template.mounts.iter().find(|own| own.target == mount.target);
+                if let Some(successor) = successor.filter(|successor| is_unused(successor)) {
+                    hazards.push(Hazard::LeavesData {
+                        service: new.name.clone(),
+                        source: mount.kind.clone(),
+                        target: mount.target.clone(),
+                        replacement: Some(successor.kind.clone()),
+                    });
+                }
+            }
+        }
+        hazards
+    }
+
+    /// Deleting a service stops its runs too.
+    fn interrupted_by_deletion(&self, service: &Service) -> Option<Hazard> {
+        if service.deleting {
+            return None;
+        }
+        if !self.has_migration_run(service) {
+            return self.interrupted_migration(service);
+        }
+
+        let name = &service.spec.name;
+        Some(Hazard::InterruptsMigration { service: name.clone(), migrating: name.clone() })
     }
 
     /// The hazard of running `new` on its data, if its image is too old for that. `old` is absent for a new service.
@@ -373,7 +458,9 @@ impl State {
             }
             return false;
         }
-        if matches!(change, Change::Tasks(_)) && consent.is_empty() {
+        if matches!(change, Change::ServiceDeletion(_))
+            || (matches!(change, Change::Tasks(_)) && consent.is_empty())
+        {
             return false;
         }
         self.apply_consent(now, &service.spec.name, consent)

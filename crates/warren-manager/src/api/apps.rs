@@ -112,8 +112,8 @@ impl Apps for Api {
             for service in self.state().services_of(&name) {
                 self.may_change(&author.principal, service)?;
             }
-            self.commit_as(&author, Command::ChangeApp { name, change: AppChange::Remove, by })
-                .await
+            let removal = Command::ChangeApp { name, change: AppChange::Remove, by };
+            self.commit_as(&author, removal.accepting(hazard::consent(&request.accept)?)).await
         };
         let respond = |_: &Written| Ok(v1::DeleteAppResponse {});
         self.write("DeleteApp", CALL_TIMEOUT, request, apply, respond).await

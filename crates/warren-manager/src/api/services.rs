@@ -92,9 +92,8 @@ impl Services for Api {
             let service =
                 lookup::service(&self.linearizable_read().await?.state, &request.service_id)?;
             self.may_change(&author.principal, &service)?;
-            let service = service.id;
-            let by = author.by.clone();
-            self.commit_as(&author, Command::DeleteService { service, by }).await
+            let removal = Command::DeleteService { service: service.id, by: author.by.clone() };
+            self.commit_as(&author, removal.accepting(hazard::consent(&request.accept)?)).await
         };
         let respond = |_: &Written| Ok(v1::DeleteServiceResponse {});
         self.write("DeleteService", CALL_TIMEOUT, request, apply, respond).await

@@ -1,11 +1,11 @@
-//! Ways for an older image to reach changed data that random histories don't take.
+//! Ways to a hazard that random histories don't take.
 
 use crate::history::{by, secs};
-use crate::releases::{accepting, deploy, finish, last, member, refused_hazards, rollback};
+use crate::releases::{accepting, change, deploy, finish, last, member, refused_hazards, rollback};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::{RevisionNumber, ServiceId};
-use warren_core::objects::app::{Condition, Outcome, Progress};
+use warren_core::objects::app::{AppChange, Condition, Member, Outcome, Progress};
 use warren_core::rollout::Back;
 use warren_sim::{Behaviour, Cluster};
 
@@ -191,4 +191,48 @@ fn version_that_never_ran_has_written_nothing() {
     cluster.advance(secs(600));
 
     assert_eq!(refused_hazards(&mut cluster, release(1, &json!({}))), "");
+}
+
+fn deploy_and_prune(members: Vec<Member>) -> Command {
+    change(AppChange::Release { members, node: None, prune: true, reason: String::new() })
+}
+
+#[test]
+fn deletion_does_not_interrupt_a_migration() {
+    let mut cluster = cluster_after(&[release(1, &json!({}))]);
+    cluster.set_behaviour(RevisionNumber(2), Behaviour::Slow { by: secs(200) });
+    cluster.request(release(2, &json!({}))).unwrap();
+    cluster.advance(secs(60));
+
+    let other = member(json!({ "name": "web", "image": "shop" }), 1, &[]);
+    let deletions = [
+        Command::DeleteService { service: db_id(&cluster), by: by() },
+        change(AppChange::Remove),
+        deploy_and_prune(vec![other]),
+    ];
+    for deletion in deletions {
+        assert_eq!(refused_hazards(&mut cluster, deletion), "interrupts-migration:db");
+    }
+}
+
+#[test]
+fn service_does_not_start_empty_after_a_detour() {
+    let with = |name: &str, mount: Value, tag| {
+        let mut db = db(&json!({}));
+        db["name"] = name.into();
+        db["mounts"] = json!([mount]);
+        deploy_and_prune(vec![member(db, tag, &[])])
+    };
+    let other_volume = json!({ "volume": "other", "target": "/data" });
+    let other_path = json!({ "volume": "data", "target": "/dta" });
+    let read_only = json!({ "volume": "data", "target": "/data", "read_only": true });
+
+    let mut cluster = cluster_after(&[release(1, &json!({}))]);
+    let renamed = with("store", other_volume.clone(), 1);
+    assert_eq!(refused_hazards(&mut cluster, renamed), "leaves-data:store");
+    assert_eq!(refused_hazards(&mut cluster, with("db", other_path.clone(), 1)), "leaves-data:db");
+    assert_eq!(refused_hazards(&mut cluster, with("db", other_path, 2)), "");
+
+    let mut cluster = cluster_after(&[release(1, &json!({})), with("db", read_only, 1)]);
+    assert_eq!(refused_hazards(&mut cluster, with("db", other_volume, 1)), "leaves-data:db");
 }

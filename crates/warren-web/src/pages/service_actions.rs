@@ -93,7 +93,8 @@ impl Action {
                 services.scale_service(visit.change(request)?).await?;
             }
             Self::Delete => {
-                let request = v1::DeleteServiceRequest { service_id };
+                let request =
+                    v1::DeleteServiceRequest { service_id, accept: form::accepted(visit) };
                 services.delete_service(visit.change(request)?).await?;
             }
         }

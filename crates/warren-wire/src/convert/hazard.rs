@@ -24,6 +24,8 @@ macro_rules! accepts {
 
 accepts!(
     CreateServiceRequest,
+    DeleteAppRequest,
+    DeleteServiceRequest,
     ReleaseRequest,
     RemoveNodeRequest,
     RestartServiceRequest,

@@ -205,7 +205,7 @@ async fn takes_nothing_over(node: &Node, eve: &Person, image: &str) -> anyhow::R
     };
     is_refused(eve.services().update_service(eve.asks(asked)).await.map(drop), words)?;
     is_refused(eve.run("agent", "", "id").await.map(drop), words)?;
-    let asked = v1::DeleteServiceRequest { service_id: "agent".to_owned() };
+    let asked = v1::DeleteServiceRequest { service_id: "agent".to_owned(), accept: Vec::new() };
     is_refused(eve.services().delete_service(eve.asks(asked)).await.map(drop), words)?;
     let mut files = v1::files_client::FilesClient::new(eve.channel.clone());
     let asked = v1::UpdateFileRequest {

@@ -99,6 +99,8 @@ pub struct Rm {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     wait: WaitArgs,
 }
 
@@ -110,9 +112,14 @@ impl Run for Rm {
         }
         confirm(self.yes, &format!("Remove {} with all tasks?", self.names.join(", ")))?;
 
+        let accept = self.accept.with_yes(self.yes);
+        let call = async |message| {
+            client.services().delete_service(change(message)?).await.map_err(service_error)
+        };
         for name in &self.names {
-            let message = v1::DeleteServiceRequest { service_id: name.clone() };
-            client.services().delete_service(change(message)?).await.map_err(service_error)?;
+            let mut message =
+                v1::DeleteServiceRequest { service_id: name.clone(), accept: accept.names() };
+            accept.send(&mut message, &call).await?;
         }
 
         let wait = self.wait.with_shared_timeout();

@@ -76,7 +76,7 @@ async fn only_admins_can_change_the_dashboard_service() {
     needs_admin(api.pause_rollout(by("deployer", pause)).await);
     let back = v1::RollbackServiceRequest { service_id: service_id.clone(), ..Default::default() };
     needs_admin(api.rollback_service(by("operator", back)).await);
-    let delete = v1::DeleteServiceRequest { service_id };
+    let delete = v1::DeleteServiceRequest { service_id, accept: Vec::new() };
     needs_admin(api.delete_service(by("deployer", delete.clone())).await);
 
     // No other service may receive requests for its hostname, not even under a path prefix.

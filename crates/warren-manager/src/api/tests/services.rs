@@ -52,7 +52,7 @@ async fn service_is_created_read_updated_and_deleted() {
     let restarted = services.restart_service(restart).await.unwrap().into_inner().service.unwrap();
     assert_eq!(generation(&restarted).0, generation(&scaled).0 + 1);
 
-    let delete = v1::DeleteServiceRequest { service_id: "web".into() };
+    let delete = v1::DeleteServiceRequest { service_id: "web".into(), accept: Vec::new() };
     services.delete_service(delete).await.unwrap();
     let get = v1::GetServiceRequest { service_id: "web".into() };
     let shown = services.get_service(get).await.unwrap().into_inner().service.unwrap();

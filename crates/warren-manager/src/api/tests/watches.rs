@@ -195,7 +195,10 @@ async fn release_watch_follows_its_number_or_the_newest_and_ends_with_the_app() 
     assert_eq!(next_status(&mut first).await, Some((1, v1::ReleaseStatus::Superseded)));
     assert_eq!(next_status(&mut newest).await, Some((2, v1::ReleaseStatus::Deploying)));
 
-    apps().delete_app(v1::DeleteAppRequest { app: "shop".into() }).await.unwrap();
+    apps()
+        .delete_app(v1::DeleteAppRequest { app: "shop".into(), accept: Vec::new() })
+        .await
+        .unwrap();
     assert_eq!(next_status(&mut first).await, None);
     assert!(matches!(first.message().await, Ok(None)));
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use warren_core::deployment_labels::SERVICE_LABEL;
+use warren_core::hazard::HazardKind;
 use warren_wire::v1;
 
 /// How long the app's tasks get to stop before the user has to give the project back.
@@ -195,7 +196,13 @@ impl Adoption {
 
 /// Only succeeds once it's certain that no task of the app is running.
 async fn remove_app(client: &Client, app: &str, services: &[String]) -> Result {
-    match client.apps().delete_app(change(v1::DeleteAppRequest { app: app.to_owned() })?).await {
+    // The adoption has failed, so its jobs must stop before Compose gets the data back.
+    let accept = vec![HazardKind::InterruptsMigration.to_string()];
+    match client
+        .apps()
+        .delete_app(change(v1::DeleteAppRequest { app: app.to_owned(), accept })?)
+        .await
+    {
         Err(status) if status.code() != tonic::Code::NotFound => return Err(status.into()),
         Ok(_) | Err(_) => {}
     }
