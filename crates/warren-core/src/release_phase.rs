@@ -34,7 +34,7 @@ pub enum Hold {
     Advance,
     /// It waits for an approval, or for the end of a pause that says nothing against the new version.
     Decision,
-    /// A rollout has failed, and is set to pause.
+    /// A rollout has failed and is set to pause, or was too disturbed to be judged.
     Failure,
     /// A rollout has failed or takes too long, and going back could harm its data.
     Data,
@@ -154,7 +154,7 @@ fn hold_of(report: &Report, service: &Service, step: &Step) -> Option<Hold> {
     if rollout.is_held_for_data() && has_stopped {
         return Some(Hold::Data);
     }
-    if rollout.is_paused_by_failure() {
+    if rollout.is_paused_by_failure() || rollout.pauses.contains_key(&Pause::Disturbed) {
         return Some(Hold::Failure);
     }
     if rollout.pauses.keys().any(|pause| *pause != Pause::NoReplicas) {

@@ -146,6 +146,7 @@ pub async fn await_working(
 pub fn warn_of(found: &[v1::Problem]) {
     let is_news = |problem: &&v1::Problem| {
         matches!(problem.urgency(), ProblemUrgency::High | ProblemUrgency::Low)
+            || problem.kind() == ProblemKind::ReleaseDegraded
     };
     for problem in found.iter().filter(is_news).take(SHOWN) {
         output::say(format_args!("warning: {}", problems::line(problem)));

@@ -24,6 +24,8 @@ pub struct Disturbance {
     pub until: Option<ClusterTime>,
     /// How many the attempt has had, apart from those that are a normal part of its release.
     pub count: u32,
+    /// How often a dependency has gone down in the attempt while its node worked, even within one disturbance.
+    pub outages: u32,
 }
 
 /// What disturbs a rollout. Nodes are given by their hostnames.
@@ -82,6 +84,21 @@ impl Disturbance {
     /// after its symptoms.
     pub(crate) fn excuses(&self, at: ClusterTime) -> bool {
         self.until.is_none_or(|until| at < until)
+    }
+
+    /// Why the new revision is to blame for the outages of a dependency, if there have been that many. Going back is
+    /// then the likeliest repair, whereas a pause would leave the revision to cause more.
+    pub(crate) fn repeated_outages(&self) -> Option<String> {
+        if self.outages <= DISTURBANCES_MAX {
+            return None;
+        }
+
+        let dependency = if let DisturbanceCause::DependencyDown(name) = &self.cause {
+            name.as_str()
+        } else {
+            "a service that it needs"
+        };
+        Some(format!("{dependency} has gone down {} times since it started", self.outages))
     }
 
     /// Why there have been too many disturbances to trust the time between them, if there have.

@@ -26,6 +26,7 @@ pub(super) fn detect(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFail
         .or_else(|| pre_start(facts))
         .or_else(|| Some((facts.trigger_of_tasks(), slots(rollout, facts.replicas)?)))
         .or_else(|| analysis(rollout, facts))
+        .or_else(|| outages(rollout))
         .or_else(|| progress(rollout, facts.frozen.is_some(), facts.now))
 }
 
@@ -45,6 +46,14 @@ fn hook(rollout: &Rollout) -> Option<RolloutFailure> {
     let called = rollout.called.as_ref()?;
     let why = called.failed.as_ref()?;
     Some((Trigger::Hook, format!("a hook at {} failed: {why}", called.on)))
+}
+
+/// A dependency that keeps going down, unless a user has decided to go on.
+fn outages(rollout: &Rollout) -> Option<RolloutFailure> {
+    if !rollout.waits_for_judges() || rollout.is_overruled {
+        return None;
+    }
+    Some((Trigger::HealthCheck, rollout.disturbance.as_ref()?.repeated_outages()?))
 }
 
 /// Why too many slots have failed, if they have.

@@ -195,22 +195,41 @@ fn release_that_keeps_its_database_down_is_left_to_a_user() {
 }
 
 #[test]
-fn release_that_takes_its_database_down_again_and_again_is_left_to_a_user() {
-    let mut shop = Shop::in_release("canary", 3, 1);
-    for _ in 0..4 {
-        shop.make_db_unready(10);
+fn release_that_takes_its_database_down_again_and_again_is_rolled_back() {
+    // After 5s, the app hasn't recovered yet, so all outages are one disturbance.
+    for (strategy, gap) in [("canary", 5), ("canary", 30), ("rolling", 5), ("rolling", 30)] {
+        let mut shop = Shop::in_release(strategy, 3, 1);
+        if strategy == "rolling" {
+            assert_eq!(finish(&mut shop.cluster), Outcome::Succeeded);
+        }
+        for _ in 0..4 {
+            shop.make_db_unready(10);
+            shop.cluster.advance(secs(gap));
+        }
+
         shop.cluster.advance(secs(30));
+        assert_eq!(finish(&mut shop.cluster), Outcome::RolledBack, "{}", shop.story());
+        assert!(shop.story().contains("db has gone down 4 times"), "{}", shop.story());
+    }
+}
+
+#[test]
+fn release_that_is_disturbed_again_and_again_is_left_to_a_user() {
+    let mut shop = Shop::in_release("canary", 1, 1);
+    for _ in 0..4 {
+        shop.fault("docker-outage@0s+5s");
+        shop.cluster.advance(secs(45));
     }
     shop.is_paused_because("disturbed 4 times");
 }
 
 #[test]
 fn such_a_release_on_probation_raises_an_alert() {
-    let mut shop = Shop::in_release("rolling", 3, 1);
+    let mut shop = Shop::in_release("rolling", 1, 1);
     assert_eq!(finish(&mut shop.cluster), Outcome::Succeeded);
     for _ in 0..4 {
-        shop.make_db_unready(10);
-        shop.cluster.advance(secs(30));
+        shop.fault("docker-outage@0s+5s");
+        shop.cluster.advance(secs(45));
     }
 
     shop.cluster.advance(secs(600));

@@ -12,7 +12,7 @@ use super::error_series::ErrorSeries;
 use crate::id::ServiceId;
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
-use crate::rollout::{Rollout, Standing};
+use crate::rollout::{Disturbance, Rollout, Standing, Trigger};
 use crate::spec::ServiceName;
 use crashes::Crashes;
 use front::Front;
@@ -54,6 +54,11 @@ impl Probation {
         }
         let mut old_fronts = std::mem::take(&mut self.fronts);
 
+        if let Some(why) = rollout.disturbance.as_ref().and_then(Disturbance::repeated_outages)
+            && !rollout.is_overruled
+        {
+            standing = standing.max(Standing::Failed(Trigger::HealthCheck, why));
+        }
         if let Some(why) = doubt_at_end(view, rollout) {
             standing = standing.max(Standing::Doubtful(why));
         }
