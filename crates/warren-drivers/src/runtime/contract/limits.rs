@@ -76,6 +76,19 @@ pub async fn task_is_reachable_at_its_address(fixture: &dyn Fixture) -> Checked 
         let sockets = bench.runtime.sockets(&container).await?;
         let expected = Sockets { open: [8080].into(), ..Sockets::default() };
         ensure!(sockets == Some(expected), "{sockets:?}");
+
+        // A task whose sockets are unknown counts as listening, so that mustn't be the answer while it exits.
+        let watch = async {
+            loop {
+                match bench.runtime.sockets(&container).await {
+                    Ok(Some(_)) => tokio::time::sleep(Duration::from_millis(1)).await,
+                    last => return last,
+                }
+            }
+        };
+        let (killed, last) = tokio::join!(bench.runtime.kill(&container), watch);
+        killed?;
+        ensure!(last.is_err(), "{last:?}");
     }
     Ok(())
 }

@@ -5,6 +5,8 @@ use bollard::ClientVersion;
 use bollard::errors::Error;
 use hyper::Uri;
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use warren_core::units::{Bytes, MilliCpu};
 use warren_outbound::causes::with_causes;
@@ -29,6 +31,8 @@ const OLDEST_API: (usize, usize) = (1, 41);
 pub(super) struct Client {
     pub(super) docker: bollard::Docker,
     name: String,
+    /// Whether a container of the engine has been seen in this machine's `/proc`.
+    pub(super) is_local: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -73,7 +77,7 @@ impl Client {
             }
             request
         });
-        Ok(Self { docker, name })
+        Ok(Self { docker, name, is_local: Arc::default() })
     }
 
     /// Awaits a call for at most `limit`. Errors mention `what`.

@@ -14,6 +14,7 @@ use bollard::models::{
 use bollard::query_parameters::{ListContainersOptionsBuilder, StatsOptionsBuilder};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::net::Ipv4Addr;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 use warren_core::smoke::Sockets;
 use warren_core::spec::VolumeName;
@@ -180,12 +181,11 @@ pub(super) async fn sockets(
 ) -> Result<Option<Sockets>, RuntimeError> {
     let what = format!("container {id}");
     let inspect = || client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None));
+    let not_running =
+        || RuntimeError::Conflict { what: what.clone(), why: "it is not running".to_owned() };
     let running_pid = |container: &ContainerInspectResponse| {
         let pid = container.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
-        pid.ok_or_else(|| RuntimeError::Conflict {
-            what: what.clone(),
-            why: "it is not running".to_owned(),
-        })
+        pid.ok_or_else(not_running)
     };
 
     let container = inspect().await?;
@@ -201,10 +201,17 @@ pub(super) async fn sockets(
         return Ok(None);
     }
 
-    if Cgroup::of(id, Some(pid)).await.is_some()
-        && let Ok(Ok(sockets)) = tokio::task::spawn_blocking(move || of_container(pid)).await
-    {
-        return Ok(Some(sockets));
+    if client.is_local.load(Ordering::Relaxed) || Cgroup::of(id, Some(pid)).await.is_some() {
+        if let Ok(Ok(sockets)) = tokio::task::spawn_blocking(move || of_container(pid)).await {
+            client.is_local.store(true, Ordering::Relaxed);
+            return Ok(Some(sockets));
+        }
+
+        // The container has just exited, which the engine only learns a moment later. Without an error, its task
+        // would pass for ready.
+        if client.is_local.load(Ordering::Relaxed) {
+            return Err(not_running());
+        }
     }
 
     // Either the engine is on another machine, or the container has just exited. Only the latter is an error.
