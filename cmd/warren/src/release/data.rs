@@ -9,11 +9,13 @@ use warren_wire::v1;
 /// Says what a rollback with data would lose, and returns the question to ask.
 pub async fn preview_restore(client: &Client, rollback: &v1::RollbackAppRequest) -> Result<String> {
     let plan = plan(client, rollback.clone()).await?;
+    let releases = super::get(client, &rollback.app).await?.releases;
     for volume in &plan.volumes {
         let name = &volume.name;
         match volume.taken_unix_ms {
             Some(taken) if volume.problem.is_empty() => {
                 output::say(format_args!("{name} returns to its snapshot from {} ago", age(taken)));
+                mention_later_snapshot(volume, &releases);
             }
             Some(_) | None => {
                 output::say(format_args!("{name} stays as it is: {}", volume.problem))
@@ -26,6 +28,23 @@ pub async fn preview_restore(client: &Client, rollback: &v1::RollbackAppRequest)
          stay as they are, and `warren volume history` keeps the replaced data",
     );
     Ok(format!("Stop {}, and return to release {} with this data?", rollback.app, plan.restores()))
+}
+
+/// Points out that a rollback passes over a later snapshot, which has more of the app's writes.
+fn mention_later_snapshot(volume: &v1::ReleaseVolume, releases: &[v1::Release]) {
+    let name = &volume.name;
+    for release in releases.iter().rev().filter(|release| release.restores.is_none()) {
+        let Some(saved) = release.volumes.iter().find(|own| own.name == *name && own.done) else {
+            continue;
+        };
+        if saved.copy_id != volume.copy_id {
+            output::say(format_args!(
+                "  {name}@{} from before release {} is newer, but an earlier release may have changed its data",
+                saved.copy_id, release.number
+            ));
+        }
+        return;
+    }
 }
 
 /// Adds `--with-data` to the refusal of a `rollback`, if that would avoid its hazards.

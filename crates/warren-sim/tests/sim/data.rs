@@ -339,3 +339,19 @@ fn data_can_follow_a_plain_rollback_to_the_same_release() {
     }
     assert_eq!(last(&cluster).restores, Some(2));
 }
+
+#[test]
+fn rollback_with_data_keeps_what_was_written_after_a_harmless_failure() {
+    let mut cluster = updating(&[web("never")], Behaviour::Crash { after: secs(1) }, 1);
+    assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+    cluster.advance(secs(60));
+    cluster.request(release(3, &[web("start")])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    let snapshots = |cluster: &Cluster| -> Vec<_> {
+        last(cluster).data.values().map(|step| step.snapshot.unwrap()).collect()
+    };
+    let latest = snapshots(&cluster);
+    cluster.request(rollback_with_data()).unwrap();
+    assert_eq!((latest.len(), snapshots(&cluster)), (1, latest));
+}

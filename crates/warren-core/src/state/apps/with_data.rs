@@ -155,7 +155,10 @@ impl App {
                 first_attempts.clear();
             }
             is_at_target &= release.outcome() == Some(Outcome::RolledBack);
-            back_since = ended;
+            // A harmless attempt neither starts a series of retries, nor prolongs one.
+            if release.may_damage_data_unnoticed() {
+                back_since = ended;
+            }
 
             // Steps wait for the snapshots, so a release with an unfinished one has changed no data.
             let has_ended = |step: &DataStep| {
@@ -174,6 +177,18 @@ impl Release {
     pub(in crate::state) fn keeps(&self, service: &Service, revision: RevisionNumber) -> bool {
         let wanted = self.step(&service.spec.name).map(|(_, step)| &step.member.spec.template);
         service.revisions.get(&revision).is_some_and(|revision| Some(&revision.template) == wanted)
+    }
+
+    /// Whether it may have changed data although it was rolled back. Only a service's own mounts are watched.
+    fn may_damage_data_unnoticed(&self) -> bool {
+        let stores = self.steps.iter().filter(|step| step.member.spec.template.writes_data());
+        let has_several_stores = stores.count() > 1;
+
+        self.steps.iter().filter(|step| step.is_applied || step.run.is_some()).any(|step| {
+            let spec = &step.member.spec;
+            let has_run = step.run.is_some() || !spec.template.pre_start.is_empty();
+            has_run || has_several_stores || !spec.guards_mounts()
+        })
     }
 
     fn will_restore(&self, volume: &VolumeName) -> bool {
