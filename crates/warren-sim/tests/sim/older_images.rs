@@ -236,3 +236,25 @@ fn service_does_not_start_empty_after_a_detour() {
     let mut cluster = cluster_after(&[release(1, &json!({})), with("db", read_only, 1)]);
     assert_eq!(refused_hazards(&mut cluster, with("db", other_volume, 1)), "leaves-data:db");
 }
+
+#[test]
+fn automatic_rollback_does_not_start_the_old_image_beside_a_job() {
+    let members = |tag: u32, job: &str, worker: &str| {
+        let mut server =
+            db(&json!({ "order": "stop-first", "max_surge": "0", "max_unavailable": "1" }));
+        server["env"] = json!({});
+        let mut migrate = db(&json!({}));
+        migrate["name"] = "migrate".into();
+        migrate["mode"] = "job".into();
+        migrate["args"] = json!([job]);
+        let worker = json!({ "name": "worker", "image": "shop", "args": [worker] });
+
+        let server = member(server, tag, &[("migrate", Condition::Completed)]);
+        vec![server, member(migrate, tag, &[]), member(worker, tag, &[])]
+    };
+    let mut cluster = cluster_after(&[deploy(members(1, "true", "work"))]);
+    cluster.request(deploy(members(2, "sleep", "false"))).unwrap();
+
+    assert_eq!(finish(&mut cluster), Outcome::Failed);
+    assert!(cluster.serving(db_id(&cluster)).is_empty());
+}

@@ -80,6 +80,11 @@ impl ReleasePlanner<'_, '_> {
             return Self::check_revert(index, step, &service);
         }
 
+        if let Some(name) = self.converting_job(step) {
+            let why =
+                format!("waiting until {name} has finished, because it may be converting its data");
+            return self.wait(step, why);
+        }
         if let Some(why) = self.reason_to_keep(step, &service, failed) {
             return Some(Transition::Keep(index, why));
         }
@@ -91,6 +96,21 @@ impl ReleasePlanner<'_, '_> {
             return self.await_run(index, &name);
         }
         Some(Transition::Step(index, Progress::Reverting))
+    }
+
+    /// The running job for which a step's service was stopped. Only its end tells whether the old image may start.
+    fn converting_job(&self, step: &Step) -> Option<ServiceName> {
+        let spec = &step.member.spec;
+        if step.progress != Progress::Stopped || !spec.guards_mounts() {
+            return None;
+        }
+
+        let is_converting = |job: &&Step| {
+            job.progress == Progress::Running
+                && job.member.spec.template.shares_data_with(&spec.template)
+                && self.service(job).is_some_and(|service| service.runs.live().next().is_some())
+        };
+        Some(self.release.steps.iter().find(is_converting)?.member.spec.name.clone())
     }
 
     /// A service that's running a migration, and would lose its database if the step's `service` went back.
