@@ -74,7 +74,8 @@ def choose_machine(soak, random, spare_veteran=True):
 def good_deploy(soak, random):
     app, release = choose_release(soak, random, HEALTHY)
     app.check_out(release)
-    soak.cluster.warren("deploy", app=app)
+    # Each release is a change to the original project, so it undoes the upgrade of an earlier one.
+    soak.cluster.warren("deploy", "--accept=older-image", app=app)
     app.release = release
 
 
