@@ -60,7 +60,7 @@ async fn deploy_and_open(fleet: &Fleet, command: &str) -> anyhow::Result<()> {
     project.says(0, "warren run shop-web -- timeout 20 fetch web 80", "open for business").await?;
 
     // The first closed port mustn't keep the other services from their restart.
-    let said = project.expect(1, "warren app restart").await?;
+    let said = project.expect(1, "warren app restart shop").await?;
     ensure!(said.contains(command) && said.contains("port 5432/tcp"), "{said}");
 
     let site = (fleet.bed().machine(0).address, 8000).into();
