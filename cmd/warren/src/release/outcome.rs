@@ -77,8 +77,29 @@ async fn conclude_success(
 
     let url = urls.iter().find(|url| !remaining.iter().any(|problem| prevents_https(problem, url)));
     let probations = release.steps.iter().filter_map(|step| step.probation.as_ref());
-    print_success(app, release, url.map(String::as_str), &rollout::explain::probation(probations));
+    let remarks = untried_remark(client, release).await? + &rollout::explain::probation(probations);
+    print_success(app, release, url.map(String::as_str), &remarks);
     Ok(())
+}
+
+/// Names the services whose new version hasn't run, because they have no replicas. Empty if there are none.
+async fn untried_remark(client: &Client, release: &v1::Release) -> Result<String> {
+    let mut untried = Vec::new();
+    for step in release.steps.iter().filter(|step| !step.rollout_id.is_empty()) {
+        let service = client.service(&step.service).await?.service.unwrap_or_default();
+        if service.desired == 0 && !progress::is_job(&service) {
+            untried.push(step.service.as_str());
+        }
+    }
+
+    Ok(match untried[..] {
+        [] => String::new(),
+        [name] => format!(", but {name} has no replicas, so its new version is untried"),
+        _ => format!(
+            ", but {} have no replicas, so their new versions are untried",
+            untried.join(", ")
+        ),
+    })
 }
 
 fn superseded_error(app: &str, number: u32) -> Error {
@@ -184,7 +205,7 @@ fn failure_error(name: &str, release: &v1::Release) -> Error {
     }
 }
 
-fn print_success(name: &str, release: &v1::Release, url: Option<&str>, probation: &str) {
+fn print_success(name: &str, release: &v1::Release, url: Option<&str>, remarks: &str) {
     let is_unchanged = release.removed.is_empty()
         && release.volumes.is_empty()
         && release.steps.iter().all(|step| step.progress() == StepProgress::Unchanged);
@@ -201,7 +222,7 @@ fn print_success(name: &str, release: &v1::Release, url: Option<&str>, probation
 
     let duration = rollout::span(release.ended_unix_ms.saturating_sub(release.started_unix_ms));
     let at = url.map(|url| format!(" at {url}")).unwrap_or_default();
-    output::say(format_args!("Release {} is live{at} ({duration}){probation}", release.number));
+    output::say(format_args!("Release {} is live{at} ({duration}){remarks}", release.number));
 }
 
 /// Warns that a rollback doesn't undo the release's jobs. Empty if none has run.
