@@ -29,8 +29,8 @@ use warren_wire::v1::{self, ServiceStatus};
 /// A manifest is declarative: a key that it leaves out returns to its default, even if a flag has set it in the
 /// meantime. Only an absent `replicas` keeps its value. --dry-run shows what would change, including those resets.
 ///
-/// If the cluster would refuse any service, none is changed. The command then waits for the services that it has
-/// changed. If some rollouts fail, the exit code is that of the first one.
+/// If the cluster would refuse any service, none is changed. The command then waits for the rollouts of its
+/// services, even those that an earlier command has started. If some fail, the exit code is that of the first.
 ///
 /// A file with `metrics` instead of `image` has analysis templates, and one with `rules` replaces the image policy.
 /// Both affect only later rollouts. The dry run of a policy exits with 1 if a service's image wouldn't pass it.
@@ -81,15 +81,13 @@ struct Applied {
 }
 
 impl Applied {
-    /// Even an unchanged service is awaited if it's a one-off, or if its rollout has failed and paused. Otherwise,
-    /// repeating a failed pipeline would make it pass.
+    /// Even an unchanged service is awaited if it's a one-off, or if its rollout hasn't ended. Otherwise, repeating a
+    /// failed pipeline would make it pass.
     fn needs_wait(&self) -> bool {
         let Some(service) = &self.response.service else { return self.response.changed };
         let is_incomplete = is_one_off(service) && service.status() != ServiceStatus::Completed;
-        let has_failed =
-            |rollout: &v1::Rollout| rollout.paused_by_failure || !rollout.data_hold.is_empty();
 
-        self.response.changed || is_incomplete || service.rollout.as_ref().is_some_and(has_failed)
+        self.response.changed || is_incomplete || !self.response.rollout_id.is_empty()
     }
 }
 
@@ -319,7 +317,7 @@ impl Apply {
             for note in update::notes(&name, &response) {
                 output::say(note);
             }
-        } else if !response.rollout_id.is_empty() {
+        } else if self.wait.detach && !response.rollout_id.is_empty() {
             output::say(format_args!(
                 "{name}: a rollout is in progress; follow it with `warren rollout watch {name}`"
             ));

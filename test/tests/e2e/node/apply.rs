@@ -77,8 +77,10 @@ async fn apart() -> anyhow::Result<()> {
     let named = said.talk.contains("service refused: ") && said.talk.contains("no-such-image");
     ensure!(named, "{said:#?}");
 
+    // `stuck` is unchanged, but has never had a task, so repeating the command must not succeed.
+    let apply = ["apply", "-f", "-", "--wait-timeout", "5s"];
     let said = node.command_with_input(&apply, &format!("{stuck}{good}")).await?;
-    ensure!(said.code == Some(0), "it waits for what it has not changed: {said:#?}");
+    ensure!(said.code == Some(4) && said.talk.contains("stuck: not done after"), "{said:#?}");
     ensure!(said.out == "stuck unchanged\ngood created\n", "{said:#?}");
     Ok(())
 }
