@@ -328,6 +328,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         Transition::Retreat { weight, .. } => {
             format!("retreat version={version} weight={}", percent(*weight))
         }
+        Transition::Leap(weight) => format!("leap weight={}", percent(*weight)),
         Transition::StandIn => {
             format!("stand-in version={version} weight={}", percent(Weight::ZERO))
         }

@@ -1,6 +1,6 @@
 //! Keeps a rollout at or below its declared position, [`Advance`].
 
-use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Transition};
+use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Skip, Transition};
 use crate::spec::{Advance, Strategy};
 use crate::units::Weight;
 
@@ -63,7 +63,10 @@ pub(super) fn retreat(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
 
 /// Waits at the end of a step if the ceiling is there. The gate's hooks and approvals only follow once it's raised.
 pub(super) fn wait(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
-    if !rollout.is_at_ceiling(facts.advance) {
+    // A promotion to a weight between two steps may stay below the ceiling, although the next step doesn't.
+    let ceiling = rollout.ceiling(facts.advance).unwrap_or_default();
+    let stays_below = matches!(rollout.skip, Skip::To(weight) if weight <= ceiling);
+    if stays_below || !rollout.is_at_ceiling(facts.advance) {
         return None;
     }
     // A hold whose clock runs doesn't count towards the progress deadline.

@@ -1,19 +1,18 @@
-//! Holds and gates: how long a step lasts, and the approvals and hooks that must succeed before a rollout continues.
+//! Passes the gates that `gate_list` lists: waits for holds, freezes, the analysis and approvals, and calls hooks.
 
 use super::analysis::{pending, signs_of_fault, too_few_requests};
 use super::metrics::{self, Closed};
-use super::{Facts, Next, Phase, Rollout, RolloutWait, Skip, Transition};
-use crate::spec::{ApprovalRule, HookPoint, Strategy};
-use crate::units::Weight;
+use super::{Facts, GateKind, Next, Phase, Rollout, RolloutWait, Skip, Transition};
+use crate::spec::HookPoint;
 use std::time::Duration;
 
-/// The state of a gate.
-pub(super) enum Gate {
+/// Whether a rollout gets through its gates.
+pub(super) enum Passage {
     /// The rollout may continue.
     Open,
-    /// An approval or a hook response is missing.
+    /// It has to wait.
     Wait(RolloutWait),
-    /// Hooks must be called.
+    /// Hooks must be called, or the analysis has ended without a result.
     Act(Transition),
 }
 
@@ -26,12 +25,26 @@ pub(super) fn frozen(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait
     Some(RolloutWait::Frozen { by: freeze.by.clone(), reason: freeze.reason.clone() })
 }
 
-/// The gate at the start of a rollout, before anything changes.
-pub(super) fn at_start(rollout: &Rollout) -> Gate {
-    match approval(rollout, 0, rollout.settings.approve.as_ref()) {
-        Some(wait) => Gate::Wait(wait),
-        None => hooks(rollout, &[HookPoint::PreRollout]),
+/// Tries the gates at the end of a step, from 1, or at the start of the rollout.
+pub(super) fn pass(rollout: &Rollout, facts: &Facts<'_>, step: u32) -> Passage {
+    let mut hook_points = Vec::new();
+    for gate in rollout.gates(rollout.goal()).into_iter().filter(|gate| gate.step == step) {
+        let passage = match gate.kind {
+            // A hold is a phase of its own, which ends before the other gates are tried.
+            GateKind::Hold => None,
+            GateKind::Freeze => frozen(rollout, facts).map(Passage::Wait),
+            GateKind::Analysis => analysis(rollout, facts),
+            GateKind::Approval => approval(rollout, step).map(Passage::Wait),
+            GateKind::Hooks(point) => {
+                hook_points.push(point);
+                None
+            }
+        };
+        if let Some(closed) = passage {
+            return closed;
+        }
     }
+    hooks(rollout, &hook_points)
 }
 
 /// Checks whether a hold is over. Returns `Err` with the next step while it lasts.
@@ -80,11 +93,13 @@ fn unjudged(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
 /// Passes the gate at the end of a step, or waits there.
 pub(super) fn through_gate(rollout: &Rollout, facts: &Facts<'_>, then: Vec<Transition>) -> Next {
     let at_gate = rollout.phase == Phase::Gating;
-    match at_step(rollout, facts) {
-        Gate::Open => Next { transitions: then, ..Next::default() },
-        Gate::Wait(_) | Gate::Act(_) if !at_gate => Next::one(Transition::Enter(Phase::Gating)),
-        Gate::Wait(wait) => Next::default().wait(wait),
-        Gate::Act(to) => Next::one(to),
+    match pass(rollout, facts, rollout.step + 1) {
+        Passage::Open => Next { transitions: then, ..Next::default() },
+        Passage::Wait(_) | Passage::Act(_) if !at_gate => {
+            Next::one(Transition::Enter(Phase::Gating))
+        }
+        Passage::Wait(wait) => Next::default().wait(wait),
+        Passage::Act(to) => Next::one(to),
     }
 }
 
@@ -98,28 +113,18 @@ pub(super) fn accept(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     }
 }
 
-/// The gate at the end of a step. A strategy without steps has it at the end of the rollout.
-fn at_step(rollout: &Rollout, facts: &Facts<'_>) -> Gate {
-    if let Some(wait) = frozen(rollout, facts) {
-        return Gate::Wait(wait);
-    }
+/// How the analysis keeps the gate of a step closed. `None` if it doesn't.
+fn analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<Passage> {
     if let Some(why) = unjudged(rollout, facts) {
-        return Gate::Wait(RolloutWait::Stopped { why });
+        return Some(Passage::Wait(RolloutWait::Stopped { why }));
     }
 
     match (metrics::closed(rollout, &facts.metrics, facts.now), await_requests(rollout, facts)) {
         // This takes precedence, so that it's reported even if the service gets no requests at all.
-        (Some(Closed::Act(to)), _) => return Gate::Act(to),
-        (_, Some(wait)) | (Some(Closed::Wait(wait)), None) => return Gate::Wait(wait),
-        (None, None) => {}
+        (Some(Closed::Act(to)), _) => Some(Passage::Act(to)),
+        (_, Some(wait)) | (Some(Closed::Wait(wait)), None) => Some(Passage::Wait(wait)),
+        (None, None) => None,
     }
-
-    let rule = rollout.current_step().and_then(|step| step.approve.as_ref());
-    if let Some(wait) = approval(rollout, rollout.step + 1, rule) {
-        return Gate::Wait(wait);
-    }
-
-    hooks(rollout, &hook_points(rollout))
 }
 
 /// Why the analysis of requests keeps the gate closed, unless a user has skipped it.
@@ -132,92 +137,39 @@ fn await_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
         .or_else(|| pending(rollout, facts))
 }
 
-/// The hook points at the end of the current step, in the order in which they're called.
-fn hook_points(rollout: &Rollout) -> Vec<HookPoint> {
-    let last = rollout.is_last_step();
-    let next = rollout.steps.get(rollout.step as usize + 1).and_then(|next| next.weight);
-    // A rolling update has no user-facing steps, only those of the analysis.
-    let has_steps = rollout.current_step().is_some() && rollout.strategy != Strategy::Rolling;
-
-    let mut points = Vec::new();
-    if has_steps {
-        points.push(HookPoint::PerStep);
-    }
-    if has_steps && !last && next == Some(Weight::FULL) {
-        points.push(HookPoint::PrePromote);
-    }
-    if last {
-        points.push(HookPoint::PostPromote);
-    }
-    points
-}
-
-fn approval(rollout: &Rollout, step: u32, rule: Option<&ApprovalRule>) -> Option<RolloutWait> {
-    let rule = rule?;
-    let have = rollout.approvals.iter().filter(|given| given.step == step).count();
-    let have = u32::try_from(have).unwrap_or(u32::MAX);
+/// The missing approval of a step, from 1, or of the start.
+pub(super) fn approval(rollout: &Rollout, step: u32) -> Option<RolloutWait> {
+    let rule = rollout.missing_approval(step)?;
     let roles: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
-    let roles = roles.join(" or ");
-    (have < rule.min).then_some(RolloutWait::Approval { have, need: rule.min, roles })
+    Some(RolloutWait::Approval {
+        have: rollout.approval_count(step, rule),
+        need: rule.min,
+        roles: roles.join(" or "),
+    })
 }
 
 /// Calls the hooks of each point in order, and waits for their responses before the next point.
-fn hooks(rollout: &Rollout, points: &[HookPoint]) -> Gate {
-    let has_hooks = |point: &&HookPoint| {
-        let has_rollout_hook = rollout.settings.hooks.iter().any(|hook| hook.on == **point);
-        let has_step_hook = rollout.current_step().is_some_and(|step| step.run.is_some());
-        has_rollout_hook || (**point == HookPoint::PerStep && has_step_hook)
-    };
+fn hooks(rollout: &Rollout, points: &[HookPoint]) -> Passage {
     let mut remaining = points;
 
     if let Some(called) = &rollout.called {
         if !called.pending.is_empty() {
             let pending = u32::try_from(called.pending.len()).unwrap_or(u32::MAX);
-            return Gate::Wait(RolloutWait::Hooks { on: called.on, pending });
+            return Passage::Wait(RolloutWait::Hooks { on: called.on, pending });
         }
+        if let Some(why) = &called.failed {
+            let why = format!("a hook at {} failed: {why}", called.on);
+            return Passage::Wait(RolloutWait::Stopped { why });
+        }
+
         // Skip the points up to the one that has responded.
-        if let Some(index) =
-            points.iter().position(|point| *point == called.on && has_hooks(&point))
-        {
+        if let Some(index) = points.iter().position(|point| *point == called.on) {
             remaining = &points[index + 1..];
         }
     }
 
-    match remaining.iter().find(has_hooks) {
-        Some(point) => Gate::Act(Transition::CallHooks(*point)),
-        None => Gate::Open,
-    }
-}
-
-impl Rollout {
-    /// The missing approval: its step (0 for the start of the rollout) and its rule.
-    #[must_use]
-    pub fn approval_wanted(&self) -> Option<(u32, &ApprovalRule)> {
-        let (step, rule) = if self.phase <= Phase::Preparing {
-            (0, self.settings.approve.as_ref())
-        } else {
-            (self.step + 1, self.current_step().and_then(|step| step.approve.as_ref()))
-        };
-        approval(self, step, rule)?;
-        rule.map(|rule| (step, rule))
-    }
-
-    /// The first step that must be approved before the new revision gets `weight`, and its weight until then.
-    pub(crate) fn missing_approval(&self, weight: Weight) -> Option<(u32, Weight)> {
-        if let Some((step, _)) = self.approval_wanted() {
-            return Some((step, self.weight));
-        }
-
-        let mut cap = self.weight;
-        for (step, number) in self.steps.iter().zip(1..).skip(self.step as usize + 1) {
-            cap = step.weight.unwrap_or(cap).max(cap);
-            if cap >= weight {
-                return None;
-            }
-            if step.approve.is_some() {
-                return Some((number, cap));
-            }
-        }
-        None
+    match remaining.first() {
+        Some(point) => Passage::Act(Transition::CallHooks(*point)),
+        None => Passage::Open,
     }
 }

@@ -14,7 +14,8 @@
 //! If proxies count the requests to a service, `analysis` lets a new revision show its faults before it gets all of
 //! them. `metrics` compares the metrics of a new revision with the thresholds that users set. `probation` can take an
 //! acceptance back. `stand_in` lets one revision serve while the other can't. `disturbance` and `excuse` keep other
-//! faults from counting against it.
+//! faults from counting against it. `gate_list` says what stands between a rollout and more traffic, and `gate` passes
+//! it.
 
 mod analysis;
 mod blue_green;
@@ -27,6 +28,7 @@ mod excuse;
 mod facts;
 mod failure;
 mod gate;
+mod gate_list;
 mod limits;
 mod metrics;
 mod next;
@@ -51,6 +53,7 @@ pub use disturbance::{Disturbance, DisturbanceCause};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;
+pub use gate_list::{Gate, GateKind, Goal};
 pub(crate) use limits::RECOVERY;
 pub use limits::ReplacementLimits;
 pub use metrics::{MetricFacts, MetricFinding};

@@ -8,7 +8,7 @@ use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
 use crate::objects::actor::Actor;
 use crate::spec::{
-    Analysis, FailureAction, HookPoint, Image, PinnedImage, RoleName, Step, Strategy,
+    Analysis, ApprovalRule, FailureAction, HookPoint, Image, PinnedImage, RoleName, Step, Strategy,
     UpdateSettings,
 };
 use crate::time::{ClusterTime, WallTime};
@@ -73,6 +73,14 @@ pub struct Approval {
     pub wall: WallTime,
 }
 
+impl Approval {
+    /// Whether it counts for a step with this rule, which `retry` may have tightened since.
+    pub(crate) fn counts_for(&self, step: u32, rule: &ApprovalRule) -> bool {
+        let has_role = self.role.as_ref().is_some_and(|role| rule.roles.contains(role));
+        self.step == step && (rule.roles.is_empty() || has_role)
+    }
+}
+
 /// The hooks that were called at a gate.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -93,6 +101,8 @@ pub enum Skip {
     None,
     /// The hold and the analysis of this step.
     Step,
+    /// The hold and the analysis of all steps below this traffic weight.
+    To(Weight),
     /// The hold and the analysis of all remaining steps.
     Full,
 }

@@ -1,7 +1,7 @@
 //! Decides the next step of a rollout: its transitions, the tasks that it needs, and what it waits for.
 
 use super::analysis::await_old_requests;
-use super::gate::{self, Gate};
+use super::gate::{self, Passage};
 use super::{
     Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
     Transition, Trigger, blue_green, canary, ceiling, excuse, failure, rollback, rolling, stand_in,
@@ -184,8 +184,9 @@ fn await_migration(
 }
 
 /// What to report if a failed rollout continues because of its `failure_action`. Only a user can end it.
-fn continues(rollout: &Rollout, (_, why): &failure::RolloutFailure) -> Option<RolloutWait> {
-    let continues = rollout.settings.failure_action == FailureAction::Continue;
+fn continues(rollout: &Rollout, (trigger, why): &failure::RolloutFailure) -> Option<RolloutWait> {
+    let continues =
+        rollout.settings.failure_action == FailureAction::Continue && *trigger != Trigger::Hook;
     (continues && rollout.from.is_some()).then(|| RolloutWait::Failed { why: why.clone() })
 }
 
@@ -198,6 +199,10 @@ fn respond(
     let is_gradual = facts.is_gradual && facts.finding.as_ref() == Some(found);
     let (trigger, reason) = found.clone();
     match rollout.settings.failure_action {
+        // A hook's refusal closes a gate, and continuing after failures doesn't open that.
+        FailureAction::Continue if trigger == Trigger::Hook && !rollout.is_paused_by_failure() => {
+            Some(Transition::Pause { pause: Pause::FailureAction, reason })
+        }
         FailureAction::Continue => None,
         // One replica may have failed because another holds the migration's lock.
         _ if facts.migration.is_some() => None,
@@ -292,10 +297,10 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 /// Waits for approvals, hooks and `pre_start` steps. If an earlier rollout left traffic or tasks on other revisions,
 /// they then return to the stable revision.
 fn prepare(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    match gate::at_start(rollout) {
-        Gate::Open => {}
-        Gate::Wait(wait) => return Next::default().wait(wait),
-        Gate::Act(to) => return Next::one(to),
+    match gate::pass(rollout, facts, 0) {
+        Passage::Open => {}
+        Passage::Wait(wait) => return Next::default().wait(wait),
+        Passage::Act(to) => return Next::one(to),
     }
 
     match facts.pre_start {

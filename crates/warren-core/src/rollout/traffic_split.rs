@@ -5,7 +5,7 @@
 use super::analysis::comparison_follows;
 use super::ceiling;
 use super::gate::{self, accept, hold, through_gate};
-use super::{Facts, Kind, Next, Phase, Rollout, RolloutWait, Skip, TaskGoal, Transition};
+use super::{Facts, Goal, Kind, Next, Phase, Rollout, RolloutWait, Skip, TaskGoal, Transition};
 use crate::spec::{Quantity, Step, Strategy};
 use crate::time::ClusterTime;
 use crate::units::{Weight, counted};
@@ -139,11 +139,10 @@ fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 /// Starts the tasks that the step needs, then changes the traffic split. It doesn't wait for old tasks: they only
 /// lose traffic, and the update may be the fix for those that are sick.
 fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    if rollout.skip == Skip::Full
-        && gate::frozen(rollout, facts).is_none()
-        && let Some(step) = last_open_step(rollout)
+    if gate::frozen(rollout, facts).is_none()
+        && let Some(leap) = leap(rollout, rollout.step)
     {
-        return Next::one(Transition::Step(step));
+        return Next::one(leap);
     }
 
     let need = awaited_tasks(rollout, facts);
@@ -203,10 +202,8 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
         return vec![Transition::Unsplit { next: Phase::Updating }];
     }
 
-    if rollout.skip == Skip::Full
-        && let Some(step) = last_open_step(rollout)
-    {
-        return vec![Transition::Step(step)];
+    if let Some(leap) = leap(rollout, rollout.step + 1) {
+        return vec![leap];
     }
 
     // If the comparison is next, it wasn't needed above, so skip it.
@@ -214,19 +211,20 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     vec![Transition::Step(rollout.step + stride)]
 }
 
-/// The target of a promotion to the end: the last step, or an earlier one that needs an approval.
-fn last_open_step(rollout: &Rollout) -> Option<u32> {
-    if rollout.strategy == Strategy::Rolling {
-        return None;
-    }
-    let has_approval_gate = rollout.current_step().is_some_and(|step| step.approve.is_some());
-    if has_approval_gate && rollout.approval_wanted().is_some() {
+/// How far a promotion gets at once: to its goal, or to the next step with an approval or a hook. The gates of the
+/// first `passed` steps are behind it. `None` without a promotion, or if it has to stay in the current step.
+fn leap(rollout: &Rollout, passed: u32) -> Option<Transition> {
+    let is_promoted = matches!(rollout.skip, Skip::To(_) | Skip::Full);
+    if !is_promoted || rollout.strategy == Strategy::Rolling {
         return None;
     }
 
-    let last = rollout.steps.len().checked_sub(1)?;
-    let mut ahead = rollout.steps.iter().enumerate().skip(rollout.step as usize + 1);
-    let stop = ahead.find(|(_, step)| step.approve.is_some()).map_or(last, |(index, _)| index);
-    let step = u32::try_from(stop).ok()?;
-    (step > rollout.step).then_some(step)
+    let goal = rollout.goal();
+    let stop = rollout.unskippable_gates(goal).find(|gate| gate.step > passed);
+    let step = match (stop, goal) {
+        (Some(gate), _) => gate.step - 1,
+        (None, Goal::Weight(weight)) => return Some(Transition::Leap(weight)),
+        (None, Goal::Acceptance) => u32::try_from(rollout.steps.len().checked_sub(1)?).ok()?,
+    };
+    (step > rollout.step).then_some(Transition::Step(step))
 }

@@ -18,6 +18,8 @@ pub enum Transition {
     Enter(Phase),
     /// Go to the step with this index.
     Step(u32),
+    /// Go to the traffic weight that a user has promoted it to, which may lie between two steps.
+    Leap(Weight),
     /// Change the traffic split and enter `next`. The new revision gets `weight`, the old one the rest.
     Shift {
         /// The new revision's traffic weight.
@@ -145,6 +147,7 @@ impl Transition {
         matches!(
             self,
             Self::Step(_)
+                | Self::Leap(_)
                 | Self::PreStart(_)
                 | Self::Accept
                 | Self::Enter(Phase::Updating)

@@ -32,7 +32,7 @@ pub enum HookPoint {
     PreRollout,
     /// At the gate of each step.
     PerStep,
-    /// Before the new revision gets all traffic.
+    /// Before the new revision gets all traffic. Without an earlier step, as in a rolling update, that's at the start.
     PrePromote,
     /// After the new revision has had all traffic for the required time, before it is accepted.
     PostPromote,

@@ -6,7 +6,9 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection, RolloutAction};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{Approval, Kind, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip};
+use crate::rollout::{
+    Approval, GateKind, Goal, Kind, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip,
+};
 use crate::spec::{RoleName, Strategy};
 use crate::units::Weight;
 
@@ -227,7 +229,7 @@ impl State {
         Ok(())
     }
 
-    /// Promotes to a weight between two steps. The current step becomes the last one that does not ask for more.
+    /// Promotes to a weight, which may lie between two steps. If hooks are in the way, the plan calls them first.
     fn promote_to(
         &mut self,
         now: Now,
@@ -257,28 +259,33 @@ impl State {
             return Err(not_now(rollout, &why));
         }
 
-        if let Some((step, cap)) = rollout.missing_approval(weight) {
+        let gates: Vec<_> = rollout.unskippable_gates(Goal::Weight(weight)).collect();
+        if let Some(gate) = gates.iter().find(|gate| gate.kind == GateKind::Approval) {
             let why = format!(
-                "step {step} must be approved before the new version gets more than {cap}: `warren rollout approve`"
+                "the new version can't get {weight} without {gate}: `warren rollout approve`"
             );
             return Err(not_now(rollout, &why));
         }
 
-        let reached_step = rollout
-            .steps
-            .iter()
-            .rposition(|step| step.weight.is_some_and(|step_weight| step_weight <= weight));
-        let step =
-            reached_step.and_then(|index| u32::try_from(index).ok()).unwrap_or(0).max(rollout.step);
-        let is_full = weight == Weight::FULL;
+        if gates.is_empty() {
+            self.leap(now, id, weight);
+        } else {
+            self.edit_rollout(id, |rollout| rollout.skip = Skip::To(weight));
+        }
+        Ok(())
+    }
+
+    /// Ends a promotion to `weight`, once no approval or hook is in the way.
+    pub(super) fn leap(&mut self, now: Now, id: ServiceId, weight: Weight) {
         self.edit_rollout(id, |rollout| {
-            rollout.step = step;
+            rollout.step = rollout.step_at(weight);
             rollout.weight = weight;
             rollout.available = 0;
             rollout.skip = Skip::None;
         });
+
+        let is_full = weight == Weight::FULL;
         self.enter_phase(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
-        Ok(())
     }
 
     fn retry(&mut self, now: Now, id: ServiceId, by: &Actor, reason: String) {
@@ -330,7 +337,11 @@ impl State {
             let names: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
             return Err(Rejection::NotYours { by: by.clone(), roles: names.join(" or ") });
         }
-        if rollout.approvals.iter().any(|approval| approval.step == step && approval.by == *by) {
+        if rollout
+            .approvals
+            .iter()
+            .any(|approval| approval.counts_for(step, rule) && approval.by == *by)
+        {
             return Err(not_now(
                 rollout,
                 &format!("{by} has already approved it: it needs approvals from others"),

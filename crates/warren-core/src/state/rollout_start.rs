@@ -4,7 +4,7 @@ use super::Now;
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::service::{Actor, Service};
 use crate::rollout::{DataRisk, Kind, Phase, Rollout, Skip, monitor_period};
-use crate::spec::{Analysis, HookPoint, ServiceSpec, Strategy, UpdateSettings};
+use crate::spec::{Analysis, Hook, HookPoint, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
 use crate::units::Weight;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,8 +94,12 @@ pub(super) fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: T
 /// The first phase of a rollout. If it needs no approval, no hook and no preparation, it starts with its tasks.
 /// Comparing the requests to both revisions needs preparation.
 pub(super) fn first_phase(service: &Service, begin: &Begin, compares: bool, frozen: bool) -> Phase {
-    let has_gate = begin.settings.approve.is_some()
-        || begin.settings.hooks.iter().any(|hook| hook.on == HookPoint::PreRollout);
+    let is_called_first = |hook: &Hook| {
+        hook.on == HookPoint::PreRollout
+            || (hook.on == HookPoint::PrePromote && service.stable.is_some())
+    };
+    let has_gate =
+        begin.settings.approve.is_some() || begin.settings.hooks.iter().any(is_called_first);
     let splits_traffic = match begin.settings.strategy {
         Strategy::Rolling | Strategy::Recreate => compares,
         Strategy::Canary | Strategy::BlueGreen => service.stable.is_some(),

@@ -31,6 +31,9 @@ impl State {
         // Don't split traffic or compare once the data has changed, because the old revision can't run on it.
         let is_fix = data.mounts == Mounts::Changed;
         if is_fix && begin.settings.strategy != Strategy::Recreate {
+            // A rolling update has no steps, so their approval is needed at the start.
+            let of_steps = steps_of(&begin.settings).into_iter().find_map(|step| step.approve);
+            begin.settings.approve = begin.settings.approve.or(of_steps);
             begin.settings.strategy = Strategy::Rolling;
         }
 
@@ -207,6 +210,7 @@ impl State {
         match to {
             Transition::Enter(phase) => self.enter_phase(now, id, phase),
             Transition::Step(step) => self.begin_step(now, id, rollout, step)?,
+            Transition::Leap(weight) => self.leap(now, id, weight),
             Transition::Shift { weight, next } => self.shift(now, id, rollout, weight, next)?,
             Transition::Retreat { step, weight } => self.retreat(now, id, rollout, step, weight)?,
             Transition::StandIn => self.stand_in(now, id, rollout)?,

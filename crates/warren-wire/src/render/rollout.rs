@@ -14,7 +14,7 @@ use warren_core::objects::task::Task;
 use warren_core::observed::{Observed, TaskObserved};
 use warren_core::problems::rollout_warning;
 use warren_core::rollout::{
-    Evidence, Figures, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
+    Evidence, Figures, Goal, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
     RolloutWait, Trigger, Undo, describe_pause, unanalysed,
 };
 use warren_core::spec::{FailureAction, Mode, Step};
@@ -147,6 +147,10 @@ impl Sources<'_> {
             hold_ms: millis(hold),
             tasks: self.tasks_per_revision(service, rollout),
             approval_wanted: approval_wanted(rollout),
+            gates: rollout
+                .unskippable_gates(Goal::Acceptance)
+                .map(|gate| gate.to_string())
+                .collect(),
             may_be_migrating: self.state.may_be_migrating(service),
             is_about_to_begin: self.is_about_to_begin(service, rollout),
             is_hold_stopped: self.is_hold_stopped(service),
@@ -530,7 +534,7 @@ fn approvals(rollout: &Rollout) -> Vec<String> {
 
 fn approval_wanted(rollout: &Rollout) -> String {
     let Some((step, rule)) = rollout.approval_wanted() else { return String::new() };
-    let have = rollout.approvals.iter().filter(|given| given.step == step).count();
+    let have = rollout.approval_count(step, rule);
     let roles: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
     let who = if roles.is_empty() { String::new() } else { format!(" by {}", roles.join(" or ")) };
     let noun = if rule.min == 1 { "approval" } else { "approvals" };

@@ -109,7 +109,8 @@ impl Run for Resume {
 
 /// Advance a rollout to the next step, to a traffic weight, or to the end
 ///
-/// The new version never gets more traffic than its ready tasks can handle. Warren starts missing tasks first.
+/// This skips holds and the wait for the analysis. The rollout still stops for approvals and hooks, and a failure still
+/// rolls it back. The new version never gets more traffic than its ready tasks can handle.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren rollout promote web",
@@ -210,13 +211,16 @@ fn state_message(action: &str, rollout: &v1::Rollout) -> String {
     let name = &rollout.service;
     let brief = rollout::brief(rollout);
 
-    // A rollout that is promoted while it is paused does not move yet.
-    let hint = match action {
-        "promoted" if !rollout.pauses.is_empty() => {
-            format!("; it continues once it is resumed: `warren rollout resume {name}`")
+    let mut hint = String::new();
+    if action.starts_with("promoted") {
+        if let Some(gate) = rollout.gates.first() {
+            hint += &format!("; it won't skip {gate}");
         }
-        _ => String::new(),
-    };
+        // A rollout that is promoted while it is paused does not move yet.
+        if !rollout.pauses.is_empty() {
+            hint += &format!("; it continues once it is resumed: `warren rollout resume {name}`");
+        }
+    }
     format!("{name}: {action}; {brief}{hint}")
 }
 

@@ -1,4 +1,4 @@
-//! Checks of holds and gates: I11 and I14.
+//! Checks of holds, pauses and freezes: I11 and I14. `gates` checks approvals and hooks.
 
 use crate::world::World;
 use crate::world::state::{Checked, HoldTimer, ensure};
@@ -8,7 +8,7 @@ use warren_core::command::Command;
 use warren_core::id::RolloutId;
 use warren_core::objects::service::{Service, Split};
 use warren_core::rollout::{Phase, Rollout, Skip, Transition};
-use warren_core::spec::{FailureAction, Mode, Strategy};
+use warren_core::spec::{Mode, Strategy};
 use warren_core::traffic;
 
 impl World {
@@ -73,7 +73,7 @@ impl World {
         let passes_gate = if let Transition::Enter(next) | Transition::Unsplit { next } = to {
             old.phase <= Phase::Preparing && *next > Phase::Preparing
         } else {
-            matches!(to, Transition::Step(_) | Transition::Accept)
+            matches!(to, Transition::Step(_) | Transition::Leap(_) | Transition::Accept)
         };
         let frozen = before.freeze_of(service.id).is_some() && old.freeze_override.is_none();
         let about = || format!("{} {to:?}", old.id);
@@ -100,47 +100,22 @@ impl World {
             )?;
         }
 
-        if !matches!(to, Transition::Step(_) | Transition::Accept) {
+        if !matches!(to, Transition::Step(_) | Transition::Leap(_) | Transition::Accept) {
             return Ok(());
         }
-        self.check_passed_gate(service, old, to)
+        Self::check_passed_gate(service, old, to)
     }
 
     /// Checks that nothing stood in the way of a rollout that takes its next step or is accepted.
-    fn check_passed_gate(&self, service: &Service, old: &Rollout, to: &Transition) -> Checked {
+    fn check_passed_gate(service: &Service, old: &Rollout, to: &Transition) -> Checked {
         let is_capped = *to == Transition::Accept && old.ceiling(service.spec.advance).is_some();
         ensure(!is_capped, "I21: no version is accepted below `finished`", || old.id.to_string())?;
         let paused = !old.pauses.is_empty();
         ensure(!paused, "a paused rollout does not continue", || old.id.to_string())?;
 
-        let waits = old.approval_wanted().is_some() && old.phase > Phase::Preparing;
-        let needs_approval =
-            waits && (old.phase != Phase::Promoting && old.phase != Phase::Scaling);
-        ensure(!needs_approval, "I11: no gate passes without its approvals", || {
-            old.id.to_string()
-        })?;
-        self.check_skipped(old, to)?;
-
-        let called = old.called.as_ref();
-        let ignores_failure = old.settings.failure_action == FailureAction::Continue;
-        let hooks_passed = called.is_none_or(|calls| {
-            calls.pending.is_empty() && (calls.failed.is_none() || ignores_failure)
-        });
-        ensure(hooks_passed, "I11: no gate passes before its hooks", || old.id.to_string())
-    }
-
-    /// Checks that a promotion to the end stops at steps that need an approval.
-    fn check_skipped(&self, old: &Rollout, to: &Transition) -> Checked {
-        let Transition::Step(next) = to else { return Ok(()) };
-        if old.phase <= Phase::Preparing {
-            return ensure(*next == 0, "a rollout begins with its first step", || next.to_string());
-        }
-
-        let skipped = (old.step + 1)..*next;
-        let needs_approval =
-            |step: u32| old.steps.get(step as usize).is_some_and(|step| step.approve.is_some());
-        let jumped = skipped.into_iter().any(needs_approval);
-        ensure(!jumped, "I11: no step that people agree to is skipped", || old.id.to_string())
+        let skips_first =
+            old.phase <= Phase::Preparing && matches!(to, Transition::Step(step) if *step != 0);
+        ensure(!skips_first, "a rollout begins with its first step", || old.id.to_string())
     }
 }
 
@@ -172,7 +147,7 @@ fn ready_needed(service: &Service, rollout: &Rollout) -> u32 {
 /// Whether a transition ends the hold of the current step.
 fn ends_hold(old: &Rollout, to: &Transition) -> bool {
     match to {
-        Transition::Step(_) | Transition::Accept => true,
+        Transition::Step(_) | Transition::Leap(_) | Transition::Accept => true,
         // In the last step, this only restarts the hold, because the service was scaled.
         Transition::Unsplit { .. } => !old.is_last_step(),
         Transition::Enter(phase) => matches!(phase, Phase::Gating | Phase::Finalizing),

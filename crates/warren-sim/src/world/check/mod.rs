@@ -3,6 +3,7 @@
 //!
 //! Those say what Warren must not do. `promises` says what visitors and operators can count on.
 
+mod gates;
 mod holds;
 mod promises;
 mod tasks;
@@ -41,6 +42,7 @@ impl World {
         }
 
         invariant::check(&self.state).map_err(about)?;
+        self.note_hook_results(before, command);
         self.check_services(before, command).map_err(about)?;
         self.check_promises_of_entry(before, command).map_err(about)?;
         self.check_tasks(before, command).map_err(about)
@@ -72,6 +74,7 @@ impl World {
             {
                 check_rollout(old, new, command)?;
                 self.check_gate(before, was, old, command)?;
+                self.check_gates_passed(old, new)?;
             }
             self.check_split(was, now)?;
             self.note_rollback(was, now);

@@ -6,6 +6,7 @@ use warren_core::id::{RevisionNumber, RolloutId, ServiceId, Slot};
 use warren_core::invariant::Violation;
 use warren_core::report::ServiceReport;
 use warren_core::rollout::Phase;
+use warren_core::spec::{HookPoint, HookUrl};
 use warren_core::time::ClusterTime;
 
 /// The checks' state.
@@ -15,12 +16,24 @@ pub(crate) struct Checker {
     pub(in crate::world) hold_timers: BTreeMap<RolloutId, HoldTimer>,
     /// The rollbacks whose failed revision must soon disappear from DNS answers.
     pub(in crate::world) rollback_deadlines: Vec<RollbackDeadline>,
+    /// The calls to gate hooks that got a 2xx response.
+    pub(in crate::world) allowed_calls: BTreeSet<AllowedCall>,
     /// What an operator knows about each service.
     pub(in crate::world) ledgers: BTreeMap<ServiceId, Ledger>,
     /// When the promises were last checked, in milliseconds.
     pub(in crate::world) promises_checked_at: u64,
     /// How long faults had delayed the leader by then.
     pub(in crate::world) delayed: Duration,
+}
+
+/// A hook's permission for a rollout to continue.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct AllowedCall {
+    pub(in crate::world) rollout: RolloutId,
+    pub(in crate::world) on: HookPoint,
+    /// The step in which it was called, from 1.
+    pub(in crate::world) step: u32,
+    pub(in crate::world) url: HookUrl,
 }
 
 /// What an operator would have noted about a service. The promises are checked against this, so that they don't rely on

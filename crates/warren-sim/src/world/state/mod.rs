@@ -10,7 +10,7 @@ mod worker;
 mod world;
 
 pub(crate) use checker::{
-    Checked, Checker, HoldTimer, Ledger, ObservedRollout, RollbackDeadline, ensure,
+    AllowedCall, Checked, Checker, HoldTimer, Ledger, ObservedRollout, RollbackDeadline, ensure,
 };
 pub(crate) use container::{BehaviourFault, Change, Container};
 pub(crate) use conversions::Conversions;
