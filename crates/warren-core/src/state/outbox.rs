@@ -2,7 +2,7 @@
 
 use super::{Now, State};
 use crate::command::Applied;
-use crate::id::HookCallId;
+use crate::id::{HookCallId, ServiceId};
 use crate::objects::event::EventKind;
 use crate::objects::hook_call::{HookCall, NOTICES_MAX};
 use crate::objects::service::{Actor, Service};
@@ -87,6 +87,16 @@ impl State {
 
         self.trim_outbox();
         ids
+    }
+
+    /// Forgets the hooks of the current gate, and drops the calls that are still open. The next call to the same URL
+    /// would otherwise wait for a response that nobody needs.
+    pub(super) fn drop_gate_calls(&mut self, id: ServiceId) {
+        let mut called = None;
+        self.edit_rollout(id, |rollout| called = rollout.called.take());
+        for call in called.into_iter().flat_map(|called| called.pending) {
+            self.stored.outbox.remove(&call);
+        }
     }
 
     fn trim_outbox(&mut self) {

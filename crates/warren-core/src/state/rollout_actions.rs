@@ -294,6 +294,7 @@ impl State {
             service.failures.retain(|(revision, _), _| *revision != to);
         }
 
+        self.drop_gate_calls(id);
         let mut attempt = 0;
         self.edit_rollout(id, |rollout| {
             rollout.attempt += 1;
@@ -305,7 +306,6 @@ impl State {
             rollout.is_overruled = false;
             rollout.tolerated = 0;
             rollout.pauses.clear();
-            rollout.called = None;
             rollout.available = 0;
             rollout.eligible_ms = 0;
             rollout.eligible_since = None;

@@ -147,6 +147,7 @@ impl State {
         self.record_rollout(now, id, by.clone(), what);
         self.notify_of_rollout(now, id, outcome);
         self.record_writer_of_rollout(id, outcome);
+        self.drop_gate_calls(id);
 
         let Ok(service) = self.service_mut(id) else { return };
         let Some(mut ended) = service.rollout.take() else { return };
@@ -322,11 +323,6 @@ impl State {
             rollout.since = now.at;
             rollout.progress_at = now.at;
 
-            // Keep the hook calls when re-entering a phase, so that a new traffic split doesn't repeat them.
-            if changed {
-                rollout.called = None;
-            }
-
             // Events number the steps from 1, and use 0 for none.
             step = if rollout.steps.is_empty() || phase <= Phase::Preparing {
                 0
@@ -335,7 +331,9 @@ impl State {
             };
         });
 
+        // Keep the hook calls when re-entering a phase, so that a new traffic split doesn't repeat them.
         if changed {
+            self.drop_gate_calls(id);
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Entered { phase, step });
         }
     }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::{Id, JoinError, JoinSet};
+use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use warren_core::State;
@@ -50,6 +50,12 @@ enum Done {
     Settled(Result<(), ProposeError>),
 }
 
+/// A child task that calls a hook.
+struct OpenCall {
+    id: HookCallId,
+    task: AbortHandle,
+}
+
 /// See the module's documentation.
 pub(crate) struct Outbox {
     raft: Raft,
@@ -59,7 +65,7 @@ pub(crate) struct Outbox {
     queue: CallQueue,
     work: JoinSet<Done>,
     /// The child tasks that call hooks.
-    calls: HashMap<Id, HookCallId>,
+    calls: HashMap<Id, OpenCall>,
     settling: bool,
     /// Results are not written before this moment.
     not_before: Instant,
@@ -95,6 +101,7 @@ impl Outbox {
                         self.calls.remove(&child);
                         self.handle(done);
                     }
+                    Err(error) if error.is_cancelled() => {}
                     Err(error) => self.handle_panic(&error),
                 },
                 changed = self.states.changed() => if changed.is_err() { return },
@@ -123,9 +130,22 @@ impl Outbox {
         match self.calls.remove(&error.id()) {
             Some(call) => {
                 let why = "the call failed because of an internal error".to_owned();
-                self.queue.finish(call, Some(Failure { why, body: None }));
+                self.queue.finish(call.id, Some(Failure { why, body: None }));
             }
             None => self.settling = false,
+        }
+    }
+
+    /// Aborts the calls that have left the outbox, such as those of a rollout that was superseded.
+    fn abort_dropped_calls(&mut self, state: &State) {
+        if self.calls.is_empty() {
+            return;
+        }
+
+        let wanted: BTreeSet<HookCallId> = state.hook_calls().map(|call| call.id).collect();
+        for (_, dropped) in self.calls.extract_if(|_, call| !wanted.contains(&call.id)) {
+            dropped.task.abort();
+            self.queue.in_progress.remove(&dropped.id);
         }
     }
 
@@ -133,11 +153,13 @@ impl Outbox {
     fn start_due_work(&mut self) {
         let state = Arc::clone(&self.states.borrow_and_update());
         self.queue.forget_settled(&state);
+        self.abort_dropped_calls(&state);
         for hook_call in self.queue.due(state.hook_calls()) {
             self.queue.begin(&hook_call);
             let id = hook_call.id;
             let call = deliver(Arc::clone(&self.hooks), hook_call, self.options.hook_back_off);
-            self.calls.insert(self.work.spawn(call).id(), id);
+            let task = self.work.spawn(call);
+            self.calls.insert(task.id(), OpenCall { id, task });
         }
 
         if self.settling || self.queue.responses.is_empty() || Instant::now() < self.not_before {
