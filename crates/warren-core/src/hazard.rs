@@ -1,4 +1,4 @@
-//! Hazards: what a change may do to data, and a user's consent to that (ADR-054).
+//! Hazards: what a change may do to data or to the gates of rollouts, and a user's consent to that (ADR-054).
 //!
 //! [`State::apply`](crate::State::apply) refuses a command with a hazard unless the command accepts it, so every client
 //! gets the same protection.
@@ -18,7 +18,7 @@ const SUBJECT_BYTES_MAX: usize = 253;
 /// How many hazards an error describes. The rest wouldn't fit into the headers of a gRPC response.
 pub const DESCRIBED_MAX: usize = 4;
 
-/// Something that a change would do, which may damage or hide data, and which only a user can judge.
+/// Something that a change would do, which may damage or hide data or take a gate away. Only a user can judge it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Hazard {
@@ -62,6 +62,13 @@ pub enum Hazard {
         /// Its hostname.
         node: String,
     },
+    /// A service's rollouts lose approvals, hooks or metrics.
+    DropsGate {
+        /// The service.
+        service: ServiceName,
+        /// The gates, in words.
+        gates: Vec<String>,
+    },
 }
 
 /// The name by which users accept a [`Hazard`].
@@ -79,6 +86,8 @@ pub enum HazardKind {
     LosesCopies,
     /// See [`Hazard::UncheckedNode`].
     UncheckedNode,
+    /// See [`Hazard::DropsGate`].
+    DropsGate,
 }
 
 /// The name by which a user accepts hazards: `older-image`, or `older-image:db` for only one service or node.
@@ -106,6 +115,7 @@ impl Hazard {
             Self::OlderImage { .. } => HazardKind::OlderImage,
             Self::LosesCopies { .. } => HazardKind::LosesCopies,
             Self::UncheckedNode { .. } => HazardKind::UncheckedNode,
+            Self::DropsGate { .. } => HazardKind::DropsGate,
         }
     }
 
@@ -115,7 +125,8 @@ impl Hazard {
         match self {
             Self::InterruptsMigration { service, .. }
             | Self::LeavesData { service, .. }
-            | Self::OlderImage { service, .. } => service.as_str(),
+            | Self::OlderImage { service, .. }
+            | Self::DropsGate { service, .. } => service.as_str(),
             Self::LosesCopies { node, .. } | Self::UncheckedNode { node } => node,
         }
     }
@@ -168,6 +179,9 @@ impl fmt::Display for Hazard {
                 f,
                 "{node} didn't say whether it already has data for the new volumes, which would start empty"
             ),
+            Self::DropsGate { service, gates } => {
+                write!(f, "rollouts of {service} would no longer wait for {}", gates.join(", "))
+            }
         }
     }
 }
@@ -226,6 +240,11 @@ impl Consent {
         self.0.iter().any(|accepted| {
             accepted.kind == kind && accepted.subject.as_ref().is_none_or(|name| name == subject)
         })
+    }
+
+    /// The kinds of hazards that it accepts, for any subject. A kind may occur several times.
+    pub fn kinds(&self) -> impl Iterator<Item = HazardKind> {
+        self.0.iter().map(|accepted| accepted.kind)
     }
 
     /// Whether it accepts this hazard.

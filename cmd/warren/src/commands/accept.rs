@@ -15,7 +15,7 @@ use warren_wire::v1;
 /// The flag of every command that can have hazards.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AcceptArgs {
-    /// Go ahead despite this hazard to data; HAZARD:NAME limits that to one service or node (repeatable)
+    /// Go ahead despite this hazard; HAZARD:NAME limits that to one service or node (repeatable)
     #[arg(long, value_name = "HAZARD", value_delimiter = ',', value_parser = HazardNameParser)]
     accept: Vec<HazardName>,
     /// Whether `--yes` has turned questions off.

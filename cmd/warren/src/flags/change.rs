@@ -5,6 +5,8 @@ use super::{RemoveFlags, SpecFlags};
 use crate::client::read_spec;
 use crate::error::Result;
 use clap::Args;
+use warren_core::hazard::HazardKind;
+use warren_core::rollout::dropped_gates;
 use warren_core::spec::{Advance, ServiceSpec, profile};
 use warren_wire::{convert, v1};
 
@@ -37,6 +39,23 @@ impl ChangeFlags {
         self.remove.remove_from(spec)?;
         self.files.change(&mut spec.template)?;
         self.spec.apply_to(spec)
+    }
+
+    /// Consent to `drops-gate`, if the flags name every gate that the change from `old` to `new` removes.
+    fn consent_to_named_gates(&self, old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+        let mut named = old.clone();
+        // A profile can set the mode too, without naming the metrics that it turns off.
+        if self.spec.profile().is_none() {
+            named.update.analysis.mode = new.update.analysis.mode;
+        }
+        let are_named = self.remove.remove_from(&mut named).is_ok()
+            && self.spec.rollout.gate.apply_to(&mut named.update).is_ok()
+            && dropped_gates(&named.update, &new.update).is_empty();
+
+        if are_named && !dropped_gates(&old.update, &new.update).is_empty() {
+            return vec![format!("{}:{}", HazardKind::DropsGate, new.name)];
+        }
+        Vec::new()
     }
 
     /// The request that changes `service`. It only names the fields that differ, and the cluster refuses it if somebody
@@ -76,6 +95,7 @@ impl ChangeFlags {
             seen: service.spec.clone().map(Box::new),
             expect_generation: service.generation,
             once,
+            accept: self.consent_to_named_gates(&old_spec, &spec),
             reason: self.reason.clone().unwrap_or_default(),
             skip_resolve: self.skip_resolve,
             override_freeze: self.override_freeze.clone().unwrap_or_default(),

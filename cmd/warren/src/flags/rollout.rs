@@ -75,7 +75,7 @@ pub struct RolloutFlags {
     #[command(flatten)]
     split: SplitFlags,
     #[command(flatten)]
-    gate: GateFlags,
+    pub(super) gate: GateFlags,
 }
 
 impl RolloutFlags {

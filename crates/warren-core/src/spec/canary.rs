@@ -1,7 +1,8 @@
 //! Shorthands for the steps of a canary.
 
-use super::{FieldError, Step, Strategy, UpdateSettings};
+use super::{FieldError, Step, Strategy, UpdateSettings, expand};
 use crate::units::Weight;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl UpdateSettings {
@@ -23,8 +24,8 @@ impl UpdateSettings {
         }
     }
 
-    /// Changes the steps. `weights` replace them and keep their hold time, `window` becomes the hold time of every
-    /// step, and `first` becomes the weight of the first one.
+    /// Changes the steps. `weights` replace them and keep their holds and gates, `window` becomes the hold time of
+    /// every step, and `first` becomes the weight of the first one.
     ///
     /// # Errors
     /// The strategy isn't canary, a value is 0, or `first` contradicts `weights`.
@@ -56,9 +57,7 @@ impl UpdateSettings {
         }
 
         if !weights.is_empty() {
-            let old_hold = self.steps.iter().map(hold_of).find(|hold| !hold.is_zero());
-            let hold = old_hold.unwrap_or(Self::CANARY_WINDOW);
-            self.steps = weights.iter().map(|weight| Step::weight(*weight, hold)).collect();
+            self.steps = reweighted(&self.steps, weights);
         } else if self.steps.iter().all(Step::is_gate) {
             // Use the default steps if there are none, or only the gates that blue-green left behind.
             self.steps = Self::default_steps(Self::CANARY_WINDOW);
@@ -79,6 +78,71 @@ impl UpdateSettings {
         }
         Ok(())
     }
+}
+
+/// Steps with these `weights`, and with the holds and gates of the `old` ones. Each old step joins the last new one that
+/// has no more traffic than it had, so that a gate never comes later than it did.
+fn reweighted(old: &[Step], weights: &[Weight]) -> Vec<Step> {
+    let old_hold = old.iter().map(hold_of).find(|hold| !hold.is_zero());
+    let default_hold = old_hold.unwrap_or(UpdateSettings::CANARY_WINDOW);
+
+    // The old steps by the weight that they get.
+    let mut joined: BTreeMap<Weight, Vec<Step>> = BTreeMap::new();
+    let mut reached = Weight::ZERO;
+    let expanded = if old.iter().all(Step::is_gate) { old.to_vec() } else { expand(old) };
+    for step in expanded {
+        reached = step.weight.unwrap_or(reached);
+        let is_checkpoint = step.has_gate() || !step.match_rules.is_empty();
+        let below = weights.iter().copied().rfind(|weight| *weight <= reached);
+        match below {
+            // What's checked with all traffic can't be checked with less.
+            Some(weight) if weight == reached || reached < Weight::FULL => {
+                joined.entry(weight).or_default().push(step);
+            }
+            // No new step fits, so it stays one of its own if anything happens in it.
+            Some(_) | None if is_checkpoint => joined.entry(reached).or_default().push(step),
+            Some(_) | None => {}
+        }
+    }
+
+    let mut steps = Vec::new();
+    let mut add = |weight: Weight, joined: &mut BTreeMap<_, _>| match joined.remove(&weight) {
+        Some(old_steps) => steps.extend(merged(weight, old_steps)),
+        None => steps.push(Step::weight(weight, default_hold)),
+    };
+    // `weights` keep their order, so that validation still sees a wrong one.
+    let kept_before = joined.keys().copied().filter(|own| weights.iter().all(|new| own < new));
+    for weight in kept_before.collect::<Vec<_>>().iter().chain(weights) {
+        add(*weight, &mut joined);
+    }
+    if joined.contains_key(&Weight::FULL) {
+        add(Weight::FULL, &mut joined);
+    }
+    steps
+}
+
+/// One step with `weight` and the longest hold of the `old` ones. Each further gate follows as a step without a weight.
+fn merged(weight: Weight, old: Vec<Step>) -> Vec<Step> {
+    let hold = old.iter().map(|step| step.hold).max().unwrap_or_default();
+    let mut steps: Vec<Step> = Vec::new();
+    for step in old {
+        let step = Step { weight: None, hold: Duration::ZERO, ..step };
+        let is_plain = !step.has_gate() && step.match_rules.is_empty() && step.scale.is_none();
+        // The steps of a ramp repeat their analysis, but a second approval is another one.
+        let is_repeat = step.approve.is_none() && steps.last() == Some(&step);
+        if !is_plain && !is_repeat {
+            steps.push(step);
+        }
+    }
+
+    match steps.first_mut() {
+        Some(first) => {
+            first.weight = Some(weight);
+            first.hold = hold;
+        }
+        None => steps.push(Step::weight(weight, hold)),
+    }
+    steps
 }
 
 fn check_first_weight(first: Weight, weights: &[Weight]) -> Result<(), FieldError> {

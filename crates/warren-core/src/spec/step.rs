@@ -140,6 +140,11 @@ impl Step {
         Self { weight: Some(weight), hold, ..Self::default() }
     }
 
+    /// Whether an approval, a hook or an analysis ends the step.
+    pub(crate) const fn has_gate(&self) -> bool {
+        self.approve.is_some() || self.run.is_some() || self.analyze.is_on()
+    }
+
     /// Whether the step asks for no traffic, so that it is only a gate.
     #[must_use]
     pub fn is_gate(&self) -> bool {

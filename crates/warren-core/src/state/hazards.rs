@@ -3,6 +3,7 @@
 //! A command is tried on a copy of the state. That shows which specs result, whether it's an update, a rollback, a
 //! release or a commit, so the rules here don't depend on how the user has asked.
 
+use super::waivers::drops_gate;
 use super::writers::DataRef;
 use super::{Now, State};
 use crate::command::{Applied, Command, Rejection};
@@ -124,12 +125,15 @@ impl State {
         // A queued update stops no task before the rollout ahead of it has ended.
         if matches!(applied, Applied::Queued { .. }) {
             let Some(queued) = &new.queued else { return Vec::new() };
-            return self.hazards_of_spec(old, &queued.spec);
+            let mut hazards = self.hazards_of_spec(old, &queued.spec);
+            hazards.extend(drops_gate(&queued.base, &queued.spec));
+            return hazards;
         }
 
         let stopped = old.filter(|old| old.spec.loses_tasks_to(&new.spec));
         let mut hazards = Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
         hazards.extend(self.hazards_of_spec(old, &new.spec));
+        hazards.extend(old.and_then(|old| drops_gate(&old.spec, &new.spec)));
         hazards
     }
 
@@ -171,6 +175,9 @@ impl State {
             let mut of_step =
                 Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
             of_step.extend(self.hazards_of_spec(old.as_deref(), &step.member.spec));
+            if release.restores.is_none() && !is_repeat {
+                of_step.extend(old.and_then(|old| drops_gate(&old.spec, &step.member.spec)));
+            }
 
             let earlier_consent = self.consent_for(release, step);
             hazards.extend(of_step.into_iter().filter(|hazard| !earlier_consent.accepts(hazard)));

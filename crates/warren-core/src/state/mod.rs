@@ -58,6 +58,7 @@ mod transfers;
 mod undo;
 mod virtual_addresses;
 mod volumes;
+mod waivers;
 mod writers;
 
 pub use backups::BackupStatus;

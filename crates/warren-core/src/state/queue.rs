@@ -1,6 +1,7 @@
 //! Queued updates, which wait for the current rollout to end.
 
 use super::service_edit::{Effect, busy, result_with_rollout, service_result, touch};
+use super::waivers::drops_gate;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::hazard::Consent;
@@ -129,10 +130,12 @@ impl State {
             return Err(Rejection::Stale("the rollout in progress has not ended".to_owned()));
         }
 
-        // Check the update again, because the image policy or the data may have changed while it waited.
+        // Check the update again, because the image policy, the data or the gates may have changed while it waited.
         let service = service.clone();
         let check = |queued: &QueuedUpdate| {
-            queued.consent.check(self.hazards_of_spec(Some(&service), &queued.spec))?;
+            let mut hazards = self.hazards_of_spec(Some(&service), &queued.spec);
+            hazards.extend(drops_gate(&service.spec, &merged_spec(queued, &service)));
+            queued.consent.check(hazards)?;
             self.check_image_policy(Some(&service), &queued.spec.template)
         };
         if let Some(Err(why)) = service.queued.as_deref().map(check) {

@@ -55,7 +55,7 @@ impl Apps for Api {
         let apply = |request: v1::RollbackAppRequest, author: Author| async move {
             let name = self.app_named(&request.app).await?;
             let command = rollback_command(&name, &request, author.by.clone());
-            let consent = hazard::consent(&request.accept)?;
+            let consent = author.principal.consent(&request.accept)?;
             self.check_rollback(&author.principal, &name, &command, &consent)?;
             self.commit_as(&author, command.accepting(consent)).await
         };
@@ -73,7 +73,7 @@ impl Apps for Api {
             let snapshot = self.linearizable_read().await?;
             let name = &snapshot.state.app(&text("app", &request.app)?)?.name;
             let command = rollback_command(name, &request, principal.actor());
-            let consent = hazard::consent(&request.accept)?;
+            let consent = principal.consent(&request.accept)?;
             let plan = self.check_rollback(&principal, name, &command, &consent)?;
             Ok(v1::PlanRollbackResponse {
                 release: plan.release.map(|release| snapshot.sources().release(&release, &[])),
@@ -113,7 +113,8 @@ impl Apps for Api {
                 self.may_change(&author.principal, service)?;
             }
             let removal = Command::ChangeApp { name, change: AppChange::Remove, by };
-            self.commit_as(&author, removal.accepting(hazard::consent(&request.accept)?)).await
+            self.commit_as(&author, removal.accepting(author.principal.consent(&request.accept)?))
+                .await
         };
         let respond = |_: &Written| Ok(v1::DeleteAppResponse {});
         self.write("DeleteApp", CALL_TIMEOUT, request, apply, respond).await

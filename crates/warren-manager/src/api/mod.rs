@@ -15,6 +15,7 @@ mod bucket;
 mod caller;
 mod certificates;
 mod cluster;
+mod consent;
 mod dashboard;
 mod errors;
 mod events;

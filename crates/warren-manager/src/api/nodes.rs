@@ -133,7 +133,7 @@ impl Nodes for Api {
             let _ = departure.set(Departure { node, was_voter: self.is_voter(node) });
             let by = author.by.clone();
             let command = Command::RemoveNode { node, force: request.force, by };
-            let consent = warren_wire::convert::hazard::consent(&request.accept)?;
+            let consent = author.principal.consent(&request.accept)?;
             let written = self.commit_as(&author, command.accepting(consent)).await?;
             self.await_departure(node).await;
             Ok(written)

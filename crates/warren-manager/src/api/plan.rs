@@ -61,7 +61,7 @@ impl Api {
             freeze_override: None,
         };
         // The preview has notes for other refusals, which may well be over by the time of the update.
-        let update = update.accepting(convert::hazard::consent(&request.accept)?);
+        let update = update.accepting(principal.consent(&request.accept)?);
         let hazards = match try_on(&mut State::clone(&state), update) {
             Err(Rejection::Unaccepted(hazards)) => convert::hazard::render(&hazards),
             Ok(_) | Err(_) => Vec::new(),

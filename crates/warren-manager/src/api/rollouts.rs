@@ -220,7 +220,7 @@ impl Api {
             return Err(ApiError::field("gradual", problem));
         }
 
-        let consent = convert::hazard::consent(&request.accept)?;
+        let consent = author.principal.consent(&request.accept)?;
         let state = self.linearizable_read().await?.state;
         let service = lookup::service(&state, &request.service_id)?;
         let to = (request.to_version != 0).then_some(RevisionNumber(request.to_version));

@@ -24,7 +24,6 @@ use warren_core::objects::service::Service;
 use warren_core::rollout::preview;
 use warren_core::scheduler;
 use warren_core::spec::{Mode, REPLICAS_MAX, SPAN_MAX, ServiceSpec};
-use warren_wire::convert::hazard;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -74,7 +73,7 @@ impl Services for Api {
             let service =
                 lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
             let by = author.by.clone();
-            let consent = hazard::consent(&request.accept)?;
+            let consent = author.principal.consent(&request.accept)?;
             self.commit_as(&author, Command::RestartService { service, by }.accepting(consent))
                 .await
         };
@@ -93,7 +92,8 @@ impl Services for Api {
                 lookup::service(&self.linearizable_read().await?.state, &request.service_id)?;
             self.may_change(&author.principal, &service)?;
             let removal = Command::DeleteService { service: service.id, by: author.by.clone() };
-            self.commit_as(&author, removal.accepting(hazard::consent(&request.accept)?)).await
+            self.commit_as(&author, removal.accepting(author.principal.consent(&request.accept)?))
+                .await
         };
         let respond = |_: &Written| Ok(v1::DeleteServiceResponse {});
         self.write("DeleteService", CALL_TIMEOUT, request, apply, respond).await
@@ -258,7 +258,7 @@ impl Api {
         request: v1::CreateServiceRequest,
         author: Author,
     ) -> Result<Written, ApiError> {
-        let consent = hazard::consent(&request.accept)?;
+        let consent = author.principal.consent(&request.accept)?;
         let state = self.linearizable_read().await?.state;
         let spec = self.new_spec(&author.principal, &state, request).await?;
         self.check_policy(None, &spec.template).await?;
@@ -308,7 +308,7 @@ impl Api {
     ) -> Result<Written, ApiError> {
         check_reason("reason", &request.reason)?;
         check_reason("override_freeze", &request.override_freeze)?;
-        let consent = hazard::consent(&request.accept)?;
+        let consent = author.principal.consent(&request.accept)?;
         let id = lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
 
         // Unless the caller expects a generation, a conflict is retried on top of the other writer's change.
@@ -489,7 +489,7 @@ impl Api {
         } else {
             Command::ScaleService { service, expect, replicas, by }
         };
-        self.commit_as(&author, command.accepting(hazard::consent(&request.accept)?)).await
+        self.commit_as(&author, command.accepting(author.principal.consent(&request.accept)?)).await
     }
 }
 

@@ -266,7 +266,7 @@ impl Api {
         let snapshot = self.linearizable_read().await?;
         let source = snapshot.state.source(&name)?;
 
-        let consent = warren_wire::convert::hazard::consent(&request.accept)?;
+        let consent = principal.consent(&request.accept)?;
         let decides = !request.confirm.is_empty() || !consent.is_empty();
         if decides && !principal.may(Permission::Deploy) {
             let message = "deleting services and accepting hazards need the permission `deploy`";

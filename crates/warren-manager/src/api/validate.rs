@@ -6,7 +6,6 @@ use crate::wall_clock::wall_now;
 use warren_core::State;
 use warren_core::command::{Command, Entry};
 use warren_core::id::LogIndex;
-use warren_wire::convert::hazard;
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
@@ -19,7 +18,7 @@ impl Api {
         principal: &Principal,
         last: &mut String,
     ) -> Result<v1::ValidateServicesResponse, ApiError> {
-        let consent = hazard::consent(&request.accept)?;
+        let consent = principal.consent(&request.accept)?;
         let snapshot = self.linearizable_read().await?;
         let mut state = State::clone(&snapshot.state);
         let skip_resolve = request.skip_resolve;

@@ -206,8 +206,7 @@ impl Volumes for Api {
         &self,
         request: Request<v1::RestoreVolumeRequest>,
     ) -> RpcResult<v1::TransferResponse> {
-        let consent = warren_wire::convert::hazard::consent(&request.get_ref().accept);
-        let consent = consent.map_err(ApiError::from)?;
+        let consent = super::actor::principal(&request).consent(&request.get_ref().accept)?;
         self.change_transfer_accepting("RestoreVolume", request, transfers::restore, consent).await
     }
 

@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_core::command::{Applied, Command};
+use warren_core::hazard::{HazardKind, HazardName};
 use warren_core::id::{RevisionNumber, ServiceId};
 use warren_core::objects::service::{Actor, Service};
 use warren_core::rollout::Rollout;
@@ -163,7 +164,10 @@ fn update_service(
         cause: String::new(),
         freeze_override: None,
     };
-    cluster.request(command).map(|_| ()).map_err(|refusal| refusal.to_string())
+
+    // A simulation changes nothing, so it may try other gates.
+    let consent = [HazardName { kind: HazardKind::DropsGate, subject: None }].into_iter().collect();
+    cluster.request(command.accepting(consent)).map(|_| ()).map_err(|refusal| refusal.to_string())
 }
 
 /// Advances virtual time until nothing is left to do.

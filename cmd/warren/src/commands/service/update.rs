@@ -67,7 +67,7 @@ impl Run for Update {
         let name = service.spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
 
         let (mut message, note) = self.change.request(&service)?;
-        message.accept = self.accept.names();
+        message.accept.extend(self.accept.names());
         if self.dry_run {
             if let Some(note) = note {
                 output::say(note);

@@ -29,7 +29,7 @@ use warren_core::spec::{
     AppName, FileKind, FileName, FileVersion, HostName, Mode, ROUTES_MAX, ServiceSpec, Template,
     VolumeName,
 };
-use warren_wire::convert::{file, hazard, text, validate_text};
+use warren_wire::convert::{file, text, validate_text};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -80,7 +80,7 @@ impl Api {
         commit: Option<SourceCommit>,
     ) -> Result<Prepared, ApiError> {
         let app = check_request(&request, principal)?;
-        let consent = hazard::consent(&request.accept)?;
+        let consent = principal.consent(&request.accept)?;
         let snapshot = self.linearizable_read().await?;
         let before = self.state();
         let mut state = State::clone(&before);

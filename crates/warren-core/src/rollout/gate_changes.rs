@@ -1,0 +1,124 @@
+//! Compares the gates of two sets of update settings.
+
+use super::steps_of;
+use crate::spec::{Analysis, ApprovalRule, HookPoint, Step, Strategy, UpdateSettings};
+use crate::units::Weight;
+use std::collections::BTreeSet;
+use strum::IntoEnumIterator as _;
+
+/// The approvals, hooks and metrics that rollouts have under `old`, but not under `new`, in words.
+///
+/// Only those count that the strategy uses, so a switch from canary to rolling drops the gates of the steps. Other holds,
+/// weights, thresholds or URLs drop nothing.
+#[must_use]
+pub fn dropped_gates(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> {
+    if old == new {
+        return Vec::new();
+    }
+
+    let mut dropped = dropped_approvals(old, new);
+    for point in HookPoint::iter().filter(|point| point.is_gate()) {
+        if hook_count(new, point) < hook_count(old, point) {
+            dropped.push(format!("a hook at {point}"));
+        }
+    }
+
+    let run_count = |settings| steps_of(settings).iter().filter(|step| step.run.is_some()).count();
+    if run_count(new) < run_count(old) {
+        dropped.push("the hook of a step".to_owned());
+    }
+
+    dropped.extend(metrics(old).difference(&metrics(new)).cloned());
+    dropped
+}
+
+/// An approval, and when it's needed.
+struct Needed {
+    rule: ApprovalRule,
+    /// The new revision's traffic weight until then. Absent at the start.
+    weight: Option<Weight>,
+}
+
+impl Needed {
+    fn all_of(settings: &UpdateSettings) -> Vec<Self> {
+        let at_start = settings.approve.clone().map(|rule| Self { rule, weight: None });
+        let mut needed = Vec::from_iter(at_start);
+
+        let mut weight = Weight::ZERO;
+        for step in steps_of(settings) {
+            weight = step.weight.unwrap_or(weight);
+            needed.extend(step.approve.map(|rule| Self { rule, weight: Some(weight) }));
+        }
+        needed
+    }
+
+    /// Whether it can take the place of `old`. It may move to another weight, but must still come before the start, the
+    /// first request or the last switch if `old` did.
+    fn replaces(&self, old: &Self) -> bool {
+        let stage = |weight: Option<Weight>| match weight {
+            None => 0,
+            Some(Weight::ZERO) => 1,
+            Some(Weight::FULL) => 3,
+            Some(_) => 2,
+        };
+        self.rule.is_as_strict_as(&old.rule) && stage(self.weight) <= stage(old.weight)
+    }
+}
+
+fn dropped_approvals(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> {
+    let mut unused = Needed::all_of(new);
+    let mut dropped = Vec::new();
+    for needed in Needed::all_of(old) {
+        if let Some(index) = unused.iter().position(|new| new.replaces(&needed)) {
+            unused.remove(index);
+            continue;
+        }
+        dropped.push(match needed.weight {
+            None => "the approval at the start".to_owned(),
+            Some(weight) => format!("the approval at {weight}"),
+        });
+    }
+    dropped
+}
+
+fn hook_count(settings: &UpdateSettings, point: HookPoint) -> usize {
+    let has_steps = matches!(settings.strategy, Strategy::Canary | Strategy::BlueGreen);
+    if point == HookPoint::PerStep && !has_steps {
+        return 0;
+    }
+    settings.hooks.iter().filter(|hook| hook.on == point).count()
+}
+
+/// What the user has asked the analysis to check, in words.
+fn metrics(settings: &UpdateSettings) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    if settings.analysis.mode != Analysis::On {
+        return names;
+    }
+
+    let metrics = &settings.analysis.metrics;
+    for check in metrics.checks.iter().filter(|check| !check.limits.critical.is_empty()) {
+        names.insert(format!("the metric {}", check.name));
+    }
+    for trigger in &metrics.triggers {
+        names.insert(format!("the trigger on {}", trigger.when.metric));
+    }
+    for template in &metrics.templates {
+        names.insert(format!("the analysis template {}", template.name));
+    }
+
+    let is_analysed = |step: &Step| step.analyze.is_on();
+    if settings.steps.iter().any(is_analysed) && steps_of(settings).iter().any(is_analysed) {
+        names.insert("the analysis of its steps".to_owned());
+    }
+    names
+}
+
+impl ApprovalRule {
+    /// Whether all approvals that satisfy this rule would satisfy `other` too.
+    fn is_as_strict_as(&self, other: &Self) -> bool {
+        let has_no_new_role =
+            !self.roles.is_empty() && self.roles.iter().all(|role| other.roles.contains(role));
+        self.min >= other.min && (other.roles.is_empty() || has_no_new_role)
+    }
+}
