@@ -13,7 +13,6 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("update.progress_deadline and", "--progress-deadline and --healthy-deadline"),
     ("analysis", "--fail-if"),
     ("roles", "--role"),
-    ("override_freeze", "--override-freeze"),
     ("reason", "--reason"),
     ("lifetime_ms", "--lifetime"),
     ("data_source", "--from"),

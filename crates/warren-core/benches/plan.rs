@@ -168,9 +168,8 @@ fn rollouts(now: ClusterTime) {
             spec.update.strategy = strategy;
             let (service, expect, by) =
                 (found.id, found.generation, Actor::named("bench".to_owned()));
-            let (cause, freeze_override) = (String::new(), None);
-            let update =
-                Command::UpdateService { service, expect, spec, by, cause, freeze_override };
+            let cause = String::new();
+            let update = Command::UpdateService { service, expect, spec, by, cause };
             cluster.apply(update);
         }
         let start = Instant::now();

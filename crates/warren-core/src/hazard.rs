@@ -88,6 +88,8 @@ pub enum HazardKind {
     UncheckedNode,
     /// See [`Hazard::DropsGate`].
     DropsGate,
+    /// The rollout goes on during the freezes that hold it now. Without this it just waits, so no [`Hazard`] matches.
+    IgnoresFreeze,
 }
 
 /// The name by which a user accepts hazards: `older-image`, or `older-image:db` for only one service or node.

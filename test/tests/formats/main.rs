@@ -56,7 +56,6 @@ fn unchanged_specs_keep_their_released_revisions() {
                 spec: Box::new(service.spec.clone()),
                 by: service.changed_by.clone(),
                 cause: String::new(),
-                freeze_override: None,
             };
             let (mut state, index, at) = (stored.clone(), stored.applied(), stored.time());
             accepted +=

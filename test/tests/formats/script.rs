@@ -200,11 +200,11 @@ impl Log {
         let expect = self.generation(service);
         let mut spec = spec("web", "web:v2");
         spec.publish = vec![parse("8080:80")];
-        let (cause, freeze_override) =
-            ("the \"big\" release".to_owned(), Some("urgent".to_owned()));
+        let cause = "the \"big\" release".to_owned();
         let reason = Some("holidays".to_owned());
         self.ok(SetFreeze { service: None, reason, by: ann(), seen: None });
-        self.ok(UpdateService { service, expect, spec, by: ann(), cause, freeze_override });
+        let update = UpdateService { service, expect, spec, by: ann(), cause };
+        self.ok(update.accepting([parse("ignores-freeze")].into_iter().collect()));
         let since = self.state.service(service).unwrap().baseline.as_ref().unwrap().since;
         self.ok(ChangeBaseline { service, since, change: BaselineChange::Pages(Arc::default()) });
         self.start_task(service, 2, node);

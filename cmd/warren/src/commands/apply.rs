@@ -194,7 +194,9 @@ impl Apply {
 
         // A dry run shows the hazards with the other changes.
         if self.dry_run {
-            message.accept = HazardKind::names().iter().map(ToString::to_string).collect();
+            let kinds = HazardKind::names().iter().map(ToString::to_string);
+            let needs_admin = HazardKind::IgnoresFreeze.to_string();
+            message.accept = kinds.filter(|kind| *kind != needs_admin).collect();
         }
         self.accept.send(&mut message, call).await?;
         Ok(message.accept)

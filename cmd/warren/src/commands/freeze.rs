@@ -22,8 +22,9 @@ run_subcommand!(Freeze: On, Off, Status);
 
 /// Freeze the rollouts of one service or of all
 ///
-/// Running rollouts stop at their current step, and new ones wait. Rollbacks always work, and `warren service update
-/// --override-freeze` starts a rollout anyway. Warren refuses a second freeze of the same services.
+/// Running rollouts stop at their current step, and new ones wait. Rollbacks always work, and an admin can let one
+/// update, deploy or promotion through with `--accept ignores-freeze`. Warren refuses a second freeze of the same
+/// services.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren freeze on --reason 'end of the year'",

@@ -19,9 +19,6 @@ pub struct ChangeFlags {
     /// Do not check that the image exists
     #[arg(long)]
     skip_resolve: bool,
-    /// Update even though rollouts are frozen
-    #[arg(long, value_name = "REASON")]
-    override_freeze: Option<String>,
     #[command(flatten)]
     spec: SpecFlags,
     #[command(flatten)]
@@ -98,7 +95,6 @@ impl ChangeFlags {
             accept: self.consent_to_named_gates(&old_spec, &spec),
             reason: self.reason.clone().unwrap_or_default(),
             skip_resolve: self.skip_resolve,
-            override_freeze: self.override_freeze.clone().unwrap_or_default(),
             ..Default::default()
         };
 

@@ -20,7 +20,6 @@ pub fn page(rollout: &v1::Rollout) -> String {
         ("digest", output::detail(rollout.to_digest.clone())),
         ("started", started(rollout)),
         ("cause", rollout.cause.clone()),
-        ("freeze", overridden(rollout)),
         ("state", current_state(rollout)),
         ("why", rollout.reason.clone()),
         ("tasks", tasks.collect::<Vec<_>>().join("; ")),
@@ -38,6 +37,7 @@ pub fn page(rollout: &v1::Rollout) -> String {
     list(&mut text, "waiting", rollout.waits.iter().map(|wait| wait.reason.clone()));
     list(&mut text, "approval needed", non_empty(&rollout.approval_wanted).into_iter());
     list(&mut text, "approvals", rollout.approvals.iter().cloned());
+    list(&mut text, "waived", rollout.waivers.iter().cloned());
     list(&mut text, "queued", rollout.queued.iter().map(view::queued));
 
     list(&mut text, "failed", rollout.failures.iter().cloned());
@@ -49,10 +49,6 @@ pub fn page(rollout: &v1::Rollout) -> String {
         rollout.timeline.iter().skip(older_count).map(view::timeline_entry),
     );
     text
-}
-
-fn overridden(rollout: &v1::Rollout) -> String {
-    non_empty(&rollout.freeze_override).map(|why| format!("overridden: {why}")).unwrap_or_default()
 }
 
 fn non_empty(text: &str) -> Option<String> {

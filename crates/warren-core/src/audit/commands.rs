@@ -49,11 +49,8 @@ impl AuditAction {
             Command::CreateService { spec, by } => {
                 Self::new(by, "service create", &spec.name).with(summary(spec))
             }
-            Command::UpdateService { service: id, spec, by, cause, freeze_override, .. } => {
-                let override_reason = freeze_override.as_deref().unwrap_or_default();
-                let detail = summary(spec)
-                    + &quoted("reason", cause)
-                    + &quoted("override_freeze", override_reason);
+            Command::UpdateService { service: id, spec, by, cause, .. } => {
+                let detail = summary(spec) + &quoted("reason", cause);
                 Self::new(by, "service update", service(*id)).with(detail)
             }
             Command::ScaleService { service: id, replicas, by, .. } => {

@@ -117,8 +117,6 @@ pub enum Command {
         by: Actor,
         /// The reason, in the user's words.
         cause: String,
-        /// The reason to ignore a freeze. Absent if a freeze applies.
-        freeze_override: Option<String>,
     },
     /// Changes the number of replicas of a service.
     ScaleService {

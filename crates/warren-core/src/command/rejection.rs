@@ -125,9 +125,8 @@ pub enum Rejection {
     #[error(
         "{by} has frozen {}: {reason}\n  \
          To end the freeze:   warren freeze off{}\n  \
-         To update anyway:    warren service update {} --override-freeze \"REASON\" …",
-        rollouts(service.as_ref()), named(service.as_ref()),
-        service.as_ref().map_or("NAME", ServiceName::as_str)
+         To go on regardless: repeat the command as an admin, with --accept ignores-freeze",
+        rollouts(service.as_ref()), named(service.as_ref())
     )]
     Frozen {
         /// The frozen service. Absent if all are frozen.

@@ -56,7 +56,7 @@ impl RolloutEvent {
             Self::Entered { phase, .. } => return phase.to_string(),
             Self::Ended { outcome, .. } => return outcome.to_string(),
             Self::Started => "started",
-            Self::FreezeOverridden { .. } => "freeze-overridden",
+            Self::Waived { .. } => "waived",
             Self::Unqueued { .. } => "unqueued",
             Self::Shifted { .. } => "shifted",
             Self::StoodIn => "stood-in",

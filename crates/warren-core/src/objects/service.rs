@@ -107,8 +107,6 @@ pub struct QueuedUpdate {
     pub by: Actor,
     /// The reason, in their words.
     pub cause: String,
-    /// The reason to ignore a freeze. Absent if a freeze applies.
-    pub freeze_override: Option<String>,
     /// The hazards that its author has accepted. They're checked again when it starts.
     #[serde(default, skip_serializing_if = "Consent::is_empty")]
     pub consent: Consent,

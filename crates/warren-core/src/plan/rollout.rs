@@ -466,7 +466,7 @@ pub(super) fn facts<'a>(
         pre_start: super::runs::pre_start(service, rollout),
         baseline_until: baseline_until(planner, service, rollout, tasks),
         advance: service.spec.advance,
-        frozen: planner.state.freeze_of(service.id),
+        frozen: planner.state.freeze_holding(service, rollout),
         is_analysed: analysed.is_some(),
         is_gradual,
         evidence: evidence.map_or(0.0, Evidence::amount),

@@ -91,7 +91,7 @@ pub struct Facts<'a> {
     pub baseline_until: Option<ClusterTime>,
     /// The declared position.
     pub advance: Advance,
-    /// The freeze that currently holds rollouts.
+    /// The freeze that holds this rollout, if there is one that hasn't been waived.
     pub frozen: Option<&'a Freeze>,
     /// Whether the requests to the new revision are analysed.
     pub is_analysed: bool,

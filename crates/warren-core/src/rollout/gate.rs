@@ -17,10 +17,7 @@ pub(super) enum Passage {
 }
 
 /// The freeze that holds this rollout.
-pub(super) fn frozen(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    if rollout.freeze_override.is_some() {
-        return None;
-    }
+pub(super) fn frozen(facts: &Facts<'_>) -> Option<RolloutWait> {
     let freeze = facts.frozen?;
     Some(RolloutWait::Frozen { by: freeze.by.clone(), reason: freeze.reason.clone() })
 }
@@ -32,7 +29,7 @@ pub(super) fn pass(rollout: &Rollout, facts: &Facts<'_>, step: u32) -> Passage {
         let passage = match gate.kind {
             // A hold is a phase of its own, which ends before the other gates are tried.
             GateKind::Hold => None,
-            GateKind::Freeze => frozen(rollout, facts).map(Passage::Wait),
+            GateKind::Freeze => frozen(facts).map(Passage::Wait),
             GateKind::Analysis => analysis(rollout, facts),
             GateKind::Approval => approval(rollout, step).map(Passage::Wait),
             GateKind::Hooks(point) => {

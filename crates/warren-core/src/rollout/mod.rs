@@ -46,6 +46,7 @@ mod timeline;
 mod traffic_split;
 mod transition;
 mod wait;
+mod waiver;
 
 pub use analysis::unanalysed;
 pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_steps};
@@ -73,3 +74,4 @@ pub use task_goal::TaskGoal;
 pub use timeline::{Promotion, RolloutEvent, TIMELINE_KEPT, TimelineEntry};
 pub use transition::Transition;
 pub use wait::{ActionNeeded, RolloutWait, describe_pause};
+pub use waiver::Waiver;

@@ -2,7 +2,7 @@
 
 use super::{
     Back, DataRisk, Disturbance, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, Setting,
-    TIMELINE_KEPT, TimelineEntry, Trigger,
+    TIMELINE_KEPT, TimelineEntry, Trigger, Waiver,
 };
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
@@ -228,8 +228,8 @@ pub struct Rollout {
     pub probation_end: Option<super::ProbationStatus>,
     /// Why it needs a person: its probation has gone wrong, or its gradual rollback has stalled.
     pub alert: Option<String>,
-    /// The reason why this rollout ignores freezes. Absent if freezes hold it.
-    pub freeze_override: Option<String>,
+    /// The gates that users have waived. `retry` keeps only the freezes.
+    pub waivers: Vec<Waiver>,
     /// Why the rollout is rolled back, if it is.
     pub abort: Option<Abort>,
     /// The image of the tasks of `from`.
@@ -331,12 +331,6 @@ impl Rollout {
             self.timeline.remove(TIMELINE_KEPT / 2);
         }
         self.timeline.push(moment);
-    }
-
-    /// The user's reason to ignore a freeze. Freezes never hold rollbacks, so a rollback has no reason.
-    #[must_use]
-    pub fn overrides_freeze(&self) -> Option<&str> {
-        if self.kind == Kind::Rollback { None } else { self.freeze_override.as_deref() }
     }
 
     /// The current step. Absent for a strategy without steps.

@@ -264,7 +264,7 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return Next::default().wait(RolloutWait::Baseline { revision, until });
     }
 
-    match (rollout.phase, gate::frozen(rollout, facts)) {
+    match (rollout.phase, gate::frozen(facts)) {
         (Phase::Queued, Some(wait)) => Next::default().wait(wait),
         (Phase::Queued, None) => Next::one(Transition::Enter(Phase::Preparing)),
         (Phase::Preparing, Some(_)) => Next::one(Transition::Enter(Phase::Queued)),

@@ -1,6 +1,6 @@
 //! The timeline of a rollout, for users and for webhooks.
 
-use super::{Back, DisturbanceCause, Outcome, Pause, Phase, Setting, Trigger};
+use super::{Back, DisturbanceCause, Outcome, Pause, Phase, Setting, Trigger, Waiver};
 use crate::id::{RevisionNumber, RolloutId, Slot};
 use crate::objects::service::Actor;
 use crate::spec::{HookPoint, RoleName};
@@ -33,9 +33,11 @@ pub struct TimelineEntry {
 pub enum RolloutEvent {
     /// The rollout started.
     Started,
-    /// The rollout ignores a freeze.
-    FreezeOverridden {
-        /// The user's reason.
+    /// A user let the rollout pass a gate without meeting it.
+    Waived {
+        /// The gate.
+        waiver: Waiver,
+        /// Why it was closed.
         reason: String,
     },
     /// The update that was queued behind this rollout was dropped.
@@ -177,7 +179,7 @@ impl RolloutEvent {
         let suffix = |text: &str| if text.is_empty() { String::new() } else { format!(": {text}") };
         match self {
             Self::Started => f.write_str("started"),
-            Self::FreezeOverridden { reason } => write!(f, "in spite of a freeze: {reason}"),
+            Self::Waived { waiver, reason } => write!(f, "waived {waiver}{}", suffix(reason)),
             Self::Unqueued { rollout, of, why } => {
                 write!(f, "the queued update by {of} (rollout {rollout}) was dropped: {why}")
             }

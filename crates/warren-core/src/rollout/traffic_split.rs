@@ -74,7 +74,7 @@ pub(super) fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<Cluster
 }
 
 pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    if has_outgrown_its_steps(rollout, facts) && gate::frozen(rollout, facts).is_none() {
+    if has_outgrown_its_steps(rollout, facts) && gate::frozen(facts).is_none() {
         return Next::one(Transition::Unsplit { next: Phase::Updating });
     }
 
@@ -130,7 +130,7 @@ fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if let Some(next) = ceiling::wait(rollout, facts) {
         return next;
     }
-    if rollout.is_before_first_step() && gate::frozen(rollout, facts).is_none() {
+    if rollout.is_before_first_step() && gate::frozen(facts).is_none() {
         return Next::one(Transition::Step(0));
     }
     through_gate(rollout, facts, after_gate(rollout, facts))
@@ -139,7 +139,7 @@ fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 /// Starts the tasks that the step needs, then changes the traffic split. It doesn't wait for old tasks: they only
 /// lose traffic, and the update may be the fix for those that are sick.
 fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    if gate::frozen(rollout, facts).is_none()
+    if gate::frozen(facts).is_none()
         && let Some(leap) = leap(rollout, rollout.step)
     {
         return Next::one(leap);

@@ -149,8 +149,8 @@ impl State {
             | ChangeTransfer { .. } | ChangeBackups { .. } | ChangeNotifications { .. }
             | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
-            UpdateService { service, expect, spec, by, cause, freeze_override } => {
-                self.update_service(now, service, expect, *spec, by, cause, freeze_override)
+            UpdateService { service, expect, spec, by, cause } => {
+                self.update_service(now, service, expect, *spec, by, cause)
             }
             ScaleService { service, expect, replicas, by } => {
                 self.scale_service(now, service, expect, replicas, by)

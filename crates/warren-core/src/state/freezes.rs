@@ -4,7 +4,8 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::ServiceId;
 use crate::objects::event::EventKind;
-use crate::objects::service::{Actor, Freeze};
+use crate::objects::service::{Actor, Freeze, Service};
+use crate::rollout::Rollout;
 
 impl State {
     /// Starts a freeze or, without a `reason`, ends the one that the author saw. Without an `id`, it is cluster-wide.
@@ -54,6 +55,16 @@ impl State {
     #[must_use]
     pub fn freeze(&self) -> Option<&Freeze> {
         self.stored.freeze.as_ref()
+    }
+
+    /// The freeze that holds a rollout of `service`: one that applies to it, and hasn't been waived.
+    #[must_use]
+    pub fn freeze_holding<'s>(
+        &'s self,
+        service: &'s Service,
+        rollout: &Rollout,
+    ) -> Option<&'s Freeze> {
+        service.frozen.iter().chain(&self.stored.freeze).find(|freeze| !rollout.ignores(freeze))
     }
 
     /// The freeze that applies to a service: its own, or that of all services.

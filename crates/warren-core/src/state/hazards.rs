@@ -6,13 +6,13 @@
 use super::waivers::drops_gate;
 use super::writers::DataRef;
 use super::{Now, State};
-use crate::command::{Applied, Command, Rejection};
+use crate::command::{Applied, Command, Rejection, RolloutAction};
 use crate::hazard::{Consent, Hazard, HazardKind, HazardName};
 use crate::id::{CopyId, NodeId, ServiceId};
 use crate::objects::app::{AppChange, Progress, Release, Step};
 use crate::objects::data_history::DataHistory;
 use crate::objects::scaling::ScaleChange;
-use crate::objects::service::Service;
+use crate::objects::service::{Actor, Service};
 use crate::objects::source::SourceChange;
 use crate::objects::transfer::{TransferChange, TransferRequest};
 use crate::spec::{
@@ -30,6 +30,8 @@ enum Change {
     ServiceDeletion(ServiceId),
     /// The same for all services of an app.
     AppDeletion(AppName),
+    /// Resumes or promotes a rollout.
+    Steering(ServiceId),
     /// Starts a release.
     Release(AppName),
     /// Replaces the data of volumes.
@@ -66,6 +68,11 @@ impl Change {
                 change: TransferChange::Start(TransferRequest::Restore { .. }),
                 ..
             } => Self::Restore,
+            Command::SteerRollout {
+                service,
+                steer: RolloutAction::Resume { .. } | RolloutAction::Promote { .. },
+                ..
+            } => Self::Steering(*service),
             Command::RemoveNode { node, .. } => Self::Removal(*node),
             _ => return None,
         })
@@ -82,11 +89,25 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let Some(change) = Change::of(&command) else { return self.apply_command(now, command) };
 
+        let author = author(&command).cloned();
         let mut after = self.clone();
+        // A freeze refuses a promotion, so its waiver has to come first.
+        if let Change::Steering(id) = change
+            && let Some(service) = self.service(id)
+            && let Some(by) = &author
+        {
+            after.waive_freezes(now, &service.spec.name, consent, by);
+        }
+
         let mut applied = after.apply_command(now, command)?;
         consent.check(self.hazards(&after, &change, &applied))?;
 
-        let has_effect = after.pass_on_consent(now, &change, &applied, consent);
+        let mut has_effect = after.pass_on_consent(now, &change, &applied, consent);
+        if let Some(by) = &author {
+            for name in after.updated_services(&change, &applied) {
+                has_effect |= after.waive_freezes(now, &name, consent, by);
+            }
+        }
         if let Applied::Service { changed, .. } | Applied::Release { changed, .. } = &mut applied {
             *changed |= has_effect;
         }
@@ -107,6 +128,7 @@ impl State {
                 let services = self.services_of(app);
                 services.filter_map(|service| self.interrupted_by_deletion(service)).collect()
             }
+            Change::Steering(_) => Vec::new(),
             Change::Release(app) => self.hazards_of_release(after, app, applied),
             Change::Restore => {
                 let Applied::Transfer(id) = applied else { return Vec::new() };
@@ -465,12 +487,25 @@ impl State {
             }
             return false;
         }
-        if matches!(change, Change::ServiceDeletion(_))
+        if matches!(change, Change::ServiceDeletion(_) | Change::Steering(_))
             || (matches!(change, Change::Tasks(_)) && consent.is_empty())
         {
             return false;
         }
         self.apply_consent(now, &service.spec.name, consent)
+    }
+
+    /// The services whose current rollouts carry out a change that was just applied.
+    fn updated_services(&self, change: &Change, applied: &Applied) -> Vec<ServiceName> {
+        if let Change::Release(app) = change {
+            let release = self.app(app).ok().and_then(|app| app.active_release());
+            let steps = release.iter().flat_map(|release| &release.steps);
+            let updating = steps.filter(|step| step.progress == Progress::Updating);
+            return updating.map(|step| step.member.spec.name.clone()).collect();
+        }
+
+        let Applied::Service { id, .. } = applied else { return Vec::new() };
+        self.service(*id).iter().map(|service| service.spec.name.clone()).collect()
     }
 
     fn add_consent_to_release(&mut self, now: Now, app: &AppName, consent: &Consent) -> bool {
@@ -529,6 +564,19 @@ impl Service {
         let can_undo = self.rollout.as_ref().is_some_and(|rollout| rollout.data.can_undo());
         can_undo && self.stable_template() == Some(template)
     }
+}
+
+/// The author of a command that starts or advances rollouts.
+fn author(command: &Command) -> Option<&Actor> {
+    let (Command::CreateService { by, .. }
+    | Command::UpdateService { by, .. }
+    | Command::SteerRollout { by, .. }
+    | Command::ChangeApp { by, .. }
+    | Command::ChangeSource { by, .. }) = command
+    else {
+        return None;
+    };
+    Some(by)
 }
 
 /// Whether older images need no consent. `on_changed_data: rollback` gives it in advance, and a job runs with whichever

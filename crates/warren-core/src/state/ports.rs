@@ -318,16 +318,9 @@ mod tests {
 
     fn update(feed: &mut Feed, id: ServiceId, spec: ServiceSpec) -> Result<Applied, Rejection> {
         let expect = feed.state.service(id).unwrap().generation;
-        let (spec, cause, freeze_override) = (Box::new(spec), String::new(), None);
+        let (spec, cause) = (Box::new(spec), String::new());
         let service = id;
-        feed.apply(Command::UpdateService {
-            service,
-            expect,
-            spec,
-            by: by(),
-            cause,
-            freeze_override,
-        })
+        feed.apply(Command::UpdateService { service, expect, spec, by: by(), cause })
     }
 
     fn accept(feed: &mut Feed, service: ServiceId) {

@@ -16,7 +16,6 @@ pub(super) struct Update {
     pub(super) spec: ServiceSpec,
     pub(super) by: Actor,
     pub(super) cause: String,
-    pub(super) freeze_override: Option<String>,
 }
 
 impl State {
@@ -81,7 +80,6 @@ impl State {
         let service = self.service_mut(id)?;
         if let Some(queued) = &service.queued
             && queued.spec == update.spec
-            && queued.freeze_override == update.freeze_override
         {
             return Ok(Applied::Queued {
                 id,
@@ -94,7 +92,7 @@ impl State {
         self.drop_queued(now, id, &update.by, "another update replaced it");
         let queued_id = RolloutId(self.next_id());
         let service = self.service_mut(id)?;
-        let Update { spec, by, cause, freeze_override } = update;
+        let Update { spec, by, cause } = update;
         touch(service, now, &by);
 
         let base = Box::new(service.spec.clone());
@@ -104,7 +102,6 @@ impl State {
             base,
             by: by.clone(),
             cause,
-            freeze_override,
             consent: Consent::default(),
             since: now.at,
         };
@@ -150,9 +147,8 @@ impl State {
         let reserved_id = Some(queued.id);
         let update = Update {
             spec: merged_spec(&queued, service),
-            by: queued.by,
+            by: queued.by.clone(),
             cause: queued.cause,
-            freeze_override: queued.freeze_override,
         };
 
         let applied = if update.spec.template == service.spec.template {
@@ -163,6 +159,7 @@ impl State {
             self.roll_out(now, id, update, reserved_id)?
         };
         self.apply_consent(now, &queued.spec.name, &queued.consent);
+        self.waive_freezes(now, &queued.spec.name, &queued.consent, &queued.by);
         Ok(applied)
     }
 

@@ -125,7 +125,7 @@ impl State {
     /// Whether the rollout has failed, according to its settings.
     fn has_failed(&self, now: Now, service: &Service, rollout: &Rollout) -> bool {
         let replicas = wanted_tasks(self, &service.spec);
-        has_failed(rollout, replicas, self.freeze_of(service.id).is_some(), now.at)
+        has_failed(rollout, replicas, self.freeze_holding(service, rollout).is_some(), now.at)
     }
 
     fn speed_up(&mut self, id: ServiceId, back: Back) -> Result<Applied, Rejection> {
@@ -191,8 +191,7 @@ fn without_steps(service: &Service, to: RevisionNumber, by: Actor, cause: String
     if settings.strategy == Strategy::Canary {
         settings.strategy = Strategy::BlueGreen;
     }
-    let freeze_override = Some("a rollback is never held".to_owned());
-    Begin { reserved: None, kind: Kind::Rollback, to, settings, by, cause, freeze_override }
+    Begin { reserved: None, kind: Kind::Rollback, to, settings, by, cause }
 }
 
 /// Checks whether traffic can return gradually. This needs a rollout with a traffic split, and works only towards the

@@ -116,7 +116,6 @@ impl State {
             settings: service.spec.update.clone(),
             by: by.clone(),
             cause: format!("another attempt after {}{suffix}", failed_rollout.id),
-            freeze_override: None,
         };
         touch(service, now, &by);
         self.begin_rollout(now, id, begin);
@@ -193,11 +192,11 @@ impl State {
         by: &Actor,
         reason: String,
     ) -> Result<(), Rejection> {
-        if rollout.freeze_override.is_none()
-            && let Some(freeze) = self.freeze_of(id)
+        if let Some(service) = self.service(id)
+            && let Some(freeze) = self.freeze_holding(service, rollout)
         {
-            let frozen_service = self.service(id).filter(|service| service.frozen.is_some());
-            let service = frozen_service.map(|service| service.spec.name.clone());
+            let is_own = service.frozen.as_ref() == Some(freeze);
+            let service = is_own.then(|| service.spec.name.clone());
             return Err(Rejection::Frozen {
                 service,
                 by: freeze.by.clone(),

@@ -18,7 +18,6 @@ pub(super) struct Begin {
     pub(super) settings: UpdateSettings,
     pub(super) by: Actor,
     pub(super) cause: String,
-    pub(super) freeze_override: Option<String>,
 }
 
 /// The record of a rollout that has done nothing yet.
@@ -68,7 +67,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         revoked: None,
         probation_end: None,
         alert: None,
-        freeze_override: begin.freeze_override,
+        waivers: Vec::new(),
         abort: None,
         from_image: service.stable.and_then(|stable| service.image_of(stable)),
         to_image: service.image_of(begin.to),

@@ -44,7 +44,7 @@ impl State {
         self.end_current(now, id, &begin);
         self.forget_earlier_attempt(id, begin.to);
 
-        let frozen = self.freeze_of(id).is_some() && begin.freeze_override.is_none();
+        let frozen = self.freeze_of(id).is_some() && begin.kind != Kind::Rollback;
         let is_settled = self.wants_only_stable(id);
         let timings = self.timings();
         // Don't compare after a stop either: that would start the old version again.
@@ -70,9 +70,6 @@ impl State {
         let phase = first_phase(service, &begin, compares, frozen);
         let phase = if awaits_pre_start { phase.min(Phase::Preparing) } else { phase };
 
-        // A rollback overrides freezes on its own. Only a user's override gets an event.
-        let override_reason =
-            if begin.kind == Kind::Rollback { None } else { begin.freeze_override.clone() };
         let by = begin.by.clone();
         let rollout = Rollout {
             predecessor,
@@ -89,10 +86,7 @@ impl State {
         self.begin_update_baselines(now, id);
         self.stored.traffic_epoch += 1;
 
-        self.record_rollout(now, id, by.clone(), RolloutEvent::Started);
-        if let Some(reason) = override_reason {
-            self.record_rollout(now, id, by, RolloutEvent::FreezeOverridden { reason });
-        }
+        self.record_rollout(now, id, by, RolloutEvent::Started);
         if kind == Kind::Rollback {
             self.note_kept_settings(now, id);
         }
@@ -185,8 +179,7 @@ impl State {
         }
 
         // Check for a freeze here too, because the plan may be older than it.
-        let frozen = rollout.freeze_override.is_none() && self.freeze_of(id).is_some();
-        if frozen && to.passes_gate() {
+        if self.freeze_holding(service, &rollout).is_some() && to.passes_gate() {
             return Err(Rejection::Stale(format!("{rollout_id} is held by a freeze")));
         }
 

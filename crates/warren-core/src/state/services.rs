@@ -54,7 +54,6 @@ impl State {
             settings,
             by: service.changed_by.clone(),
             cause: String::new(),
-            freeze_override: None,
         };
 
         let service = Arc::new(service);
@@ -66,7 +65,6 @@ impl State {
         Ok(applied)
     }
 
-    #[expect(clippy::too_many_arguments, reason = "they are the fields of one command")]
     pub(super) fn update_service(
         &mut self,
         now: Now,
@@ -75,9 +73,8 @@ impl State {
         spec: ServiceSpec,
         by: Actor,
         cause: String,
-        freeze_override: Option<String>,
     ) -> Result<Applied, Rejection> {
-        let mut update = Update { spec, by, cause, freeze_override };
+        let mut update = Update { spec, by, cause };
 
         // Report a conflict before a missing file. `pin_files` borrows the state, hence the second lookup below.
         self.writable(id, Some(expect))?;
@@ -184,7 +181,7 @@ impl State {
         let service = self.service_mut(id)?;
         used_revisions.extend(service.runs.live().map(|run| run.revision));
 
-        let Update { mut spec, by, cause, freeze_override } = update;
+        let Update { mut spec, by, cause } = update;
         // `begin_rollout` reads the service's spec, so put the one-off checks there, and restore the others afterwards.
         let permanent_checks = spec.update.safety();
         spec.update = spec.update.for_rollout();
@@ -202,7 +199,6 @@ impl State {
             settings: service.spec.update.clone(),
             by: by.clone(),
             cause,
-            freeze_override,
         };
         // Forget the replica count saved for this revision: only a rollback restores it, not an update.
         service.last_replicas.take_if(|(revision, _)| *revision == number);

@@ -75,9 +75,8 @@ mod tests {
         for address in [AddressMode::Tasks, AddressMode::Virtual] {
             let expect = feed.state.service(web).unwrap().generation;
             let (spec, by) = (Box::new(spec("web", address)), Actor::named("test"));
-            let (cause, freeze_override) = (String::new(), None);
-            let update =
-                Command::UpdateService { service: web, expect, spec, by, cause, freeze_override };
+            let cause = String::new();
+            let update = Command::UpdateService { service: web, expect, spec, by, cause };
             feed.apply(update).unwrap();
             assert_eq!(at(&feed, web).as_deref(), Some("10.211.0.1"));
             let service = feed.state.service(web).unwrap();

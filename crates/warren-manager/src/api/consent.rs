@@ -15,6 +15,7 @@ impl Principal {
         for kind in consent.kinds() {
             let (permission, role) = match kind {
                 HazardKind::DropsGate => (Permission::Deploy, "deployer"),
+                HazardKind::IgnoresFreeze => (Permission::Admin, "admin"),
                 // Whoever may make the call may accept what it does to data.
                 HazardKind::InterruptsMigration
                 | HazardKind::LeavesData

@@ -5,6 +5,7 @@ use super::{Api, lookup, update};
 use crate::access::Principal;
 use warren_core::State;
 use warren_core::command::{Command, Rejection};
+use warren_core::hazard::HazardKind;
 use warren_core::id::Generation;
 use warren_core::objects::service::Service;
 use warren_core::rollout::{Preview, preview};
@@ -34,7 +35,8 @@ impl Api {
             spec.template.pinned = last_known_digest(&service, &spec.template.image);
         }
 
-        let overrides_freeze = update::given(&request.override_freeze).is_some();
+        let consent = principal.consent(&request.accept)?;
+        let overrides_freeze = consent.covers(HazardKind::IgnoresFreeze, spec.name.as_str());
         let rollout_spec = update::as_rolled_out(&spec);
         spec.update.once = None;
         let per_second = self.per_second(&state, &service, &rollout_spec).await;
@@ -58,10 +60,9 @@ impl Api {
             spec: Box::new(spec.clone()),
             by: principal.actor(),
             cause: String::new(),
-            freeze_override: None,
         };
         // The preview has notes for other refusals, which may well be over by the time of the update.
-        let update = update.accepting(principal.consent(&request.accept)?);
+        let update = update.accepting(consent);
         let hazards = match try_on(&mut State::clone(&state), update) {
             Err(Rejection::Unaccepted(hazards)) => convert::hazard::render(&hazards),
             Ok(_) | Err(_) => Vec::new(),

@@ -71,7 +71,7 @@ impl Rollouts for Api {
         let apply = |request: v1::PauseRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let pause = RolloutAction::Pause { reason: request.reason };
-            self.steer(&request.service_id, pause, author).await
+            self.steer(&request.service_id, pause, &[], author).await
         };
         let respond =
             |written: &Written| Ok(v1::PauseRolloutResponse { rollout: Some(written.rollout()?) });
@@ -85,7 +85,7 @@ impl Rollouts for Api {
         let apply = |request: v1::ResumeRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let steer = RolloutAction::Resume { reason: request.reason };
-            self.steer(&request.service_id, steer, author).await
+            self.steer(&request.service_id, steer, &[], author).await
         };
         let respond =
             |written: &Written| Ok(v1::ResumeRolloutResponse { rollout: Some(written.rollout()?) });
@@ -103,7 +103,7 @@ impl Rollouts for Api {
             }
             let steer =
                 RolloutAction::Promote { how: promotion(&request)?, reason: request.reason };
-            self.steer(&request.service_id, steer, author).await
+            self.steer(&request.service_id, steer, &request.accept, author).await
         };
         let respond = |written: &Written| {
             Ok(v1::PromoteRolloutResponse { rollout: Some(written.rollout()?) })
@@ -126,7 +126,7 @@ impl Rollouts for Api {
         let apply = |request: v1::RetryRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let steer = RolloutAction::Retry { reason: request.reason };
-            self.steer(&request.service_id, steer, author).await
+            self.steer(&request.service_id, steer, &[], author).await
         };
         let respond =
             |written: &Written| Ok(v1::RetryRolloutResponse { rollout: Some(written.rollout()?) });
@@ -146,7 +146,7 @@ impl Rollouts for Api {
             let roles = wanted.map_or_else(Vec::new, |(_, rule)| principal.roles(&rule.roles));
             let steer =
                 RolloutAction::Approve { roles, comment: request.comment, step: request.step };
-            self.steer(&request.service_id, steer, author).await
+            self.steer(&request.service_id, steer, &[], author).await
         };
         let respond = |written: &Written| {
             Ok(v1::ApproveRolloutResponse { rollout: Some(written.rollout()?) })
@@ -202,11 +202,14 @@ impl Api {
         &self,
         text: &str,
         steer: RolloutAction,
+        accept: &[String],
         author: Author,
     ) -> Result<Written, ApiError> {
         let service = lookup::service(&self.linearizable_read().await?.state, text)?.id;
         let by = author.by.clone();
-        self.commit_as(&author, Command::SteerRollout { service, steer, by }).await
+        let consent = author.principal.consent(accept)?;
+        self.commit_as(&author, Command::SteerRollout { service, steer, by }.accepting(consent))
+            .await
     }
 
     async fn rollback(
@@ -289,7 +292,6 @@ impl Api {
             spec: Box::new(spec),
             by: author.by.clone(),
             cause: reason,
-            freeze_override: None,
         })
     }
 

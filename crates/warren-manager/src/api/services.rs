@@ -18,6 +18,7 @@ use tonic::{Request, Status};
 use v1::services_server::Services;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection};
+use warren_core::hazard::HazardKind;
 use warren_core::id::Generation;
 use warren_core::objects::scaling::ScaleChange;
 use warren_core::objects::service::Service;
@@ -307,7 +308,6 @@ impl Api {
         planned: &OnceLock<v1::PlanUpdateResponse>,
     ) -> Result<Written, ApiError> {
         check_reason("reason", &request.reason)?;
-        check_reason("override_freeze", &request.override_freeze)?;
         let consent = author.principal.consent(&request.accept)?;
         let id = lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
 
@@ -334,15 +334,10 @@ impl Api {
             } else {
                 Generation(request.expect_generation)
             };
-            let freeze_override = update::given(&request.override_freeze);
+            let ignores_freeze = consent.covers(HazardKind::IgnoresFreeze, spec.name.as_str());
             let per_second = None;
-            let preview = preview(
-                &state,
-                service,
-                &update::as_rolled_out(&spec),
-                freeze_override.is_some(),
-                per_second,
-            );
+            let preview =
+                preview(&state, service, &update::as_rolled_out(&spec), ignores_freeze, per_second);
 
             let command = Command::UpdateService {
                 service: id,
@@ -350,7 +345,6 @@ impl Api {
                 spec: Box::new(spec),
                 by: author.by.clone(),
                 cause: request.reason.clone(),
-                freeze_override,
             };
             let may_retry = is_unconditional && attempt < CONFLICTS_MAX;
             match self.commit_as(&author, command.accepting(consent.clone())).await {

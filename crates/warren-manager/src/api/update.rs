@@ -202,11 +202,6 @@ pub(super) fn as_rolled_out(spec: &ServiceSpec) -> ServiceSpec {
     ServiceSpec { update: spec.update.for_rollout(), ..spec.clone() }
 }
 
-/// The reason in a request. `None` if it is blank.
-pub(super) fn given(reason: &str) -> Option<String> {
-    (!reason.trim().is_empty()).then(|| reason.to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

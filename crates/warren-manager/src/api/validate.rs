@@ -78,7 +78,6 @@ impl Api {
             spec: Box::new(spec),
             by,
             cause: String::new(),
-            freeze_override: None,
         })
     }
 }

@@ -279,7 +279,7 @@ pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
             | RolloutEvent::HookFailed { .. }
             | RolloutEvent::Accepted
             | RolloutEvent::Retried { .. }
-            | RolloutEvent::FreezeOverridden { .. }
+            | RolloutEvent::Waived { .. }
             | RolloutEvent::Unqueued { .. }
             | RolloutEvent::StoodIn
             | RolloutEvent::Disturbed { .. }

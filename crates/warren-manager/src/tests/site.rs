@@ -210,8 +210,7 @@ impl Site {
         change(&mut spec.update);
         let (expect, by) = (found.generation, Actor::named("test".to_owned()));
         let cause = String::new();
-        let freeze_override = None;
-        let update = Command::UpdateService { service, expect, spec, by, cause, freeze_override };
+        let update = Command::UpdateService { service, expect, spec, by, cause };
         self.apply(update).await.unwrap();
     }
 

@@ -138,7 +138,6 @@ impl World {
                     spec,
                     by,
                     cause: String::new(),
-                    freeze_override: None,
                 }
             }
             Op::Place(nth, node) => {

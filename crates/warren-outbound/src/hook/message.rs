@@ -162,7 +162,7 @@ fn trigger_and_reason(what: &RolloutEvent) -> (Option<String>, Option<&str>) {
         RolloutEvent::SlotFailed { why, .. }
         | RolloutEvent::HookFailed { why, .. }
         | RolloutEvent::Unqueued { why, .. } => (None, Some(why)),
-        RolloutEvent::FreezeOverridden { reason }
+        RolloutEvent::Waived { reason, .. }
         | RolloutEvent::Analysed { text: reason }
         | RolloutEvent::Alerted { text: reason } => (None, Some(reason)),
         RolloutEvent::Started

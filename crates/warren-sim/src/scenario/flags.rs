@@ -160,8 +160,8 @@ fn apply_update_flag(update: &mut UpdateSettings, flag: &str, value: &str) -> Re
             update.hooks.push(Hook::new(on.parse()?, HookUrl::parse(url)?));
         }
         "image" | "advance" | "replicas" | "restart-attempts" | "profile" | "canary-window"
-        | "analyze" | "cause" | "expect" | "override-freeze" | "max-per-node" | "publish"
-        | "constraint" | "reserve-cpus" | "env" => {}
+        | "analyze" | "cause" | "expect" | "accept" | "max-per-node" | "publish" | "constraint"
+        | "reserve-cpus" | "env" => {}
         flag => return Err(format!("there is no flag --{flag}")),
     }
     Ok(())

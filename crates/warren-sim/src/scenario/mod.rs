@@ -349,7 +349,6 @@ impl Scenario {
             spec: Box::new(spec.checked().map_err(|error| error.to_string())?),
             by: self.by(),
             cause: flags.value("cause").unwrap_or_default().to_owned(),
-            freeze_override: flags.value("override-freeze").map(str::to_owned),
         })
     }
 

@@ -162,7 +162,6 @@ fn update_service(
         spec: Box::new(without_files(spec)),
         by: by(),
         cause: String::new(),
-        freeze_override: None,
     };
 
     // A simulation changes nothing, so it may try other gates.

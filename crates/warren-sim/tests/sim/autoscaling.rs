@@ -346,14 +346,7 @@ fn updates_keep_the_count_and_users_can_fix_it() {
     for (generation, max, count) in [(expect, 10, 6), (expect, 5, 5)] {
         let (spec, cause) = (Box::new(web(&limits(max))), String::new());
         model
-            .apply(Command::UpdateService {
-                service,
-                expect: generation,
-                spec,
-                by: by(),
-                cause,
-                freeze_override: None,
-            })
+            .apply(Command::UpdateService { service, expect: generation, spec, by: by(), cause })
             .unwrap();
         assert_eq!(model.count(), count);
     }
@@ -379,16 +372,7 @@ fn rolling_out(seed: u64, strategy: &str, v2: Behaviour) -> Cluster {
     spec.template.image = "web:2".parse().unwrap();
     let web = cluster.state().services().next().unwrap();
     let (service, expect, spec, cause) = (web.id, web.generation, Box::new(spec), String::new());
-    cluster
-        .request(Command::UpdateService {
-            service,
-            expect,
-            spec,
-            by: by(),
-            cause,
-            freeze_override: None,
-        })
-        .unwrap();
+    cluster.request(Command::UpdateService { service, expect, spec, by: by(), cause }).unwrap();
     cluster
 }
 

@@ -183,7 +183,6 @@ impl History {
             spec: Box::new(spec),
             by: by(),
             cause: String::new(),
-            freeze_override: None,
         };
         (text, command)
     }

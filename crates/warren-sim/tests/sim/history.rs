@@ -442,14 +442,7 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
     let update_to = |spec: ServiceSpec| {
         let (spec, expect, cause) =
             (Box::new(spec.checked().ok()?), service.generation, "a change".to_owned());
-        Some(Command::UpdateService {
-            service: id,
-            expect,
-            spec,
-            by: by(),
-            cause,
-            freeze_override: None,
-        })
+        Some(Command::UpdateService { service: id, expect, spec, by: by(), cause })
     };
     Some(match op {
         Op::Update { image, update } => {

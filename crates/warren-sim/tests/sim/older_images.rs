@@ -73,7 +73,6 @@ fn consent_lapses_with_an_update_that_is_cancelled_before_it_starts() {
         spec: Box::new(spec),
         by: by(),
         cause: String::new(),
-        freeze_override: None,
     };
     cluster.request(accepting("older-image", update)).unwrap();
 

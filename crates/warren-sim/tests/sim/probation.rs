@@ -238,7 +238,6 @@ fn broken_backend_fails_its_update() {
         spec: Box::new(member(app.manifests[1].clone(), 2, &[]).spec),
         by: Actor::named("ann"),
         cause: String::new(),
-        freeze_override: None,
     };
     app.cluster.request(update).unwrap();
     app.cluster.advance(secs(90));

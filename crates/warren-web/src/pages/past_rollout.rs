@@ -71,7 +71,7 @@ pub(super) fn facts(rollout: &v1::Rollout) -> Vec<(&'static str, String)> {
         ("Rollout", format!("{}, {}, attempt {}", rollout.id, rollout.strategy(), rollout.attempt)),
         ("Started by", rollout.started_by.clone()),
         ("Reason", rollout.cause.clone()),
-        ("Freeze override", rollout.freeze_override.clone()),
+        ("Waived", rollout.waivers.join(", ")),
         ("Duration", duration(Duration::from_millis(rollout.duration_ms))),
         ("Image", image),
         ("Digest", rollout.to_digest.clone()),

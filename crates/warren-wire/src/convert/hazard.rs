@@ -26,6 +26,7 @@ accepts!(
     CreateServiceRequest,
     DeleteAppRequest,
     DeleteServiceRequest,
+    PromoteRolloutRequest,
     ReleaseRequest,
     RemoveNodeRequest,
     RestartServiceRequest,

@@ -120,7 +120,7 @@ impl Sources<'_> {
             to_image: image_name(rollout.to_image.as_ref()),
             to_digest: to_digest.map(ToString::to_string).unwrap_or_default(),
             hook_responses: hook_responses.to_vec(),
-            freeze_override: rollout.overrides_freeze().unwrap_or_default().to_owned(),
+            waivers: rollout.waivers.iter().map(ToString::to_string).collect(),
             expected_outcome: self.expected(service, rollout).into(),
             analysis: evidence.map(|evidence| analysis(self.observed, rollout, evidence)),
             verdict: verdict(service, rollout),

@@ -326,7 +326,7 @@ fn remaining_hold_counts_down_between_plans() {
     spec.template.image = "web:v2".parse().unwrap();
     let (expect, cause, by) = (service.generation, String::new(), Actor::named("test".to_owned()));
     let service = scene.service;
-    scene.apply(Command::UpdateService { service, expect, spec, by, cause, freeze_override: None });
+    scene.apply(Command::UpdateService { service, expect, spec, by, cause });
     begin(&mut scene, Transition::Enter(Phase::Monitoring));
     begin(&mut scene, Transition::Clock { running: true });
     let stale =
@@ -362,7 +362,7 @@ fn pause_for_changed_data_is_a_hold_before_the_next_plan() {
     let service = scene.state.service(scene.service).unwrap();
     let mut rollout = Rollout::clone(service.rollout.as_ref().unwrap());
     let paused =
-        Paused { by: Actor::warren(), reason: "it crashed".to_owned(), since: ClusterTime::START };
+        Paused { by: Actor::warren(), reason: "it crashed".to_owned(), since: ClusterTime::START, waiver: None };
     rollout.pauses.insert(Pause::ChangedData, paused);
 
     let shown = scene.show(&Observed::default(), &Report::default(), |sources| {

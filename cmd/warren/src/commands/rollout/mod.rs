@@ -8,6 +8,7 @@ pub mod watch;
 
 use crate::client::{ClientArgs, StaleArgs, change, service_error};
 use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
 use crate::rollout;
@@ -129,6 +130,8 @@ pub struct Promote {
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    #[command(flatten)]
+    accept: AcceptArgs,
 }
 
 impl Run for Promote {
@@ -141,6 +144,7 @@ impl Run for Promote {
             full: self.full,
             reason: self.reason.unwrap_or_default(),
             step: None,
+            accept: self.accept.names(),
         };
         let response =
             client.rollouts().promote_rollout(change(message)?).await.map_err(service_error)?;

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, ClientArgs, change, service_error};
 use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::commands::rollout::print_state;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
@@ -62,6 +63,8 @@ pub struct Promote {
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    #[command(flatten)]
+    accept: AcceptArgs,
 }
 
 impl Run for Promote {
@@ -73,6 +76,7 @@ impl Run for Promote {
             service_id: self.name,
             full: true,
             reason: self.reason.unwrap_or_default(),
+            accept: self.accept.names(),
             ..Default::default()
         };
         let response =

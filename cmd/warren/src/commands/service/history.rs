@@ -108,11 +108,11 @@ fn rollout_table(rollouts: &[v1::Rollout]) -> String {
 
 /// Why the rollout was started, then why it ended.
 fn why(rollout: &v1::Rollout) -> String {
-    let freeze = match rollout.freeze_override.as_str() {
-        "" => String::new(),
-        reason => format!("in spite of a freeze: {reason}"),
+    let waivers = match &rollout.waivers[..] {
+        [] => String::new(),
+        waivers => format!("waived {}", waivers.join(", ")),
     };
-    let parts = [rollout.cause.as_str(), &freeze, &rollout.reason];
+    let parts = [rollout.cause.as_str(), &waivers, &rollout.reason];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
@@ -132,8 +132,8 @@ mod tests {
             to_digest: "sha256:0123456789abcdef".into(),
             ..canary.clone()
         };
-        let urgent = v1::Rollout { freeze_override: "a hole".into(), ..back.clone() };
-        assert_eq!(why(&urgent), "faster; in spite of a freeze: a hole; it hung");
+        let urgent = v1::Rollout { waivers: vec!["the freeze".into()], ..back.clone() };
+        assert_eq!(why(&urgent), "faster; waived the freeze; it hung");
         assert_eq!(
             rollout_table(&[canary, back]),
             "\

@@ -57,8 +57,8 @@ impl Stage {
         });
         spec.update.analysis.metrics.checks = checks.collect();
         let (service, expect, by) = (self.web, found.generation, Actor::named("test"));
-        let (cause, freeze_override) = (String::new(), None);
-        let update = Command::UpdateService { service, expect, spec, by, cause, freeze_override };
+        let cause = String::new();
+        let update = Command::UpdateService { service, expect, spec, by, cause };
         self.feed.apply(update).unwrap();
     }
 

@@ -146,7 +146,10 @@ impl<'a> ReleasePlanner<'_, 'a> {
 
         let changing =
             self.release.steps.iter().filter(|step| step.progress != Progress::Unchanged);
-        for step in changing {
+        let heeds_freezes = |step: &Step| {
+            !self.release.consent.covers(HazardKind::IgnoresFreeze, step.member.spec.name.as_str())
+        };
+        for step in changing.clone() {
             let Some(service) = self.service(step) else { continue };
             let name = &service.spec.name;
 
@@ -155,13 +158,16 @@ impl<'a> ReleasePlanner<'_, 'a> {
             if own.is_some_and(|rollout| rollout.is_paused_by_failure()) {
                 return Some(format!("the rollout of {name} is paused after a failure"));
             }
-            if let Some(freeze) = &service.frozen {
+            if let Some(freeze) = &service.frozen
+                && heeds_freezes(step)
+            {
                 return Some(format!("{name} is frozen: {}", freeze.reason));
             }
         }
 
         let freeze = self.planner.state.freeze()?;
-        Some(format!("rollouts are frozen: {}", freeze.reason))
+        let is_waived = changing.clone().next().is_some() && !changing.clone().any(heeds_freezes);
+        (!is_waived).then(|| format!("rollouts are frozen: {}", freeze.reason))
     }
 
     /// Holds the release until it's known which of the app's pages work without it.

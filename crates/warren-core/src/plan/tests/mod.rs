@@ -180,8 +180,7 @@ impl World {
         change(&mut spec);
         let by = Actor::named("test".to_owned());
         let (expect, cause) = (found.generation, String::new());
-        let freeze_override = None;
-        self.apply(Command::UpdateService { service, expect, spec, by, cause, freeze_override });
+        self.apply(Command::UpdateService { service, expect, spec, by, cause });
     }
 }
 

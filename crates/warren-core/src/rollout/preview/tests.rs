@@ -61,7 +61,6 @@ impl Scene {
                 spec: Box::new(spec),
                 by: Actor::named("alice".to_owned()),
                 cause: String::new(),
-                freeze_override: None,
             })
             .unwrap();
     }

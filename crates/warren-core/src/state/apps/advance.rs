@@ -184,12 +184,7 @@ impl State {
             return Err(Rejection::NotNow("a new image may have converted its data".to_owned()));
         }
 
-        let update = Update {
-            spec: spec.clone(),
-            by: Actor::warren(),
-            cause: String::new(),
-            freeze_override: None,
-        };
+        let update = Update { spec: spec.clone(), by: Actor::warren(), cause: String::new() };
         self.with_handover(now, app, &spec, |state| state.put_service(now, app, None, update))
     }
 
@@ -277,8 +272,7 @@ impl State {
         let service = self.own_service(app, &step.member.spec.name);
         let by = release.by.clone();
 
-        let mut update =
-            Update { spec: step.member.spec.clone(), by, cause, freeze_override: None };
+        let mut update = Update { spec: step.member.spec.clone(), by, cause };
         update.spec.update.once = step.once;
 
         // The data may have changed since the release began.
@@ -293,6 +287,7 @@ impl State {
             service => state.put_service(now, app, service, update),
         })?;
         self.apply_consent(now, &spec.name, consent);
+        self.waive_freezes(now, &spec.name, consent, &release.by);
 
         // A new round replaces the tasks although their template stays.
         if step.is_restart
@@ -366,8 +361,8 @@ impl State {
             return self.roll_out(now, service.id, update, None).map(drop);
         }
 
-        let Update { spec, by, cause, .. } = update;
-        self.update_service(now, service.id, service.generation, spec, by, cause, None).map(drop)
+        let Update { spec, by, cause } = update;
+        self.update_service(now, service.id, service.generation, spec, by, cause).map(drop)
     }
 
     /// Gives a service the settings of `old_spec` at once, and rolls back to its template.

@@ -175,9 +175,8 @@ fn after_a_switch_to_auto_the_secret_serves_until_the_first_order_succeeds() {
     let mut spec = Box::new(shop.spec.clone());
     spec.routes[0].tls = RouteTls::Auto;
     let (service, expect, by) = (shop.id, shop.generation, Actor::named("ann"));
-    let (cause, freeze_override) = (String::new(), None);
-    feed.apply(Command::UpdateService { service, expect, spec, by, cause, freeze_override })
-        .unwrap();
+    let cause = String::new();
+    feed.apply(Command::UpdateService { service, expect, spec, by, cause }).unwrap();
     assert_eq!(feed.state.interim_secret(&host("shop.example")).unwrap().as_str(), "own");
     issue(&mut feed, "shop.example", 1).unwrap();
     assert_eq!(feed.state.interim_secret(&host("shop.example")), None);

@@ -67,14 +67,7 @@ fn created(feed: &mut Feed, spec: ServiceSpec) -> ServiceId {
 fn update(feed: &mut Feed, id: ServiceId, spec: ServiceSpec) -> Result<Applied, Rejection> {
     let expect: Generation = feed.state.service(id).unwrap().generation;
     let (spec, cause) = (Box::new(spec), String::new());
-    let update = Command::UpdateService {
-        service: id,
-        expect,
-        spec,
-        by: by(),
-        cause,
-        freeze_override: None,
-    };
+    let update = Command::UpdateService { service: id, expect, spec, by: by(), cause };
     feed.apply(update)
 }
 

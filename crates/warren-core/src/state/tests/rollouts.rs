@@ -36,10 +36,9 @@ fn canary(change: impl FnOnce(&mut UpdateSettings)) -> (Feed, ServiceId) {
     spec.update.strategy = Strategy::Canary;
     change(&mut spec.update);
     let expect = found.generation;
-    let (cause, freeze_override) = (String::new(), None);
+    let cause = String::new();
     let by = by();
-    feed.apply(Command::UpdateService { service: web, expect, spec, by, cause, freeze_override })
-        .unwrap();
+    feed.apply(Command::UpdateService { service: web, expect, spec, by, cause }).unwrap();
     (feed, web)
 }
 
@@ -279,9 +278,8 @@ fn global_service_with_canary_strategy_is_rejected_on_create_and_update() {
     let mut spec = Box::new(found.spec.clone());
     spec.mode = crate::spec::Mode::Global;
     spec.update.strategy = Strategy::BlueGreen;
-    let (expect, cause, freeze_override) = (found.generation, String::new(), None);
-    let update =
-        Command::UpdateService { service: web, expect, spec, by: by(), cause, freeze_override };
+    let (expect, cause) = (found.generation, String::new());
+    let update = Command::UpdateService { service: web, expect, spec, by: by(), cause };
     assert!(matches!(feed.apply(update), Err(Rejection::Unfit(_))), "no template has changed");
 }
 
@@ -293,17 +291,9 @@ fn the_image_of_a_rollout_outlives_its_revision() {
         let found = feed.state.service(web).cloned().unwrap();
         let mut spec = Box::new(found.spec.clone());
         spec.template.image = Image::parse(&format!("web:v{image}")).unwrap();
-        let (expect, cause, freeze_override) = (found.generation, String::new(), None);
+        let (expect, cause) = (found.generation, String::new());
         let by = by();
-        feed.apply(Command::UpdateService {
-            service: web,
-            expect,
-            spec,
-            by,
-            cause,
-            freeze_override,
-        })
-        .unwrap();
+        feed.apply(Command::UpdateService { service: web, expect, spec, by, cause }).unwrap();
     }
     let service = feed.state.service(web).unwrap();
     let second = service.past.iter().find(|past| past.to.0 == 2).unwrap();

@@ -275,11 +275,11 @@ async fn freeze_queues_new_rollouts_until_lifted_or_overridden() {
     assert_eq!(held.rollout.unwrap().phase(), RolloutPhase::Queued);
     assert_eq!(held.freeze.unwrap().reason, "holidays");
     let urgent = v1::UpdateServiceRequest {
-        override_freeze: "security".into(),
+        accept: vec!["ignores-freeze".into()],
         ..canary("api", "api:v2", v1::UpdateConfig::default())
     };
     let urgent = cluster.update(urgent).await.service.unwrap();
-    assert_eq!(urgent.rollout.unwrap().phase(), RolloutPhase::Preparing);
+    assert_eq!(urgent.rollout.unwrap().waivers, ["the freeze"; 2]);
     let error = refusal(rollouts.promote_rollout(promote("web")).await);
     assert_eq!(error.code, Code::FailedPrecondition);
     assert!(error.message.contains("has frozen all rollouts: holidays\n"), "{error}");

@@ -40,7 +40,6 @@ impl Cluster {
             spec: Box::new(spec),
             by,
             cause: String::new(),
-            freeze_override: None,
         };
         self.propose(update).await;
         self.moved(&service, Transition::Step(0)).await;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use warren_core::State;
 use warren_core::command::Command;
 use warren_core::id::RolloutId;
-use warren_core::objects::service::{Service, Split};
-use warren_core::rollout::{Phase, Rollout, Skip, Transition};
+use warren_core::objects::service::{Freeze, Service, Split};
+use warren_core::rollout::{Kind, Phase, Rollout, Skip, Transition, Waiver};
 use warren_core::spec::{Mode, Strategy};
 use warren_core::traffic;
 
@@ -75,7 +75,9 @@ impl World {
         } else {
             matches!(to, Transition::Step(_) | Transition::Leap(_) | Transition::Accept)
         };
-        let frozen = before.freeze_of(service.id).is_some() && old.freeze_override.is_none();
+        let mut freezes = service.frozen.iter().chain(before.freeze());
+        let is_waived = |freeze: &Freeze| old.waivers.contains(&Waiver::Freeze(freeze.since));
+        let frozen = old.kind != Kind::Rollback && !freezes.all(is_waived);
         let about = || format!("{} {to:?}", old.id);
         ensure(!(frozen && passes_gate), "I11: no gate passes in a freeze", about)?;
 

@@ -146,8 +146,14 @@ impl Action {
                     _ => (Some(fields.number(GOAL)?), false),
                 };
                 let step = Some(fields.number(STEP)?);
-                let request =
-                    v1::PromoteRolloutRequest { service_id, to_percent, full, reason, step };
+                let request = v1::PromoteRolloutRequest {
+                    service_id,
+                    to_percent,
+                    full,
+                    reason,
+                    step,
+                    ..Default::default()
+                };
                 rollouts.promote_rollout(visit.change(request)?).await?;
             }
             Self::Pause => {
