@@ -69,6 +69,15 @@ pub enum Hazard {
         /// The gates, in words.
         gates: Vec<String>,
     },
+    /// A rollout continues although it hasn't passed the check that has paused it. All other checks still apply.
+    SkipsCheck {
+        /// The service.
+        service: ServiceName,
+        /// The check, in words.
+        check: String,
+        /// What it has found.
+        finding: String,
+    },
 }
 
 /// The name by which users accept a [`Hazard`].
@@ -88,6 +97,8 @@ pub enum HazardKind {
     UncheckedNode,
     /// See [`Hazard::DropsGate`].
     DropsGate,
+    /// See [`Hazard::SkipsCheck`].
+    SkipsCheck,
     /// The rollout goes on during the freezes that hold it now. Without this it just waits, so no [`Hazard`] matches.
     IgnoresFreeze,
 }
@@ -118,6 +129,7 @@ impl Hazard {
             Self::LosesCopies { .. } => HazardKind::LosesCopies,
             Self::UncheckedNode { .. } => HazardKind::UncheckedNode,
             Self::DropsGate { .. } => HazardKind::DropsGate,
+            Self::SkipsCheck { .. } => HazardKind::SkipsCheck,
         }
     }
 
@@ -128,7 +140,8 @@ impl Hazard {
             Self::InterruptsMigration { service, .. }
             | Self::LeavesData { service, .. }
             | Self::OlderImage { service, .. }
-            | Self::DropsGate { service, .. } => service.as_str(),
+            | Self::DropsGate { service, .. }
+            | Self::SkipsCheck { service, .. } => service.as_str(),
             Self::LosesCopies { node, .. } | Self::UncheckedNode { node } => node,
         }
     }
@@ -181,6 +194,9 @@ impl fmt::Display for Hazard {
                 f,
                 "{node} didn't say whether it already has data for the new volumes, which would start empty"
             ),
+            Self::SkipsCheck { service, check, finding } => {
+                write!(f, "the rollout of {service} would continue in spite of {check} ({finding})")
+            }
             Self::DropsGate { service, gates } => {
                 write!(f, "rollouts of {service} would no longer wait for {}", gates.join(", "))
             }

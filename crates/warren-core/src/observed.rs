@@ -8,7 +8,7 @@ use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
 use crate::paths::Paths;
-use crate::rollout::{Comparison, Evidence, RollbackResponses, Standing, Trigger};
+use crate::rollout::{Comparison, Evidence, RollbackResponses, Standing, Trigger, Waiver};
 use crate::smoke::SmokeStatus;
 use crate::time::ClusterTime;
 use crate::units::{Bytes, MilliCpu};
@@ -256,8 +256,12 @@ pub struct Judgement {
     /// Why the rollout should be rolled back. Absent if there is no reason.
     pub finding: Option<(Trigger, String)>,
     /// Signs of a fault while only certain users get the new revision. They may fail more often than others for reasons
-    /// of their own, so the rollout continues.
-    pub warning: Option<String>,
+    /// of their own, so this never rolls back, and only pauses a step that asks for an analysis.
+    pub objection: Option<String>,
+    /// The new revision's requests, for the error rate that a user would accept by resuming.
+    pub errors: ErrorCount,
+    /// The rollout's waivers that the judges knew.
+    pub waivers: Vec<Waiver>,
     /// Whether the service gets so few requests that there is no point in waiting for them.
     pub is_quiet: bool,
     /// The endpoints with the most requests to the new revision, busiest first. They're only for display.

@@ -334,7 +334,9 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         }
         Transition::Unsplit { .. } => "unsplit".to_owned(),
         Transition::FailSlot { slot, why: reason } => format!("fail slot={slot}{}", why(reason)),
-        Transition::Pause { reason, .. } => format!("pause{}", why(reason)),
+        Transition::Pause { reason, .. } | Transition::Halt { reason, .. } => {
+            format!("pause{}", why(reason))
+        }
         Transition::PreStart(step) => format!("pre-start step={}", step + 1),
         Transition::CallHooks(point) => format!("call-hooks on={point}"),
         Transition::Accept => format!("accept version={version}"),

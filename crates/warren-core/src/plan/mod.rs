@@ -9,6 +9,7 @@ mod bystanders;
 mod data;
 mod disturbance;
 mod drain;
+mod findings;
 mod health;
 mod idle;
 mod paused;

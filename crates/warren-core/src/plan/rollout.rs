@@ -1,6 +1,7 @@
 //! Plans a service during a rollout. The rollout takes its next step first. If it has none to take, the tasks are
 //! adjusted to its goal.
 
+use super::findings::Findings;
 use super::health::{Health, failed_before_retry, health};
 use super::paused::{self, Part};
 use super::slots::{Goal, SlotPlanner, count, is_done, to_u32};
@@ -19,7 +20,7 @@ use crate::rollout::{
     Rollout, TaskGoal, Transition,
 };
 use crate::rollout::{Kind, ReplacementLimits};
-use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy, TriggerAction};
+use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy};
 use crate::time::ClusterTime;
 use crate::traffic;
 use crate::units::Weight;
@@ -77,7 +78,9 @@ pub(super) fn plan<'a>(
     }
 
     // Storing the latest evidence first lets the status show the requests that led to the verdict.
-    let is_verdict = |to: &Transition| matches!(to, Transition::Abort { .. } | Transition::Accept);
+    let is_verdict = |to: &Transition| {
+        matches!(to, Transition::Abort { .. } | Transition::Halt { .. } | Transition::Accept)
+    };
     if next.transitions.iter().any(is_verdict)
         && let Some(evidence) = current_evidence(planner, service, rollout)
     {
@@ -440,17 +443,10 @@ pub(super) fn facts<'a>(
         None => rollout.phase == Phase::Preparing && observed.quiet.contains(&rollout.id),
     };
 
-    // The judges' finding takes precedence over that of a metric.
     let tallies = if service.measured_rollout().is_some() { rollout.tallies() } else { None };
     let metrics = MetricFacts::of(rollout, &service.spec, tallies);
-    let mut finding = judgement.and_then(|judgement| judgement.finding.clone());
-    let mut is_gradual = false;
-    if finding.is_none()
-        && let Some(failed) = metrics.finding(rollout)
-    {
-        is_gradual = failed.action == TriggerAction::Gradual;
-        finding = Some((failed.trigger, failed.reason));
-    }
+    let Findings { finding, waiver, is_gradual, objection } =
+        Findings::of(rollout, judgement, &metrics);
 
     Facts {
         now: planner.now,
@@ -473,6 +469,8 @@ pub(super) fn facts<'a>(
         pending: analysed.and(evidence).and_then(|evidence| evidence.pending.clone()),
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding,
+        waiver,
+        objection,
         responses: observed.rollbacks.get(&rollout.id).copied().unwrap_or_default(),
         standing: service.judged_standby().and_then(|rollout| observed.standings.get(&rollout.id)),
         metrics,

@@ -7,7 +7,7 @@ mod rollouts;
 mod services;
 
 pub use problem::{Impact, Problem, ProblemKind, Urgency, with_cause};
-pub use rollouts::{degradation, rollout_warning};
+pub use rollouts::{degradation, disregarded_finding, rollout_warning};
 
 use crate::id::NodeId;
 use crate::objects::service::Service;

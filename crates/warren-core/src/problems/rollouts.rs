@@ -7,7 +7,9 @@ use crate::objects::service::Service;
 use crate::observed::Observed;
 use crate::outside_faults;
 use crate::report::ServiceStatus;
-use crate::rollout::{ActionNeeded, Kind, Outcome, Rollout, RolloutWait, Standing, Trigger};
+use crate::rollout::{
+    ActionNeeded, Kind, Outcome, Rollout, RolloutEvent, RolloutWait, Standing, Trigger, Waiver,
+};
 use crate::time::ClusterTime;
 use std::time::Duration;
 
@@ -145,8 +147,7 @@ pub fn rollout_warning(observed: &Observed, rollout: &Rollout) -> Option<String>
         };
     }
 
-    let warning = observed.judgements.get(&rollout.id).and_then(|own| own.warning.as_ref());
-    if let Some(finding) = rollout.suspicion.as_ref().or(warning) {
+    if let Some(finding) = disregarded_finding(observed, rollout) {
         return Some(format!("{new} is worse than the version before: {finding}."));
     }
 
@@ -161,6 +162,22 @@ pub fn rollout_warning(observed: &Observed, rollout: &Rollout) -> Option<String>
 
     let (slot, why) = rollout.failed_slots.first_key_value()?;
     Some(format!("Task {slot} of {new} failed: {why}."))
+}
+
+/// What the analysis has found against a new revision without rolling it back.
+#[must_use]
+pub fn disregarded_finding(observed: &Observed, rollout: &Rollout) -> Option<String> {
+    let judgement = observed.judgements.get(&rollout.id);
+    let objection = judgement.and_then(|judgement| judgement.objection.as_ref());
+    let of_selected = objection.map(|reason| {
+        format!("{reason}; the versions have different users, so it isn't rolled back")
+    });
+    let waived = rollout.timeline.iter().rev().find_map(|entry| {
+        let RolloutEvent::Waived { waiver, reason } = &entry.what else { return None };
+        let is_finding = !matches!(waiver, Waiver::Freeze(_) | Waiver::MissingData(_));
+        (is_finding && rollout.has_waived(waiver)).then(|| reason.clone())
+    });
+    rollout.suspicion.clone().or(of_selected).or(waived)
 }
 
 /// What has gone wrong with a service's latest update after its acceptance, unless that is being undone or is long ago.

@@ -2,7 +2,7 @@
 //! waits until there are enough to compare, and finally monitors it with all traffic. The judges are in
 //! [`crate::analysis::judge`].
 
-use super::{Facts, Pending, Phase, REQUESTS_MIN, ReplacementLimits, Rollout, RolloutWait};
+use super::{Facts, Pending, Phase, REQUESTS_MIN, ReplacementLimits, Rollout, RolloutWait, Waiver};
 use crate::analysis::judge::Signs;
 use crate::spec::{
     Analysis, FailureAction, Mode, Order, ServiceSpec, Step, Strategy, UpdateSettings,
@@ -145,7 +145,8 @@ pub(super) fn too_few_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<R
     let needs_analysis = rollout.current_step().is_some_and(|step| step.analyze.is_on())
         && needs_requests(&rollout.settings, rollout.weight);
     let have = rollout.new_requests();
-    if !needs_analysis || !facts.is_analysed || have >= REQUESTS_MIN {
+    let is_waived = rollout.has_waived(&Waiver::MissingData(None));
+    if !needs_analysis || !facts.is_analysed || have >= REQUESTS_MIN || is_waived {
         return None;
     }
 
@@ -158,7 +159,7 @@ pub(super) fn too_few_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<R
 /// short step would otherwise end just before the judge is sure. A step takes at most twice as long. After the last
 /// one, no more traffic moves.
 pub(super) fn signs_of_fault(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
-    if rollout.is_last_step() {
+    if rollout.is_last_step() || rollout.has_waived_judges() {
         return None;
     }
     let step = rollout.current_step()?;
@@ -171,10 +172,17 @@ pub(super) fn signs_of_fault(rollout: &Rollout, facts: &Facts<'_>) -> Option<Rol
 }
 
 impl Rollout {
-    /// Whether a bad analysis result stops the rollout. Once it has continued in spite of one, that's taken as
-    /// deliberate.
+    /// Whether a bad analysis result stops the rollout. With `failure_action: continue`, that ends with the first
+    /// one.
     pub(super) fn heeds_analysis(&self) -> bool {
         self.settings.analysis.mode == Analysis::On && self.suspicion.is_none()
+    }
+
+    /// Whether only the requests that match a rule of `settings` or of its step reach the new revision.
+    pub(crate) fn is_matched_only(&self, settings: &UpdateSettings) -> bool {
+        let has_step_rules = self.current_step().is_some_and(|step| !step.match_rules.is_empty());
+        let has_rules = has_step_rules || !settings.match_rules.is_empty();
+        has_rules && self.is_beside() && self.weight == Weight::ZERO
     }
 
     /// The requests that the new revision has had, as far as they are stored.

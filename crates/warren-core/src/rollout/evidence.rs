@@ -28,7 +28,9 @@ pub struct Evidence {
     pub pending: Option<Pending>,
     /// The figures of both revisions, as far as the leader that stored this has seen them.
     pub comparison: Comparison,
-    /// The same for the endpoint that a finding is blamed on. Absent without a finding, or if the fault is general.
+    /// The requests that match rules sent to the new revision while it had no traffic weight. No judge sees them.
+    pub matched: Figures,
+    /// The figures for the endpoint that a finding is blamed on. Absent without a finding, or if the fault is general.
     pub culprit: Option<(String, Comparison)>,
     /// What got worse or wasn't checked without being a reason to roll back, as sentences without a full stop.
     pub flags: Vec<String>,

@@ -1,6 +1,6 @@
 //! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers, and freezes.
 
-use super::{Kind, MetricFacts, Migration, Pending, Rollout, Standing, Trigger};
+use super::{Kind, MetricFacts, Migration, Pending, Rollout, Standing, Trigger, Waiver};
 use crate::id::Slot;
 use crate::objects::service::Freeze;
 use crate::spec::Advance;
@@ -62,6 +62,15 @@ pub struct RollbackResponses {
     pub new: Responses,
 }
 
+/// A finding that only pauses a rollout, because anybody who sends a matching header could have caused it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Objection {
+    /// The reason, with its numbers.
+    pub reason: String,
+    /// What a user would waive by resuming.
+    pub waiver: Waiver,
+}
+
 /// Everything that decides the next step of a rollout, besides the rollout itself.
 #[derive(Clone, Debug, Default)]
 pub struct Facts<'a> {
@@ -97,6 +106,10 @@ pub struct Facts<'a> {
     pub is_analysed: bool,
     /// The finding against the new revision, if any. Also absent without requests.
     pub finding: Option<(Trigger, String)>,
+    /// What a user would waive by resuming in spite of that finding.
+    pub waiver: Option<Waiver>,
+    /// What speaks against the new revision in the requests of selected users.
+    pub objection: Option<Objection>,
     /// How the new revision is doing since its acceptance, while the old one is on standby.
     pub standing: Option<&'a Standing>,
     /// How both revisions respond during a gradual rollback.

@@ -1,7 +1,7 @@
 //! Decides when a rollout has failed.
 
 use super::{Facts, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
-use crate::spec::Strategy;
+use crate::spec::{Analysis, FailureAction, Strategy};
 use crate::time::ClusterTime;
 
 /// A failure: its trigger and a readable reason.
@@ -87,29 +87,22 @@ fn allowed(rollout: &Rollout, replicas: u32) -> u64 {
     u64::from(tasks) * u64::from(rollout.settings.max_failure_percent) / 100
 }
 
-/// The analysis's finding against the new revision. It's ignored once the rollout has deliberately continued in spite
-/// of one.
+/// The analysis's finding against the new revision. It's ignored once the settings have let the rollout continue in
+/// spite of one.
 pub(super) fn analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
     if rollout.heeds_analysis() { facts.finding.clone() } else { None }
 }
 
-/// Records a new finding for a rollout that continues anyway. A rollout that's paused for another reason isn't
-/// continuing yet.
-pub(super) fn new_suspicion(
-    rollout: &Rollout,
-    facts: &Facts<'_>,
-    found: Option<&RolloutFailure>,
-) -> Option<Transition> {
-    if rollout.suspicion.is_some() {
-        return None;
-    }
-    let finding = facts.finding.as_ref()?;
-    if rollout.is_paused_by_failure() && found != Some(finding) {
+/// Records a new finding for a rollout whose settings let it continue anyway.
+pub(super) fn new_suspicion(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
+    let continues = rollout.settings.analysis.mode != Analysis::On
+        || rollout.settings.failure_action == FailureAction::Continue;
+    if !continues || rollout.suspicion.is_some() {
         return None;
     }
 
-    let (_, reason) = finding;
-    Some(Transition::Suspect { reason: reason.clone() })
+    let (_, reason) = facts.finding.clone()?;
+    Some(Transition::Suspect { reason })
 }
 
 fn progress(rollout: &Rollout, frozen: bool, now: ClusterTime) -> Option<RolloutFailure> {

@@ -1,6 +1,8 @@
 //! What the metrics of a rollout decide: whether the new revision has failed, and whether the gate of a step opens.
 
-use super::{Back, Kind, Pause, Phase, Rollout, RolloutWait, Skip, Transition, Trigger};
+use super::{
+    Back, Kind, Objection, Pause, Phase, Rollout, RolloutWait, Skip, Transition, Trigger, Waiver,
+};
 use crate::analysis::checks::{GOOD_MIN, MetricResult, Rule, Tallies, Tally, Verdict, rules};
 use crate::spec::{
     FailureAction, MetricSource, RequestMetric, ServiceSpec, Step, StepAnalysis, TriggerAction,
@@ -18,6 +20,8 @@ const DATA_WAIT_FACTOR: u32 = 3;
 pub struct MetricFacts {
     /// The metrics and triggers that can be measured, each with its measurements so far.
     results: Vec<MeasuredRule>,
+    /// Whether the new revision only gets the requests that match a rule.
+    is_matched_only: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -35,6 +39,8 @@ pub struct MetricFinding {
     pub reason: String,
     /// How fast the traffic returns.
     pub action: TriggerAction,
+    /// What a user would waive by resuming. Absent if that would only measure again.
+    pub waiver: Option<Waiver>,
 }
 
 /// Why metrics keep the gate of a step closed.
@@ -84,25 +90,24 @@ impl Rollout {
 }
 
 impl MetricFacts {
-    /// The metrics of `rollout`. `tallies` are its measurements in the current step.
+    /// The metrics of `rollout`, without those that a user has waived. `tallies` are its measurements in the current step.
     pub(crate) fn of(rollout: &Rollout, spec: &ServiceSpec, tallies: Option<&Tallies>) -> Self {
         let known = tallies.map(|tallies| &tallies.metrics[..]).unwrap_or_default();
         let mut results = Vec::new();
         for (index, rule) in rollout.rules().into_iter().enumerate() {
-            if rule.is_measured(spec) {
+            if rule.is_measured(spec) && !rollout.has_waived(&Waiver::Metric(rule.title())) {
                 let tally = known.get(index).cloned().unwrap_or_default();
                 results.push(MeasuredRule { rule, tally });
             }
         }
-        Self { results }
+        Self { results, is_matched_only: rollout.is_matched_only(&spec.update) }
     }
 
     /// What fails the rollout. If there are several reasons, the one that returns the traffic faster.
     pub(crate) fn finding(&self, rollout: &Rollout) -> Option<MetricFinding> {
-        let failed = self.results.iter().filter(|MeasuredRule { rule, tally }| {
-            tally.result(rule.measuring.failures) == Some(MetricResult::Failed)
-        });
+        let failed = self.failed().filter(|metric| !self.is_of_matched(&metric.rule));
         let failed = failed.map(|MeasuredRule { rule, tally }| MetricFinding {
+            waiver: Some(Waiver::Metric(rule.title())),
             trigger: trigger(rule),
             reason: reason(rule, tally),
             action: rule.trigger.unwrap_or_default(),
@@ -111,12 +116,32 @@ impl MetricFacts {
         failed.min_by_key(is_slow).or_else(|| self.source_failure(rollout))
     }
 
+    /// The first metric that has failed on matching requests alone.
+    pub(crate) fn objection(&self) -> Option<Objection> {
+        let MeasuredRule { rule, tally } =
+            self.failed().find(|metric| self.is_of_matched(&metric.rule))?;
+        Some(Objection { reason: reason(rule, tally), waiver: Waiver::Metric(rule.title()) })
+    }
+
+    fn failed(&self) -> impl Iterator<Item = &MeasuredRule> {
+        self.results.iter().filter(|MeasuredRule { rule, tally }| {
+            tally.result(rule.measuring.failures) == Some(MetricResult::Failed)
+        })
+    }
+
+    fn is_of_matched(&self, rule: &Rule) -> bool {
+        self.is_matched_only && rule.check.source == MetricSource::Proxy
+    }
+
     /// Fails the rollout if the source of a gating metric has been failing for too long. Metrics that the rollout may
     /// continue without don't count.
     fn source_failure(&self, rollout: &Rollout) -> Option<MetricFinding> {
         let step_analyses = rollout.current_step().is_some_and(|step| step.analyze.is_on());
-        // Resuming a rollout that's waiting for the metric waives it.
         if !step_analyses || rollout.skip != Skip::None || rollout.phase.is_back() {
+            return None;
+        }
+        // The gate pauses it anyway, and that pause ends by itself once the source is back.
+        if rollout.settings.failure_action == FailureAction::Pause {
             return None;
         }
 
@@ -132,6 +157,7 @@ impl MetricFacts {
             trigger: Trigger::Analysis,
             reason: format!("{name} could not be measured for {limit}: {why}"),
             action: TriggerAction::Immediate,
+            waiver: None,
         })
     }
 
@@ -186,15 +212,14 @@ pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime)
 
         let name = &rule.check.name;
         let why = last_text(tally);
+        let is_of_requests = rule.check.source == MetricSource::Proxy;
+        let missing_data = Waiver::MissingData((!is_of_requests).then(|| name.to_string()));
         let (pause, action) = match tally.result(rule.measuring.failures) {
             Some(MetricResult::Passed) => continue,
+            Some(MetricResult::Inconclusive) if rollout.has_waived(&missing_data) => continue,
             Some(MetricResult::Errored) => (Pause::Provider, rule.measuring.on_error),
             // An idle service must still be updatable, unless a step has asked for an analysis.
-            Some(MetricResult::Inconclusive)
-                if !step_analyses && rule.check.source == MetricSource::Proxy =>
-            {
-                continue;
-            }
+            Some(MetricResult::Inconclusive) if !step_analyses && is_of_requests => continue,
             // There is no reason to wait for data without which the rollout may continue.
             Some(MetricResult::Inconclusive)
                 if rule.measuring.on_no_data == FailureAction::Continue
@@ -214,7 +239,16 @@ pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime)
         let reason = format!("{name}: {why}");
         match action {
             FailureAction::Continue => {}
-            FailureAction::Pause => return Some(Closed::Act(Transition::Pause { pause, reason })),
+            FailureAction::Pause => {
+                // A source that fails can be repaired, so resuming measures again instead of waiving it.
+                let waiver = (pause == Pause::Inconclusive).then_some(missing_data);
+                return Some(Closed::Act(Transition::Halt {
+                    pause,
+                    trigger: None,
+                    reason,
+                    waiver,
+                }));
+            }
             FailureAction::Rollback => {
                 return Some(Closed::Act(Transition::Abort {
                     trigger: Trigger::Analysis,
@@ -226,6 +260,28 @@ pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime)
     }
 
     (!open.is_empty()).then_some(Closed::Wait(RolloutWait::Metrics { open }))
+}
+
+/// Ends the pause for a failing source or for missing data, once the metrics are no longer a reason for it.
+pub(super) fn recovery(
+    rollout: &Rollout,
+    metrics: &MetricFacts,
+    now: ClusterTime,
+) -> Option<Transition> {
+    let mut own_pauses = [Pause::Provider, Pause::Inconclusive].into_iter();
+    let pause = own_pauses.find(|pause| rollout.pauses.contains_key(pause))?;
+    if let Some(Closed::Act(Transition::Halt { pause: due, .. })) = closed(rollout, metrics, now)
+        && due == pause
+    {
+        return None;
+    }
+
+    let reason = if rollout.skip == Skip::None {
+        "its metrics are measured again"
+    } else {
+        "it was promoted"
+    };
+    Some(Transition::Unpause { pause, reason: reason.to_owned() })
 }
 
 /// Whether the gate has waited long enough for missing data.

@@ -53,7 +53,7 @@ pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_
 pub use data::{DataRisk, Migration, Mounts, Undo};
 pub use disturbance::{Disturbance, DisturbanceCause};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
-pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};
+pub use facts::{Facts, Objection, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;
 pub use gate_changes::dropped_gates;
 pub use gate_list::{Gate, GateKind, Goal};

@@ -35,6 +35,8 @@ pub struct Paused {
     pub since: ClusterTime,
     /// The reason, as text.
     pub reason: String,
+    /// What resuming would waive, if a check has paused it.
+    pub waiver: Option<Waiver>,
 }
 
 /// A decision to roll back.
@@ -203,7 +205,9 @@ pub struct Rollout {
     pub hook_responses: Vec<String>,
     /// What a user asked the rollout to skip.
     pub skip: Skip,
-    /// Whether a user has resumed it after a failure, which overrules the smoke test.
+    /// Why it has failed, if it's paused for that or has ended without a rollback.
+    pub failure: Option<Trigger>,
+    /// Whether a user has resumed it after its tasks or its probation failed, which overrules the smoke test.
     pub is_overruled: bool,
     /// Whether the old revision kept crashing, so that crashes in probation are no reason to return to it.
     pub old_tasks_crash: bool,
@@ -215,7 +219,7 @@ pub struct Rollout {
     /// The evidence from the requests to the new revision so far. Absent before it gets some, and if requests are not
     /// analysed.
     pub evidence: Option<Evidence>,
-    /// The finding against the new revision, if this attempt continued in spite of it.
+    /// The finding against the new revision, if the settings let this attempt continue in spite of it.
     pub suspicion: Option<String>,
     /// The measurements of its metrics. They may be from an earlier step, so read them with [`Self::tallies`].
     pub tallies: Option<Tallies>,

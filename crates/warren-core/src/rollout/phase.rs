@@ -99,6 +99,9 @@ pub enum Pause {
     /// The metrics source isn't responding.
     #[strum(serialize = "because the source of the metrics does not respond")]
     Provider,
+    /// The requests of the users that a match rule or `sticky` selects fail a step's analysis.
+    #[strum(serialize = "because of the requests of selected users")]
+    SelectedUsers,
 }
 
 /// Why a rollout is rolled back. The text forms are the label values of `warren_rollbacks_total`.

@@ -3,9 +3,9 @@
 use super::analysis::await_old_requests;
 use super::gate::{self, Passage};
 use super::{
-    Back, Facts, Kind, Mounts, Next, Pause, Phase, PreStart, Rollout, RolloutWait, TaskGoal,
-    Transition, Trigger, blue_green, canary, ceiling, excuse, failure, rollback, rolling, stand_in,
-    traffic_split,
+    Back, Facts, Kind, Mounts, Next, Objection, Pause, Phase, PreStart, Rollout, RolloutWait,
+    TaskGoal, Transition, Trigger, blue_green, canary, ceiling, excuse, failure, metrics, rollback,
+    rolling, stand_in, traffic_split,
 };
 use crate::id::RevisionNumber;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
@@ -122,10 +122,10 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         {
             return Next::one(transition);
         }
-        if let Some(transition) = failure::new_suspicion(rollout, facts, failure.as_ref()) {
-            return Next::one(transition);
-        }
-        if let Some(transition) = excuse::pause_at_bound(rollout, facts.now) {
+        if let Some(transition) = failure::new_suspicion(rollout, facts)
+            .or_else(|| follow_analysis(rollout, facts))
+            .or_else(|| excuse::pause_at_bound(rollout, facts.now))
+        {
             return Next::one(transition);
         }
 
@@ -196,31 +196,45 @@ fn respond(
     facts: &Facts<'_>,
     found: &failure::RolloutFailure,
 ) -> Option<Transition> {
-    let is_gradual = facts.is_gradual && facts.finding.as_ref() == Some(found);
+    let is_finding = facts.finding.as_ref() == Some(found);
     let (trigger, reason) = found.clone();
+    let halt = |pause| {
+        let waiver = if is_finding { facts.waiver.clone() } else { None };
+        Some(Transition::Halt { pause, trigger: Some(trigger), reason: reason.clone(), waiver })
+    };
+
     match rollout.settings.failure_action {
+        _ if rollout.is_paused_by_failure() => None,
         // A hook's refusal closes a gate, and continuing after failures doesn't open that.
-        FailureAction::Continue if trigger == Trigger::Hook && !rollout.is_paused_by_failure() => {
-            Some(Transition::Pause { pause: Pause::FailureAction, reason })
-        }
+        FailureAction::Continue if trigger == Trigger::Hook => halt(Pause::FailureAction),
         FailureAction::Continue => None,
         // One replica may have failed because another holds the migration's lock.
         _ if facts.migration.is_some() => None,
-        _ if rollout.is_paused_by_failure() => None,
-        _ if rollout.data.forbids_rollback() => {
-            Some(Transition::Pause { pause: Pause::ChangedData, reason })
-        }
+        _ if rollout.data.forbids_rollback() => halt(Pause::ChangedData),
         // A version that somebody has rolled back only returns when somebody asks for it.
         FailureAction::Rollback if rollback_has_taken_over(rollout, facts) => {
-            Some(Transition::Pause { pause: Pause::FailureAction, reason })
+            halt(Pause::FailureAction)
         }
         FailureAction::Rollback => {
-            let back =
-                if is_gradual && rollout.is_beside() { Back::Gradual } else { Back::Immediate };
+            let is_gradual = is_finding && facts.is_gradual && rollout.is_beside();
+            let back = if is_gradual { Back::Gradual } else { Back::Immediate };
             Some(Transition::Abort { trigger, reason, back })
         }
-        FailureAction::Pause => Some(Transition::Pause { pause: Pause::FailureAction, reason }),
+        FailureAction::Pause => halt(Pause::FailureAction),
     }
+}
+
+/// Pauses for what selected users see, and ends a pause once the metrics that caused it have recovered.
+fn follow_analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
+    let pause = Pause::SelectedUsers;
+    if let Some(Objection { reason, waiver }) = facts.objection.clone()
+        && rollout.heeds_analysis()
+        && rollout.settings.failure_action != FailureAction::Continue
+        && !rollout.pauses.contains_key(&pause)
+    {
+        return Some(Transition::Halt { pause, trigger: None, reason, waiver: Some(waiver) });
+    }
+    metrics::recovery(rollout, &facts.metrics, facts.now)
 }
 
 /// Whether this is a rollback that has begun to take the place of the version that it leaves. Until then, giving it up

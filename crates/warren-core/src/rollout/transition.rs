@@ -1,7 +1,7 @@
 //! The changes that a plan may propose for a rollout. Each is one log entry, and is refused if the rollout's `seq` has
 //! changed.
 
-use super::{Back, DisturbanceCause, Evidence, Pause, Phase, Trigger};
+use super::{Back, DisturbanceCause, Evidence, Pause, Phase, Trigger, Waiver};
 use crate::analysis::checks::Measurements;
 use crate::id::{RevisionNumber, Slot};
 use crate::smoke::Report;
@@ -63,6 +63,17 @@ pub enum Transition {
         pause: Pause,
         /// The reason, as text.
         reason: String,
+    },
+    /// Pause because the new revision has failed, or hasn't passed a check.
+    Halt {
+        /// The kind of pause.
+        pause: Pause,
+        /// The kind of failure. Absent if it's only a doubt.
+        trigger: Option<Trigger>,
+        /// The reason, as text.
+        reason: String,
+        /// What resuming would waive.
+        waiver: Option<Waiver>,
     },
     /// End a pause whose cause is gone.
     Unpause {

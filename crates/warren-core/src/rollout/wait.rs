@@ -363,6 +363,7 @@ pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
         Pause::FailureAction
         | Pause::Inconclusive
         | Pause::Provider
+        | Pause::SelectedUsers
         | Pause::ChangedData
         | Pause::NoReplicas
         | Pause::Disturbed
@@ -415,7 +416,11 @@ const fn remedy(pause: Pause) -> &'static str {
         Pause::Disturbed => {
             "fix the cause and run `warren rollout resume`, or roll back with `warren service rollback`"
         }
-        Pause::FailureAction | Pause::Inconclusive | Pause::Provider => {
+        Pause::Provider => {
+            "it continues once the source responds. To go on without it, run `warren rollout promote`, or roll back \
+             with `warren service rollback`"
+        }
+        Pause::FailureAction | Pause::Inconclusive | Pause::SelectedUsers => {
             "continue with `warren rollout resume`, try again with `warren rollout retry`, or roll back with `warren \
              service rollback`"
         }

@@ -80,7 +80,7 @@ impl State {
         }
     }
 
-    /// Records a suspicion. If the rollout was paused because of it, users have already been told.
+    /// Records a suspicion, and tells users about it.
     pub(super) fn record_suspicion(
         &mut self,
         now: Now,
@@ -90,9 +90,7 @@ impl State {
     ) {
         let text = format!("the requests suggest a fault in {}: {reason}", rollout.to);
         self.edit_rollout(id, |rollout| rollout.suspicion = Some(reason));
-        if !rollout.is_paused_by_failure() {
-            self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
-        }
+        self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
     }
 
     /// Adds measurements of metrics. The first warning and the first failure in each step are reported to users.

@@ -30,8 +30,10 @@ enum Change {
     ServiceDeletion(ServiceId),
     /// The same for all services of an app.
     AppDeletion(AppName),
-    /// Resumes or promotes a rollout.
-    Steering(ServiceId),
+    /// Resumes a rollout.
+    Resumption(ServiceId),
+    /// Promotes a rollout.
+    Promotion(ServiceId),
     /// Starts a release.
     Release(AppName),
     /// Replaces the data of volumes.
@@ -68,11 +70,12 @@ impl Change {
                 change: TransferChange::Start(TransferRequest::Restore { .. }),
                 ..
             } => Self::Restore,
-            Command::SteerRollout {
-                service,
-                steer: RolloutAction::Resume { .. } | RolloutAction::Promote { .. },
-                ..
-            } => Self::Steering(*service),
+            Command::SteerRollout { service, steer: RolloutAction::Resume { .. }, .. } => {
+                Self::Resumption(*service)
+            }
+            Command::SteerRollout { service, steer: RolloutAction::Promote { .. }, .. } => {
+                Self::Promotion(*service)
+            }
             Command::RemoveNode { node, .. } => Self::Removal(*node),
             _ => return None,
         })
@@ -92,7 +95,7 @@ impl State {
         let author = author(&command).cloned();
         let mut after = self.clone();
         // A freeze refuses a promotion, so its waiver has to come first.
-        if let Change::Steering(id) = change
+        if let Change::Promotion(id) | Change::Resumption(id) = change
             && let Some(service) = self.service(id)
             && let Some(by) = &author
         {
@@ -128,7 +131,8 @@ impl State {
                 let services = self.services_of(app);
                 services.filter_map(|service| self.interrupted_by_deletion(service)).collect()
             }
-            Change::Steering(_) => Vec::new(),
+            Change::Resumption(id) => self.skipped_checks(*id),
+            Change::Promotion(_) => Vec::new(),
             Change::Release(app) => self.hazards_of_release(after, app, applied),
             Change::Restore => {
                 let Applied::Transfer(id) = applied else { return Vec::new() };
@@ -487,8 +491,10 @@ impl State {
             }
             return false;
         }
-        if matches!(change, Change::ServiceDeletion(_) | Change::Steering(_))
-            || (matches!(change, Change::Tasks(_)) && consent.is_empty())
+        if matches!(
+            change,
+            Change::ServiceDeletion(_) | Change::Resumption(_) | Change::Promotion(_)
+        ) || (matches!(change, Change::Tasks(_)) && consent.is_empty())
         {
             return false;
         }

@@ -60,6 +60,7 @@ impl State {
         // Raise an alert, because the command that started the rollout has probably returned and nobody is watching.
         self.raise_alert(now, id, format!("{} failed: {reason}", rollout.to));
 
+        self.edit_rollout(id, |rollout| rollout.failure = Some(trigger));
         let by = Actor::warren();
         if rollout.data.mounts == Mounts::Changed || self.has_image_of_changed_data(id, &rollout) {
             self.pause(now, id, Pause::ChangedData, reason, by);

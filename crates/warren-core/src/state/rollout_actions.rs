@@ -7,7 +7,8 @@ use crate::command::{Applied, Rejection, RolloutAction};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::{Actor, Service};
 use crate::rollout::{
-    Approval, GateKind, Goal, Kind, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip,
+    Approval, GateKind, Goal, Kind, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip, Trigger,
+    Waiver,
 };
 use crate::spec::{RoleName, Strategy};
 use crate::units::Weight;
@@ -151,20 +152,34 @@ impl State {
             return Err(not_now(rollout, why));
         }
 
+        // The command's consent to these was checked as the hazard `skips-check`.
+        let mut has_waiver = false;
+        for (pause, paused) in &rollout.pauses {
+            if let Some(waiver) = &paused.waiver {
+                self.waive(now, id, waiver.clone(), paused.reason.clone(), by);
+                has_waiver |= matches!(pause, Pause::FailureAction | Pause::ChangedData);
+            }
+        }
+
+        // A hook that has refused is asked again.
+        let is_refused = rollout.failure == Some(Trigger::Hook);
+        if is_refused {
+            self.drop_gate_calls(id);
+        }
+
         self.edit_rollout(id, |rollout| {
-            // Resuming overrules the failure, and tolerates the slots that have failed so far.
-            if rollout.is_paused_by_failure() {
+            // After any other failure, resuming overrules the smoke test and tolerates the slots that have failed so far.
+            if rollout.is_paused_by_failure() && !has_waiver && !is_refused {
                 rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);
-                rollout.called = None;
             }
             rollout.is_overruled |= rollout.pauses.contains_key(&Pause::Migration);
+            rollout.failure = None;
 
-            // The analysis had no result and won't get one, so the gate opens without it.
-            let has_no_result = rollout.pauses.contains_key(&Pause::Inconclusive)
-                || rollout.pauses.contains_key(&Pause::Provider);
-            if has_no_result && rollout.skip == Skip::None {
-                rollout.skip = Skip::Step;
+            // A source that has failed gets its full number of attempts again.
+            for tally in rollout.tallies.iter_mut().flat_map(|tallies| &mut tallies.metrics) {
+                tally.errors_in_a_row = 0;
+                tally.blind_since = None;
             }
 
             // Nothing is overruled: both bounds of the disturbance just start again.
@@ -302,6 +317,8 @@ impl State {
             rollout.progress_at = now.at;
 
             rollout.failed_slots.clear();
+            rollout.failure = None;
+            rollout.waivers.retain(|waiver| matches!(waiver, Waiver::Freeze(_)));
             rollout.is_overruled = false;
             rollout.tolerated = 0;
             rollout.pauses.clear();

@@ -56,6 +56,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         called: None,
         hook_responses: Vec::new(),
         skip: Skip::None,
+        failure: None,
         is_overruled: false,
         old_tasks_crash: false,
         disturbance: None,

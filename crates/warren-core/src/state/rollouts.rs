@@ -225,6 +225,10 @@ impl State {
             }),
             Transition::FailSlot { slot, why } => self.fail_slot(now, id, rollout, slot, why)?,
             Transition::Pause { pause, reason } => self.pause(now, id, pause, reason, by),
+            Transition::Halt { pause, trigger, reason, waiver } => {
+                self.pause(now, id, pause, reason, by);
+                self.note_cause_of_pause(id, pause, trigger, waiver);
+            }
             Transition::Unpause { pause, reason } => self.unpause(now, id, pause, reason),
             Transition::MountsChanged => self.note_changed_mounts(id, rollout),
             Transition::SaveMounts => self.save_mounts(now, id, rollout)?,
@@ -406,7 +410,7 @@ impl State {
     }
 
     pub(super) fn pause(&mut self, now: Now, id: ServiceId, why: Pause, reason: String, by: Actor) {
-        let paused = Paused { by: by.clone(), since: now.at, reason: reason.clone() };
+        let paused = Paused { by: by.clone(), since: now.at, reason: reason.clone(), waiver: None };
         self.edit_rollout(id, |rollout| {
             rollout.eligible_ms = rollout.eligible_at(now.at);
             rollout.eligible_since = None;
@@ -481,6 +485,7 @@ impl State {
         let service = self.service_mut(id)?;
         let Some(from) = rollout.from else {
             // There is no earlier revision. The tasks stay, and are retried with backoff.
+            self.edit_rollout(id, |rollout| rollout.failure = Some(trigger));
             self.end_rollout(now, id, Outcome::Failed, reason, &by);
             return Ok(());
         };

@@ -4,7 +4,7 @@ use super::{Now, State};
 use crate::hazard::{Consent, Hazard, HazardKind};
 use crate::id::ServiceId;
 use crate::objects::service::Actor;
-use crate::rollout::{RolloutEvent, Waiver, dropped_gates};
+use crate::rollout::{Pause, RolloutEvent, Trigger, Waiver, dropped_gates};
 use crate::spec::{ServiceName, ServiceSpec};
 
 impl State {
@@ -32,6 +32,36 @@ impl State {
             self.waive(now, service.id, Waiver::Freeze(freeze.since), freeze.reason.clone(), by);
         }
         !holding.is_empty()
+    }
+
+    /// Records what has just paused the rollout, so that resuming it overrules nothing else.
+    pub(super) fn note_cause_of_pause(
+        &mut self,
+        id: ServiceId,
+        pause: Pause,
+        trigger: Option<Trigger>,
+        waiver: Option<Waiver>,
+    ) {
+        self.edit_rollout(id, |rollout| {
+            rollout.failure = trigger.or(rollout.failure);
+            if let Some(paused) = rollout.pauses.get_mut(&pause) {
+                paused.waiver = waiver;
+            }
+        });
+    }
+
+    /// The hazards of resuming a rollout: the checks that have paused it, and that it would pass.
+    pub(super) fn skipped_checks(&self, id: ServiceId) -> Vec<Hazard> {
+        let Some(service) = self.service(id) else { return Vec::new() };
+        let pauses = service.rollout.iter().flat_map(|rollout| rollout.pauses.values());
+        let hazards = pauses.filter_map(|paused| {
+            Some(Hazard::SkipsCheck {
+                service: service.spec.name.clone(),
+                check: paused.waiver.as_ref()?.to_string(),
+                finding: paused.reason.clone(),
+            })
+        });
+        hazards.collect()
     }
 
     /// Adds a waiver to the current rollout, and to its timeline. `reason` says why the gate was closed.

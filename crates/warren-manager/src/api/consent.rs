@@ -14,7 +14,7 @@ impl Principal {
         let consent = hazard::consent(accept)?;
         for kind in consent.kinds() {
             let (permission, role) = match kind {
-                HazardKind::DropsGate => (Permission::Deploy, "deployer"),
+                HazardKind::DropsGate | HazardKind::SkipsCheck => (Permission::Deploy, "deployer"),
                 HazardKind::IgnoresFreeze => (Permission::Admin, "admin"),
                 // Whoever may make the call may accept what it does to data.
                 HazardKind::InterruptsMigration

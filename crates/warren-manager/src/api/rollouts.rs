@@ -85,7 +85,7 @@ impl Rollouts for Api {
         let apply = |request: v1::ResumeRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let steer = RolloutAction::Resume { reason: request.reason };
-            self.steer(&request.service_id, steer, &[], author).await
+            self.steer(&request.service_id, steer, &request.accept, author).await
         };
         let respond =
             |written: &Written| Ok(v1::ResumeRolloutResponse { rollout: Some(written.rollout()?) });

@@ -31,6 +31,7 @@ accepts!(
     RemoveNodeRequest,
     RestartServiceRequest,
     RestoreVolumeRequest,
+    ResumeRolloutRequest,
     RollbackAppRequest,
     RollbackServiceRequest,
     ScaleServiceRequest,

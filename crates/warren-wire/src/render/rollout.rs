@@ -12,7 +12,7 @@ use warren_core::id::{RevisionNumber, RolloutId};
 use warren_core::objects::service::{Freeze, QueuedUpdate, Service};
 use warren_core::objects::task::Task;
 use warren_core::observed::{Observed, TaskObserved};
-use warren_core::problems::rollout_warning;
+use warren_core::problems::{disregarded_finding, rollout_warning};
 use warren_core::rollout::{
     Evidence, Figures, Goal, Kind, Mounts, Outcome, Pause, Pending, Phase, ResolvedImage, Rollout,
     RolloutWait, Trigger, Undo, describe_pause, unanalysed,
@@ -414,12 +414,17 @@ fn image_name(resolved: Option<&ResolvedImage>) -> String {
 }
 
 fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::RequestAnalysis {
-    let Sides { new, stable } = evidence.requests;
+    let Sides { mut new, stable } = evidence.requests;
+    // Until the new version has a traffic weight, its only requests are those that match a rule.
+    if new.all == 0 {
+        let matched = evidence.matched;
+        new.all = matched.requests;
+        new.bad[0] = matched.errors;
+    }
     let [new_errors, ..] = new.bad;
     let [stable_errors, ..] = stable.bad;
 
     let judgement = observed.judgements.get(&rollout.id);
-    let warning = judgement.and_then(|judgement| judgement.warning.clone());
 
     // If one endpoint is to blame, show its figures instead of the whole service's.
     let (blamed_endpoint, comparison) = match &evidence.culprit {
@@ -443,7 +448,7 @@ fn analysis(observed: &Observed, rollout: &Rollout, evidence: &Evidence) -> v1::
         stable_errors,
         evidence: has_evidence.then(|| evidence.amount()),
         needed: EVIDENCE_THRESHOLD,
-        finding: rollout.suspicion.clone().or(warning).unwrap_or_default(),
+        finding: disregarded_finding(observed, rollout).unwrap_or_default(),
         outlier_tasks: evidence.outlier_tasks(),
         warnings: evidence.flags.clone(),
         endpoint: blamed_endpoint.unwrap_or_default(),

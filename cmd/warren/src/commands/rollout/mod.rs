@@ -86,6 +86,9 @@ impl Run for Pause {
 }
 
 /// Resume a paused rollout
+///
+/// If a metric or the requests have paused it, Warren asks whether to waive that finding. All other checks still apply.
+/// In a script, add --accept skips-check. A hook that has refused is called again.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout resume web"))]
 pub struct Resume {
@@ -94,15 +97,20 @@ pub struct Resume {
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
+    #[command(flatten)]
+    accept: AcceptArgs,
 }
 
 impl Run for Resume {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let message = v1::ResumeRolloutRequest { service_id: self.name, reason };
-        let response =
-            client.rollouts().resume_rollout(change(message)?).await.map_err(service_error)?;
+        let mut message =
+            v1::ResumeRolloutRequest { service_id: self.name, reason, accept: self.accept.names() };
+        let call = async |message| {
+            client.rollouts().resume_rollout(change(message)?).await.map_err(service_error)
+        };
+        let response = self.accept.send(&mut message, call).await?;
         print_state("resumed", response.into_inner().rollout);
         Ok(())
     }
@@ -216,6 +224,9 @@ fn state_message(action: &str, rollout: &v1::Rollout) -> String {
     let brief = rollout::brief(rollout);
 
     let mut hint = String::new();
+    if !rollout.waivers.is_empty() {
+        hint += &format!("; waived: {}", rollout.waivers.join(", "));
+    }
     if action.starts_with("promoted") {
         if let Some(gate) = rollout.gates.first() {
             hint += &format!("; it won't skip {gate}");

@@ -10,6 +10,7 @@ mod context;
 mod endpoints;
 mod error_series;
 mod gradual_rollback;
+mod matched;
 mod outage;
 mod probation;
 mod rate;
@@ -229,8 +230,13 @@ impl Judges {
             if redirects_on_purpose(service, rollout) {
                 accept_redirects(&mut reports);
             }
+            if rollout.is_matched_only(&service.spec.update) {
+                let is_new =
+                    |id| view.state.task(id).is_some_and(|task| task.revision == rollout.to);
+                matched::count(&mut analysis.matched, &reports, is_new);
+            }
             analysis.end_cell(&context, &reports);
-            if rollout.evidence.is_some() || analysis.has_begun() {
+            if rollout.evidence.is_some() || analysis.has_begun() || analysis.matched.requests > 0 {
                 judgements.insert(rollout.id, analysis.judgement(&context));
             }
             self.analyses.insert(rollout.id, analysis);

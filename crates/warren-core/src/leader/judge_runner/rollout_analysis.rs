@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::endpoints::{Endpoints, Pair, Report};
 use super::error_series::{ErrorSeries, exceeds, tolerated_rate};
+use super::matched;
 use super::outage::Outage;
 use super::shared_fault::SharedFault;
 use super::successes::Successes;
@@ -15,7 +16,7 @@ use crate::analysis::request_counts::{Counts, RequestOutcome, TaskCounts};
 use crate::id::TaskId;
 use crate::objects::baseline::ErrorCount;
 use crate::observed::Judgement;
-use crate::rollout::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN, Trigger};
+use crate::rollout::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN, Trigger, Waiver};
 use crate::time::{ClusterTime, millis};
 use crate::units::{Weight, counted, percent};
 use std::collections::BTreeMap;
@@ -82,6 +83,10 @@ pub(super) struct RolloutAnalysis {
     advisory_judges: BTreeMap<Metric, Judge>,
     /// The advisory judges' first finding.
     warning: Option<String>,
+    /// The requests that reached the new revision by a match rule alone.
+    pub(super) matched: Figures,
+    /// The rollout's waivers as of the last cell.
+    waivers: Vec<Waiver>,
 }
 
 impl RolloutAnalysis {
@@ -108,6 +113,7 @@ impl RolloutAnalysis {
             began: in_traffic_since.values().next().copied(),
             in_traffic_since,
             stored_stable: stored.map(|stored| stored.comparison.stable).unwrap_or_default(),
+            matched: stored.map(|stored| stored.matched).unwrap_or_default(),
             attempt: context.rollout.attempt,
             judges: Metric::iter().map(judge).collect(),
             requests: stored.map(|stored| stored.requests).unwrap_or_default(),
@@ -133,6 +139,12 @@ impl RolloutAnalysis {
 
     /// Judges the reports of a cell.
     pub(super) fn end_cell(&mut self, context: &Context<'_>, reports: &[Report]) {
+        // After a waiver, a finding only returns if that doesn't cover it.
+        if self.waivers != context.rollout.waivers && context.rollout.has_waived_judges() {
+            self.forget_finding();
+        }
+        self.waivers.clone_from(&context.rollout.waivers);
+
         // Only a fault of the infrastructure stops the analysis. A dependency that's down affects both versions alike,
         // and if the new one has caused that, it must not escape.
         let disturbance = context.rollout.infrastructure_disturbance();
@@ -163,9 +175,14 @@ impl RolloutAnalysis {
         {
             self.record_finding(context, &finding);
         }
-        self.compare_with_baseline(context, reports);
-        if self.finding.is_none() {
-            self.finding = self.lasting_errors(context).map(|reason| (Trigger::ErrorRate, reason));
+        if let Some(waived) = context.rollout.waived_errors() {
+            self.compare_with_waived(context, waived);
+        } else {
+            self.compare_with_baseline(context, reports);
+            if self.finding.is_none() {
+                self.finding =
+                    self.lasting_errors(context).map(|reason| (Trigger::ErrorRate, reason));
+            }
         }
         if self.finding.is_some() {
             self.found_at.get_or_insert(context.now);
@@ -176,9 +193,7 @@ impl RolloutAnalysis {
     /// known about the stable one stays, since it may have no task left to compare with.
     fn discard_evidence(&mut self, context: &Context<'_>) {
         if self.awaits_explanation(context) {
-            self.finding = None;
-            self.culprit = None;
-            self.found_at = None;
+            self.forget_finding();
         }
 
         for judge in self.judges.values_mut() {
@@ -203,6 +218,32 @@ impl RolloutAnalysis {
 
         // The tasks may have restarted, and have to warm up again.
         self.in_traffic_since.clear();
+    }
+
+    fn forget_finding(&mut self) {
+        self.finding = None;
+        self.culprit = None;
+        self.found_at = None;
+    }
+
+    /// Finds an error rate that's clearly above the one that a user has accepted. The judges can't, because they only
+    /// know whether the new version is worse than the stable one.
+    fn compare_with_waived(&mut self, context: &Context<'_>, waived: ErrorCount) {
+        let recent = self.errors.recent(context.timings.outage());
+        if !exceeds(recent, tolerated_rate(waived)) {
+            return;
+        }
+
+        let ErrorCount { requests, errors } = recent;
+        let reason = format!(
+            "{errors} of the last {requests} requests to the new version failed, and only about {} were accepted",
+            percent(waived.rate())
+        );
+        if context.has_selection_bias() {
+            self.warning = Some(reason);
+        } else {
+            self.finding = Some((Trigger::ErrorRate, reason));
+        }
     }
 
     /// Whether the finding is too recent to act on. If most errors are failed connections, the runtime may be shutting
@@ -421,7 +462,16 @@ impl RolloutAnalysis {
             Metric::Stalls | Metric::Latency => (Trigger::Latency, "slow"),
         };
 
-        let Context { service, now, .. } = *context;
+        let Context { service, rollout, now, .. } = *context;
+        let is_waived = if trigger == Trigger::Latency {
+            rollout.has_waived(&Waiver::Latency)
+        } else {
+            rollout.waived_errors().is_some()
+        };
+        if is_waived {
+            return;
+        }
+
         let seconds = now.since(self.began.unwrap_or(now).max(service.split.since)).as_secs();
         let mut reason = format!("after {seconds}s at {}, ", context.traffic().new_share);
         if let Some((endpoint, _)) = culprit {
@@ -435,8 +485,7 @@ impl RolloutAnalysis {
         }
 
         if context.has_selection_bias() {
-            let why = "the versions have different users, so this is only a warning";
-            self.warning.get_or_insert_with(|| format!("{reason}; {why}"));
+            self.warning.get_or_insert(reason);
             return;
         }
 
@@ -477,15 +526,29 @@ impl RolloutAnalysis {
             judges: judges.collect(),
             pending: self.pending(context),
             comparison: overall,
+            matched: self.matched,
             culprit: self.culprit.clone(),
             flags: self.flags(context),
         };
+
+        let objection = if context.rollout.is_matched_only(&context.service.spec.update) {
+            matched::objection(&self.matched, &self.all.stable)
+        } else {
+            self.warning.clone()
+        };
+
+        // A fault that began late has a higher rate in the recent requests than in all of them.
+        let recent = self.errors.recent(context.timings.outage());
+        let errors =
+            if recent.rate() > self.errors.total().rate() { recent } else { self.errors.total() };
 
         let busiest = self.endpoints.busiest();
         Judgement {
             evidence,
             finding: if self.awaits_explanation(context) { None } else { self.finding.clone() },
-            warning: self.warning.clone(),
+            objection,
+            errors,
+            waivers: self.waivers.clone(),
             is_quiet: self.is_quiet(context),
             endpoints: busiest.map(|(name, pair)| (name.to_string(), comparison(pair))).collect(),
         }
@@ -529,7 +592,10 @@ impl RolloutAnalysis {
         if self.awaits_explanation(context) {
             return Some(Pending::Outage);
         }
-        if context.has_selection_bias() || self.finding.is_some() {
+        if context.has_selection_bias()
+            || self.finding.is_some()
+            || context.rollout.has_waived_judges()
+        {
             return None;
         }
         if self.warm_up.holds() {

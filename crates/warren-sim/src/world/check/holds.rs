@@ -161,6 +161,7 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::Available(_)
         | Transition::FailSlot { .. }
         | Transition::Pause { .. }
+        | Transition::Halt { .. }
         | Transition::CallHooks(_)
         | Transition::Abort { .. }
         | Transition::Hasten { .. }

@@ -136,7 +136,8 @@ impl Action {
                 rollouts.approve_rollout(visit.change(request)?).await?;
             }
             Self::Resume => {
-                let request = v1::ResumeRolloutRequest { service_id, reason };
+                let request =
+                    v1::ResumeRolloutRequest { service_id, reason, accept: form::accepted(visit) };
                 rollouts.resume_rollout(visit.change(request)?).await?;
             }
             Self::Promote => {

@@ -120,7 +120,8 @@ impl Front {
             front.baseline.as_ref().and_then(|baseline| baseline.requests).unwrap_or_default();
         before += ErrorCount { requests: during_rollout.requests, errors: during_rollout.errors };
 
-        let tolerated = tolerated_rate(before);
+        let waived = front.judged_after_acceptance().and_then(|rollout| rollout.waived_errors());
+        let tolerated = tolerated_rate(before).max(waived.map_or(0.0, tolerated_rate));
         if exceeds(self.series.excluding_worst(outage), tolerated) {
             Standing::Failed(Trigger::ErrorRate, self.describe(front, before))
         } else if exceeds(self.series.recent(outage), tolerated) {
