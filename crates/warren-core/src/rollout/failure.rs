@@ -136,7 +136,8 @@ pub(super) fn deadline(rollout: &Rollout, frozen: bool) -> Option<ClusterTime> {
         | Phase::RollingBack
         | Phase::RollbackStalled => false,
     };
-    let counts = waits_for_tasks && rollout.pauses.is_empty();
+    let counts =
+        waits_for_tasks && rollout.pauses.is_empty() && rollout.missing_approval(0).is_none();
 
     // A disturbance that holds the rollout has a bound of its own.
     let mut start = rollout.progress_at;

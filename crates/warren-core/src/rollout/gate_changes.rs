@@ -1,7 +1,8 @@
-//! Compares the gates of two sets of update settings.
+//! What a change of the update settings does to the gates of later rollouts, and of one that's tried again.
 
-use super::steps_of;
-use crate::spec::{Analysis, ApprovalRule, HookPoint, Step, Strategy, UpdateSettings};
+use super::{Kind, Rollout, steps_of};
+use crate::objects::service::Service;
+use crate::spec::{Analysis, ApprovalRule, HookPoint, ServiceSpec, Step, Strategy, UpdateSettings};
 use crate::units::Weight;
 use std::collections::BTreeSet;
 use strum::IntoEnumIterator as _;
@@ -30,6 +31,80 @@ pub fn dropped_gates(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> 
 
     dropped.extend(metrics(old).difference(&metrics(new)).cloned());
     dropped
+}
+
+/// Warns that the rollout in progress ignores the gates of `new`. `None` if there is none, or the gates stay the same.
+#[must_use]
+pub fn later_gates_warning(service: &Service, new: &ServiceSpec) -> Option<String> {
+    let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_undecided())?;
+    let old = &service.spec;
+    let has_same_gates = old.update.approve == new.update.approve
+        && old.update.hooks == new.update.hooks
+        && old.update.steps == new.update.steps
+        && old.update.analysis == new.update.analysis;
+    if has_same_gates || old.template != new.template || rollout.kind == Kind::Rollback {
+        return None;
+    }
+
+    Some(format!(
+        "the new steps and gates apply from the next rollout, not to {}. `warren rollout retry {}` gives it the new \
+         hooks and metrics, and any stricter approval",
+        rollout.id, new.name
+    ))
+}
+
+impl Rollout {
+    /// Takes over the hooks and metrics of `new` for another attempt, and those approvals that are stricter than its
+    /// own. Its weights and holds stay, and it never loses an approval.
+    pub(crate) fn adopt_gates(&mut self, new: &UpdateSettings) {
+        if self.kind == Kind::Rollback {
+            return;
+        }
+        self.settings.hooks.clone_from(&new.hooks);
+        self.settings.analysis.metrics = new.analysis.metrics.clone();
+        tighten(&mut self.settings.approve, new.approve.as_ref());
+
+        if new.strategy != self.strategy || self.steps.is_empty() {
+            return;
+        }
+        let new_steps = steps_of(new);
+        let has_same_weights =
+            self.steps.iter().map(|step| step.weight).eq(new_steps.iter().map(|step| step.weight));
+
+        let mut weight = Weight::ZERO;
+        for (index, new_step) in new_steps.into_iter().enumerate() {
+            weight = new_step.weight.unwrap_or(weight);
+            let is_reached = |step: &Step| step.weight.is_some_and(|own| own <= weight);
+            let own_index = if has_same_weights {
+                index
+            } else {
+                self.steps.iter().rposition(is_reached).unwrap_or(0)
+            };
+
+            // A new approval of a step that's already over holds the current one.
+            let own_rule = self.steps[own_index].approve.as_ref();
+            if let Some(rule) = &new_step.approve
+                && own_rule.is_none_or(|own| !own.is_as_strict_as(rule))
+            {
+                let held = own_index.max(self.step as usize);
+                tighten(&mut self.steps[held].approve, Some(rule));
+            }
+
+            if has_same_weights {
+                self.steps[index].run = new_step.run;
+                self.steps[index].analyze = new_step.analyze;
+            }
+        }
+    }
+}
+
+/// Replaces `rule` with `new`, unless that would let somebody else, or fewer people, approve.
+fn tighten(rule: &mut Option<ApprovalRule>, new: Option<&ApprovalRule>) {
+    if let Some(new) = new
+        && rule.as_ref().is_none_or(|old| new.is_as_strict_as(old))
+    {
+        *rule = Some(new.clone());
+    }
 }
 
 /// An approval, and when it's needed.

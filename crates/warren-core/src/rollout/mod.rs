@@ -55,7 +55,7 @@ pub use disturbance::{Disturbance, DisturbanceCause};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, Objection, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;
-pub use gate_changes::dropped_gates;
+pub use gate_changes::{dropped_gates, later_gates_warning};
 pub use gate_list::{Gate, GateKind, Goal};
 pub(crate) use limits::RECOVERY;
 pub use limits::ReplacementLimits;

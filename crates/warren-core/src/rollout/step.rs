@@ -68,7 +68,7 @@ fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
     let from = rollout.from.filter(|from| *from != rollout.to)?;
     let is_paused = rollout.kind == Kind::Update
         && rollout.phase == Phase::Updating
-        && !rollout.pauses.is_empty();
+        && (!rollout.pauses.is_empty() || rollout.missing_approval(0).is_some());
 
     // A new image that has neither passed nor failed may be migrating, or have been interrupted while it was.
     let is_unsettled = rollout.has_placed_task
@@ -271,6 +271,14 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         && !is_stable_alone(facts)
     {
         return to_stable(rollout, facts, from);
+    }
+
+    // An approval of the start that `retry` has added holds the rollout where it is.
+    if rollout.phase > Phase::Preparing
+        && rollout.is_undecided()
+        && let Some(wait) = gate::approval(rollout, 0)
+    {
+        return Next::default().wait(wait);
     }
 
     // Wait for the baseline before `pre_start` steps run, because their migrations may break the old revision.

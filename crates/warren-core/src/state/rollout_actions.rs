@@ -303,14 +303,17 @@ impl State {
     }
 
     fn retry(&mut self, now: Now, id: ServiceId, by: &Actor, reason: String) {
-        if let Ok(service) = self.service_mut(id) {
-            let to = service.current;
-            service.failures.retain(|(revision, _), _| *revision != to);
-        }
+        let Ok(service) = self.service_mut(id) else { return };
+        let to = service.current;
+        service.failures.retain(|(revision, _), _| *revision != to);
+
+        let mut settings = service.spec.update.clone();
+        self.expand_templates(&mut settings);
 
         self.drop_gate_calls(id);
         let mut attempt = 0;
         self.edit_rollout(id, |rollout| {
+            rollout.adopt_gates(&settings);
             rollout.attempt += 1;
             attempt = rollout.attempt;
             rollout.attempt_at = now.at;

@@ -11,6 +11,7 @@ use v1::apps_server::Apps;
 use warren_core::command::Command;
 use warren_core::objects::app::{App, AppChange, DataProgress, MEMBERS_MAX, Progress, Step};
 use warren_core::objects::service::Actor;
+use warren_core::rollout::later_gates_warning;
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{hazard, spec, text};
 use warren_wire::status::{ApiError, Code};
@@ -232,6 +233,8 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
                 Some(_) => PlannedAction::Update,
             };
 
+            warnings
+                .extend(before.service_named(name).and_then(|old| later_gates_warning(old, new)));
             warnings.extend(client_address_warning(step, state.nodes().count()));
             services.push(planned_service(name, action, Some(new)));
         }

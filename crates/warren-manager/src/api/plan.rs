@@ -8,7 +8,7 @@ use warren_core::command::{Command, Rejection};
 use warren_core::hazard::HazardKind;
 use warren_core::id::Generation;
 use warren_core::objects::service::Service;
-use warren_core::rollout::{Preview, preview};
+use warren_core::rollout::{Preview, later_gates_warning, preview};
 use warren_core::spec::{Image, PinnedImage, ProfileName, RolloutSections, ServiceSpec, profile};
 use warren_core::time::millis;
 use warren_wire::convert;
@@ -73,6 +73,7 @@ impl Api {
             spec: Some(convert::spec::redacted(&spec, may_deploy)),
             differs: spec != service.spec,
             hazards,
+            warning: later_gates_warning(&service, &spec).unwrap_or_default(),
             ..render(&preview)
         })
     }

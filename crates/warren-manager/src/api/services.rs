@@ -22,7 +22,7 @@ use warren_core::hazard::HazardKind;
 use warren_core::id::Generation;
 use warren_core::objects::scaling::ScaleChange;
 use warren_core::objects::service::Service;
-use warren_core::rollout::preview;
+use warren_core::rollout::{later_gates_warning, preview};
 use warren_core::scheduler;
 use warren_core::spec::{Mode, REPLICAS_MAX, SPAN_MAX, ServiceSpec};
 use warren_wire::status::{ApiError, Code};
@@ -339,6 +339,8 @@ impl Api {
             let preview =
                 preview(&state, service, &update::as_rolled_out(&spec), ignores_freeze, per_second);
 
+            let warning = later_gates_warning(service, &spec).unwrap_or_default();
+
             let command = Command::UpdateService {
                 service: id,
                 expect,
@@ -353,7 +355,10 @@ impl Api {
                 }
                 outcome => {
                     if let Ok(preview) = preview {
-                        planned.get_or_init(|| plan::render(&preview));
+                        planned.get_or_init(|| v1::PlanUpdateResponse {
+                            warning,
+                            ..plan::render(&preview)
+                        });
                     }
                     return outcome;
                 }

@@ -164,7 +164,7 @@ impl Run for Promote {
 /// Retry a rollout
 ///
 /// This rolls out the same version again, resetting the deadlines and the failure count. Tasks that are already running
-/// are reused.
+/// are reused. The rollout gets the hooks and metrics that the service has now, and any stricter approval.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout retry web"))]
 pub struct Retry {

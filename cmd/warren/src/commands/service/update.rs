@@ -95,8 +95,11 @@ impl Run for Update {
 /// Notes about an update that the cluster has accepted: whether there will be downtime, what blocks the rollout, and
 /// with `--verbose`, what would cause a rollback.
 pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
-    let Some(plan) = response.plan.as_ref().filter(|plan| plan.changes) else { return Vec::new() };
-    if response.service.as_ref().is_some_and(progress::is_job) {
+    let Some(plan) = &response.plan else { return Vec::new() };
+    if !plan.warning.is_empty() {
+        return vec![format!("warning: {}", plan.warning)];
+    }
+    if !plan.changes || response.service.as_ref().is_some_and(progress::is_job) {
         return Vec::new();
     }
 

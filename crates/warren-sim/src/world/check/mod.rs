@@ -183,12 +183,19 @@ fn check_rollout(old: &Rollout, new: &Rollout, command: &Command) -> Checked {
     let keeps_approvals = new.approvals.starts_with(&old.approvals);
     ensure(keeps_approvals, "I13: approvals are not forgotten", about)?;
 
-    let keeps_plan = old.from == new.from && old.to == new.to && old.steps == new.steps;
-    ensure(
-        keeps_plan && old.settings == new.settings,
-        "a rollout keeps what it was begun with",
-        about,
-    )?;
+    let has_same_settings = old.steps == new.steps && old.settings == new.settings;
+    let keeps_plan =
+        old.from == new.from && old.to == new.to && (has_same_settings || !same_attempt);
+    ensure(keeps_plan, "an attempt keeps what it was begun with", about)?;
+
+    let rules = |rollout: &Rollout| {
+        let of_steps = rollout.steps.iter().map(|step| &step.approve);
+        let all = of_steps.chain([&rollout.settings.approve]);
+        all.map(|rule| rule.as_ref().map_or(0, |rule| rule.min)).collect::<Vec<_>>()
+    };
+    let keeps_rules = old.steps.len() == new.steps.len()
+        && rules(old).into_iter().zip(rules(new)).all(|(old_min, new_min)| new_min >= old_min);
+    ensure(keeps_rules, "I11: a rollout never loses an approval", about)?;
 
     let keeps_direction = !old.phase.is_back() || new.phase.is_back();
     ensure(keeps_direction, "I20: a rollback is never reversed", about)?;
