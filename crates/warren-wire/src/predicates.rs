@@ -9,6 +9,12 @@ impl v1::Rollout {
         self.outcome != i32::from(RolloutOutcome::Unspecified)
     }
 
+    /// Whether it's an update that's queued behind another rollout, or has ended there.
+    #[must_use]
+    pub const fn is_unstarted(&self) -> bool {
+        self.to_version == 0
+    }
+
     /// Whether something has triggered its rollback.
     #[must_use]
     pub fn has_trigger(&self) -> bool {

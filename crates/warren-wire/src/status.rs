@@ -173,11 +173,15 @@ fn code_of(rejection: &Rejection) -> Code {
         | Rejection::NoApp(_)
         | Rejection::NoImage(_)
         | Rejection::NoRun(..)
+        | Rejection::UnknownRollout(..)
         | Rejection::NoHttpsHost(_)
         | Rejection::NoAnalysisTemplate(_)
         | Rejection::NotFrozen { .. } => Code::NotFound,
         Rejection::NameFixed(_) | Rejection::RequestIdReused => Code::InvalidArgument,
-        Rejection::Conflict { .. } | Rejection::Deleting(_) | Rejection::Stale(_) => Code::Aborted,
+        Rejection::Conflict { .. }
+        | Rejection::Deleting(_)
+        | Rejection::Stale(_)
+        | Rejection::Replaced(_) => Code::Aborted,
         Rejection::NotScalable(_)
         | Rejection::InMember { .. }
         | Rejection::Unaccepted(_)

@@ -278,7 +278,11 @@ impl Web {
     /// # Errors
     /// The rollout does not wait for an approval.
     pub async fn approve(&self) -> anyhow::Result<()> {
-        let asked = ApproveRolloutRequest { service_id: self.name.clone(), ..Default::default() };
+        let asked = ApproveRolloutRequest {
+            service_id: self.name.clone(),
+            rollout_id: self.rollout().await?.id,
+            ..Default::default()
+        };
         call(async || self.api.rollouts.clone().approve_rollout(asked.clone()).await).await?;
         Ok(())
     }
@@ -310,7 +314,7 @@ impl Web {
     /// # Errors
     /// There was no rollout yet, or no manager responds.
     pub async fn rollout(&self) -> anyhow::Result<Rollout> {
-        let asked = GetRolloutRequest { service_id: self.name.clone() };
+        let asked = GetRolloutRequest { service_id: self.name.clone(), ..Default::default() };
         let response =
             call(async || self.api.rollouts.clone().get_rollout(asked.clone()).await).await?;
         response.rollout.context("a rollout")

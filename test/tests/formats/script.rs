@@ -216,7 +216,7 @@ impl Log {
             Transition::FailSlot { slot: Slot(2), why: "exit code 1".to_owned() },
         );
         let steer = RolloutAction::Pause { reason: "lunch".to_owned() };
-        self.ok(SteerRollout { service, steer, by: ann() });
+        self.ok(SteerRollout { service, rollout: None, steer, by: ann() });
         let results = vec![(HookCallId(99), Some("status 500".to_owned()))];
         self.ok(SettleHookCalls { results, said: BTreeMap::new() });
         self.refused(StartQueued { service, expect: self.generation(service) });
@@ -224,9 +224,9 @@ impl Log {
 
     fn roll_back(&mut self, service: ServiceId) {
         let steer = RolloutAction::Resume { reason: String::new() };
-        self.ok(SteerRollout { service, steer, by: ann() });
+        self.ok(SteerRollout { service, rollout: None, steer, by: ann() });
         let (back, reason) = (Back::Immediate, "slow checkout".to_owned());
-        self.ok(RollbackService { service, to: None, back, by: ann(), reason });
+        self.ok(RollbackService { service, rollout: None, to: None, back, by: ann(), reason });
         let tasks = vec![self.state.tasks().last().unwrap().id];
         let (expect, reason) = (self.generation(service), StopReason::Replaced);
         self.ok(DrainTasks { service, expect, tasks: tasks.clone(), reason });

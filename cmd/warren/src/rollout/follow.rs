@@ -131,7 +131,10 @@ fn stopped_waiting(name: &str, screen: &Screen, why: &str) -> Error {
         let now = format!("`warren service rollback {name} --now`");
         ("the rollback", format!("move all traffic back at once with {now}"))
     } else {
-        ("the rollout", format!("undo it with `warren service rollback {name}`"))
+        (
+            "the rollout",
+            format!("undo it with `warren service rollback {name} --rollout {}`", last.id),
+        )
     };
     unfinished(&super::brief(last))
         .hint(format!("{what} continues; {}, {instead}", watch_hint(name)))
@@ -173,7 +176,7 @@ async fn until_end(
                 screen.note(format!("{name}: {why}"));
                 continue;
             }
-            // The service was deleted while the connection was lost.
+            // The service was deleted or, while the connection was lost, has had many more rollouts.
             Err(failure) if failure.exit == Exit::NotFound as u8 => None,
             Err(failure) if failure.exit == Exit::Unreachable as u8 => {
                 let message = format!("{name}: {}", failure.message);
@@ -187,7 +190,7 @@ async fn until_end(
             && rollout.as_ref().is_some_and(|rollout| rollout.probation.is_some());
         let ends_early = screen.show == Show::Stderr && !awaits_probation;
         match awaited_status(name, rollout, awaited, ends_early) {
-            AwaitedStatus::Queued(current) => screen.show_queued(&current),
+            AwaitedStatus::Queued(queued) => screen.show_queued(&queued),
             AwaitedStatus::InProgress(rollout) => {
                 if screen.show == Show::Stderr
                     && let Some(error) = migration::data_hold_error(client, &rollout).await
@@ -198,7 +201,7 @@ async fn until_end(
             }
             AwaitedStatus::Ended(end) => {
                 // A rollout that was dropped or deleted has nothing to show.
-                if end.to_version != 0 {
+                if !end.is_unstarted() {
                     screen.show(&end)?;
                 }
                 return Ok(*end);
@@ -212,7 +215,7 @@ async fn until_end(
 /// # Errors
 /// There is no such service, or it has had no rollout.
 pub async fn latest(client: &Client, name: &str) -> Result<v1::Rollout> {
-    let message = v1::GetRolloutRequest { service_id: name.to_owned() };
+    let message = v1::GetRolloutRequest { service_id: name.to_owned(), rollout_id: String::new() };
     let response = client.rollouts().get_rollout(request(message)).await.map_err(service_error)?;
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
@@ -235,7 +238,7 @@ pub async fn until_begun(client: &Client, name: &str) {
 /// same if some are lost with a manager.
 #[derive(Debug)]
 enum AwaitedStatus {
-    /// It waits for the end of this rollout.
+    /// It waits for the end of another rollout.
     Queued(Box<v1::Rollout>),
     /// It is in progress.
     InProgress(Box<v1::Rollout>),
@@ -256,18 +259,13 @@ fn awaited_status(
             id: awaited.id.clone(),
             service: name.to_owned(),
             outcome: RolloutOutcome::Cancelled.into(),
-            reason: "the service was deleted".into(),
+            reason: "the service was deleted, or no longer keeps the outcome".into(),
             ..v1::Rollout::default()
         }));
     };
 
-    if rollout.id != awaited.id {
-        let is_queued = rollout.queued.as_ref().is_some_and(|queued| queued.id == awaited.id);
-        return if is_queued {
-            AwaitedStatus::Queued(rollout)
-        } else {
-            AwaitedStatus::Ended(dropped(&rollout, awaited))
-        };
+    if rollout.is_unstarted() && !rollout.has_ended() {
+        return AwaitedStatus::Queued(rollout);
     }
 
     if !rollout.has_ended() && ends_early {
@@ -285,20 +283,6 @@ fn has_passed(rollout: &v1::Rollout, step: u32) -> bool {
     let awaits_approval =
         rollout.phase() == RolloutPhase::Gating && !rollout.approval_wanted.is_empty();
     !rollout.is_aborted() && (rollout.step > step || (rollout.step == step && awaits_approval))
-}
-
-/// The outcome of a queued update that was dropped before its rollout started. `rollout` is the rollout that took its
-/// place.
-fn dropped(rollout: &v1::Rollout, awaited: &AwaitedRollout) -> Box<v1::Rollout> {
-    let event = rollout.timeline.iter().rev().find(|moment| moment.action == "unqueued");
-    let why = event.map(|moment| view::by(moment, &moment.text));
-    Box::new(v1::Rollout {
-        id: awaited.id.clone(),
-        service: rollout.service.clone(),
-        outcome: RolloutOutcome::Superseded.into(),
-        reason: why.unwrap_or_else(|| format!("rollout {} took its place", rollout.id)),
-        ..v1::Rollout::default()
-    })
 }
 
 /// Turns the end of a rollout into the result of the command that waited for it.
@@ -320,6 +304,9 @@ fn verdict(end: &v1::Rollout, awaited: &AwaitedRollout) -> Result<String> {
 
     if end.outcome() == RolloutOutcome::Completed {
         explain::check_probation(name, end.probation_status(), &end.reason)?;
+        if end.is_unstarted() {
+            return Ok(format!("{name}: {} had become the stable version meanwhile", end.to_image));
+        }
     }
 
     let final_version = match end.outcome() {
@@ -368,7 +355,9 @@ fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
             (Exit::RolledBack, format!("{rollout} was rolled back after {duration}"))
         }
         // A queued update that was dropped has no version.
-        RolloutOutcome::Superseded if end.to_version == 0 => {
+        RolloutOutcome::Superseded | RolloutOutcome::Cancelled
+            if end.phase() == RolloutPhase::Queued && end.is_unstarted() =>
+        {
             (Exit::Superseded, format!("the queued update {} never started", end.id))
         }
         RolloutOutcome::Superseded | RolloutOutcome::Cancelled => {
@@ -435,15 +424,9 @@ impl Screen {
     }
 
     /// Prints what a queued update is waiting for, once for each change.
-    fn show_queued(&mut self, current: &v1::Rollout) {
-        let Some(queued) = &current.queued else { return };
-        if current.has_ended() {
-            return;
-        }
-
-        let v1::Rollout { service: name, id, .. } = current;
-        let brief = super::brief(current);
-        let text = format!("{name}: {} waits for the end of {id}: {brief}", queued.id);
+    fn show_queued(&mut self, queued: &v1::Rollout) {
+        let Some(wait) = queued.waits.first() else { return };
+        let text = format!("{}: {} waits for {}", queued.service, queued.id, wait.reason);
         if text != self.queue_message && self.show != Show::Json {
             self.note(text.clone());
             self.queue_message = text;
@@ -601,15 +584,12 @@ mod tests {
         assert!(told.contains("warren rollout timeline web"), "{told}");
     }
 
-    /// The messages about r7, which waits for r5 first, until it has ended like this.
+    /// The messages about r7, which is queued first, until it has ended like this.
     fn history(outcome: RolloutOutcome) -> Vec<Option<v1::Rollout>> {
-        let queued = v1::QueuedUpdate { id: "r7".into(), ..Default::default() };
-        let before = v1::Rollout { id: "r5".into(), queued: Some(queued), ..canary() };
-        let over = v1::Rollout { outcome: RolloutOutcome::Completed.into(), ..before.clone() };
+        let before = v1::Rollout { to_version: 0, phase: RolloutPhase::Queued.into(), ..canary() };
         let phase = |phase: RolloutPhase| v1::Rollout { phase: phase.into(), ..canary() };
         let mut way = vec![
             before,
-            over,
             phase(RolloutPhase::Preparing),
             phase(RolloutPhase::Scaling),
             phase(RolloutPhase::Gating),
@@ -719,23 +699,16 @@ mod tests {
     }
 
     #[test]
-    fn dropped_queued_update_does_not_report_another_rollouts_success() {
-        let text = "the queued update by ann (rollout r9) was dropped: rolled back".to_owned();
-        let (by, action) = ("bob".to_owned(), "unqueued".to_owned());
-        let queued = AwaitedRollout { id: "r9".into(), ..awaiting(0) };
-        let dropped =
-            |seen: &v1::Rollout| match awaited_status("web", Some(seen.clone()), &queued, true) {
-                AwaitedStatus::Ended(end) => verdict(&end, &queued).unwrap_err(),
-                AwaitedStatus::Queued(_) | AwaitedStatus::InProgress(_) => {
-                    panic!("it waits for nothing")
-                }
-            };
-        let failure = dropped(&canary());
+    fn dropped_queued_update_says_why_it_never_started() {
+        let dropped = v1::Rollout {
+            to_version: 0,
+            phase: RolloutPhase::Queued.into(),
+            outcome: RolloutOutcome::Cancelled.into(),
+            reason: "v2 was rolled back".into(),
+            ..canary()
+        };
+        let failure = verdict(&dropped, &awaiting(0)).unwrap_err();
         assert_eq!(failure.exit, Exit::Superseded as u8);
-        assert!(failure.message.contains("never started: rollout r7 took its place"), "{failure}");
-        let mut seen = canary();
-        seen.timeline.push(v1::Moment { text, by, action, ..v1::Moment::default() });
-        let told = dropped(&seen).to_string();
-        assert!(told.contains("was dropped: rolled back (bob)"), "{told}");
+        assert!(failure.message.contains("never started: v2 was rolled back"), "{failure}");
     }
 }

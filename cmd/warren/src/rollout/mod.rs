@@ -1,5 +1,6 @@
 //! Rollouts as the command line shows them: lines about their progress, and the wait for their end.
 
+mod args;
 pub mod explain;
 mod follow;
 mod metrics;
@@ -8,6 +9,7 @@ mod page;
 mod requests;
 mod view;
 
+pub use args::RolloutArgs;
 pub use follow::{AwaitedRollout, Show, follow, latest, number, until_begun};
 pub use page::page;
 pub use requests::requests;
@@ -34,6 +36,15 @@ pub fn strategy_label(rollout: &v1::Rollout) -> String {
 
 /// The progress of a running rollout as a short text: `canary v1 → v2: holding, step 2 of 4, 25%`.
 pub fn brief(rollout: &v1::Rollout) -> String {
+    if rollout.is_unstarted() {
+        return format!(
+            "update {} to {}: {}",
+            rollout.id,
+            rollout.to_image,
+            outcome_or_phase(rollout)
+        );
+    }
+
     let mut text = format!(
         "{} {}: {}",
         strategy_label(rollout),

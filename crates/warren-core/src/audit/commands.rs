@@ -72,7 +72,7 @@ impl AuditAction {
             Command::DeleteService { service: id, by } => {
                 Self::new(by, "service delete", service(*id))
             }
-            Command::SteerRollout { service: id, steer, by } => {
+            Command::SteerRollout { service: id, steer, by, .. } => {
                 let (action, detail) = describe_rollout_action(steer);
                 Self::new(by, action, service(*id)).with(detail)
             }
@@ -295,7 +295,7 @@ fn describe_rollout_action(steer: &RolloutAction) -> (&'static str, String) {
     match steer {
         RolloutAction::Pause { reason } => ("rollout pause", quoted("reason", reason)),
         RolloutAction::Resume { reason } => ("rollout resume", quoted("reason", reason)),
-        RolloutAction::Promote { how, reason } => {
+        RolloutAction::Promote { how, reason, .. } => {
             let to = match how {
                 Promotion::Next => "next".to_owned(),
                 Promotion::To(weight) => percent(*weight),

@@ -294,6 +294,8 @@ pub enum Command {
     SteerRollout {
         /// The service.
         service: ServiceId,
+        /// The rollout that it's about. If another one has started since, nothing changes. Absent: the latest.
+        rollout: Option<RolloutId>,
         /// The decision.
         steer: RolloutAction,
         /// Who sent the command.
@@ -303,6 +305,8 @@ pub enum Command {
     RollbackService {
         /// The service.
         service: ServiceId,
+        /// The rollout to undo. If it's already undone, nothing changes. Absent: the latest that can be.
+        rollout: Option<RolloutId>,
         /// The revision to return to. If absent, the previous stable revision.
         to: Option<RevisionNumber>,
         /// How traffic returns, if a rollout is in progress.

@@ -104,6 +104,14 @@ pub enum Rejection {
         /// What to do instead.
         instead: String,
     },
+    /// The service never had this rollout, or no longer keeps it.
+    #[error(
+        "{0} has no rollout {1}, or no longer keeps it: `warren service history {0}` lists its rollouts"
+    )]
+    UnknownRollout(ServiceName, RolloutId),
+    /// Another rollout or release has started since the one that the command names.
+    #[error("{0}")]
+    Replaced(String),
     /// There is no revision to return to.
     #[error("nothing to roll back to: {0}")]
     NothingBefore(String),
@@ -314,6 +322,8 @@ impl Rejection {
             Self::TooMany { .. } => "limit-exceeded",
             Self::Busy { .. } => "rollout-in-progress",
             Self::NoRollout { .. } => "no-rollout",
+            Self::UnknownRollout(..) => "unknown-rollout",
+            Self::Replaced(_) => "replaced",
             Self::NothingBefore(_) => "no-earlier-version",
             Self::Unfit(_) => "unsupported-rollout",
             Self::NotNow(_) => "failed-precondition",

@@ -22,6 +22,9 @@ pub enum RolloutAction {
     Promote {
         /// How far.
         how: Promotion,
+        /// The step that they want to end, as [`Rollout::step_number`](crate::rollout::Rollout::step_number) has it. If
+        /// absent, whichever is current.
+        step: Option<u32>,
         /// The reason.
         reason: String,
     },

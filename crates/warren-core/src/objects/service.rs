@@ -10,10 +10,10 @@ use crate::objects::policy::Verified;
 use crate::objects::run::{Run, RunOutcome, Runs};
 use crate::objects::scaling::Scaling;
 use crate::objects::task::Task;
-use crate::rollout::{Kind, Phase, ResolvedImage, Rollout};
+use crate::rollout::{End, Kind, Phase, ResolvedImage, Rollout};
 use crate::smoke::Report;
 use crate::spec::{
-    Analysis, AppName, Autoscale, Mode, OnUpdate, Placement, RunSpec, ServiceSpec, Template,
+    Analysis, AppName, Autoscale, Image, Mode, OnUpdate, Placement, RunSpec, ServiceSpec, Template,
 };
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Weight;
@@ -114,6 +114,20 @@ pub struct QueuedUpdate {
     pub since: ClusterTime,
 }
 
+/// A queued update that has ended without a rollout. Whoever waits for its ID learns the outcome from this.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UnstartedUpdate {
+    /// The ID that its rollout would have had.
+    pub id: RolloutId,
+    /// Who wrote it.
+    pub by: Actor,
+    /// Its image.
+    pub image: Image,
+    /// How it has ended. It has only completed if the service already had its template as the stable revision.
+    pub end: End,
+}
+
 /// The consecutive failures of one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -166,6 +180,9 @@ pub struct Service {
     pub baseline: Option<Baseline>,
     /// The queued update.
     pub queued: Option<Box<QueuedUpdate>>,
+    /// The queued updates that never started, oldest first, at most [`ROLLOUTS_KEPT`](crate::rollout::ROLLOUTS_KEPT).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unstarted: Vec<UnstartedUpdate>,
     /// The freeze of this service's rollouts, if any.
     pub frozen: Option<Freeze>,
     /// Counts its restarts, and its starts after `app stop`. Tasks of an earlier round are replaced.
@@ -399,6 +416,18 @@ impl Service {
     #[must_use]
     pub fn latest_rollout(&self) -> Option<&Arc<Rollout>> {
         self.rollout.as_ref().or_else(|| self.past.last())
+    }
+
+    /// The current or past rollout with this ID, if it's still kept.
+    #[must_use]
+    pub fn rollout_with_id(&self, id: RolloutId) -> Option<&Arc<Rollout>> {
+        self.rollout.iter().chain(&self.past).find(|rollout| rollout.id == id)
+    }
+
+    /// The queued update with this ID, if it has ended without a rollout.
+    #[must_use]
+    pub fn unstarted_update(&self, id: RolloutId) -> Option<&UnstartedUpdate> {
+        self.unstarted.iter().find(|update| update.id == id)
     }
 
     /// The current rollout, while Warren measures the metrics of its new revision. They also count during a gradual

@@ -239,7 +239,12 @@ mod tests {
                 world.round();
             }
             let by = Actor::named("test");
-            let steer = |steer| Command::SteerRollout { service: web, steer, by: by.clone() };
+            let steer = |steer| Command::SteerRollout {
+                service: web,
+                rollout: None,
+                steer,
+                by: by.clone(),
+            };
             world.apply(steer(RolloutAction::Pause { reason: String::new() }));
             let before = new(&world);
             for _ in 0..60 {
@@ -262,7 +267,14 @@ mod tests {
         world.change(web, |spec| spec.update.drain = Duration::from_secs(3_600));
         let (by, reason) = (Actor::named("test"), String::new());
         let back = Back::Immediate;
-        world.apply(Command::RollbackService { service: web, to: None, back, by, reason });
+        world.apply(Command::RollbackService {
+            service: web,
+            rollout: None,
+            to: None,
+            back,
+            by,
+            reason,
+        });
         for _ in 0..60 {
             world.round();
         }

@@ -139,6 +139,7 @@ pub(super) fn approval(rollout: &Rollout, step: u32) -> Option<RolloutWait> {
     let rule = rollout.missing_approval(step)?;
     let roles: Vec<_> = rule.roles.iter().map(ToString::to_string).collect();
     Some(RolloutWait::Approval {
+        rollout: rollout.id,
         have: rollout.approval_count(step, rule),
         need: rule.min,
         roles: roles.join(" or "),

@@ -343,6 +343,15 @@ impl Rollout {
         self.steps.get(self.step as usize)
     }
 
+    /// The current step as users count it: from 1, and 0 outside of the steps.
+    #[must_use]
+    pub fn step_number(&self) -> u32 {
+        let is_in_step = !self.steps.is_empty()
+            && self.phase > Phase::Preparing
+            && self.phase != Phase::Probation;
+        if is_in_step { self.step + 1 } else { 0 }
+    }
+
     /// Whether this is the last step, or the rollout has no steps.
     #[must_use]
     pub fn is_last_step(&self) -> bool {

@@ -1,7 +1,7 @@
 //! What a rollout waits for, as data and as text.
 
 use super::{Pause, Pending, Phase};
-use crate::id::RevisionNumber;
+use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::service::Actor;
 use crate::spec::{Advance, HookPoint};
 use crate::time::ClusterTime;
@@ -34,6 +34,8 @@ pub enum RolloutWait {
     Declared(Advance),
     /// Approvals are missing.
     Approval {
+        /// The rollout, which an approval has to name.
+        rollout: RolloutId,
         /// The number of approvals so far.
         have: u32,
         /// The required number.
@@ -189,12 +191,12 @@ impl fmt::Display for RolloutWait {
             Self::Declared(advance) => {
                 write!(f, "it has reached `advance: {advance}`; raise that to continue")
             }
-            Self::Approval { have, need, roles } => {
+            Self::Approval { rollout, have, need, roles } => {
                 write!(f, "{have} of {}", counted(*need, "approval"))?;
                 if !roles.is_empty() {
                     write!(f, " by {roles}")?;
                 }
-                f.write_str(": approve with `warren rollout approve`")
+                write!(f, ": approve with `warren rollout approve --rollout {rollout}`")
             }
             Self::Hooks { on, pending: 1 } => write!(f, "the response of 1 hook at {on}"),
             Self::Hooks { on, pending } => write!(f, "the responses of {pending} hooks at {on}"),

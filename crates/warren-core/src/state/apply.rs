@@ -1,5 +1,6 @@
 //! Applies committed entries. The state changes in no other way.
 
+use super::named_rollout::RollbackRequest;
 use super::{Cluster, Now, State};
 use crate::audit::AuditAction;
 use crate::command::{Applied, Command, Entry, Rejection};
@@ -87,13 +88,15 @@ impl State {
             MoveRollout { service, rollout, guard, to } => {
                 self.move_rollout(now, service, rollout, guard, to)
             }
-            SteerRollout { service, steer, by } => self.steer(now, service, steer, by),
-            RollbackService { service, to, back, by, reason } => {
-                let why = format!("{by} asked for it");
-                let applied = self.rollback_service(now, service, to, back, by, reason)?;
-                self.hold_service(service, &why);
-                Ok(applied)
+            SteerRollout { service, rollout, steer, by } => {
+                self.steer(now, service, rollout, steer, by)
             }
+            RollbackService { service, rollout, to, back, by, reason } => self.rollback_for_user(
+                now,
+                service,
+                rollout,
+                RollbackRequest { to, back, by, reason },
+            ),
             ChangeBaseline { service, since, change } => {
                 self.change_baseline(now, service, since, change)
             }

@@ -28,6 +28,7 @@ mod levels;
 mod logins;
 mod machine;
 mod members;
+mod named_rollout;
 mod nodes;
 mod notifications;
 mod outbox;

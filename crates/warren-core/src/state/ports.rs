@@ -503,7 +503,7 @@ mod tests {
     fn rollback(service: ServiceId) -> Command {
         let back = Back::Immediate;
         let reason = String::new();
-        Command::RollbackService { service, to: None, back, by: by(), reason }
+        Command::RollbackService { service, rollout: None, to: None, back, by: by(), reason }
     }
 
     #[test]

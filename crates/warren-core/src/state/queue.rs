@@ -7,8 +7,10 @@ use crate::command::{Applied, Rejection};
 use crate::hazard::Consent;
 use crate::id::{Generation, RolloutId, ServiceId};
 use crate::objects::event::ServiceChange;
-use crate::objects::service::{Actor, QueuedUpdate, Service};
-use crate::rollout::{Back, Rollout, RolloutEvent, TimelineEntry, Trigger};
+use crate::objects::service::{Actor, QueuedUpdate, Service, UnstartedUpdate};
+use crate::rollout::{
+    Back, End, Outcome, ROLLOUTS_KEPT, Rollout, RolloutEvent, TimelineEntry, Trigger,
+};
 use crate::spec::{OnUpdate, ServiceSpec};
 
 /// An update as its author wrote it.
@@ -57,7 +59,13 @@ impl State {
         update: Update,
     ) -> Result<Applied, Rejection> {
         let Update { spec, by, .. } = update;
-        self.drop_queued(now, id, &by, "the stable version was requested again");
+        self.drop_queued(
+            now,
+            id,
+            &by,
+            Outcome::Cancelled,
+            "the stable version was requested again",
+        );
         if !rollout.phase.is_back() {
             let reason = format!("{by} requested the stable version again");
             self.abort(now, id, rollout, Trigger::Reverted, reason, Back::Immediate, by.clone())?;
@@ -89,7 +97,7 @@ impl State {
             });
         }
 
-        self.drop_queued(now, id, &update.by, "another update replaced it");
+        self.drop_queued(now, id, &update.by, Outcome::Superseded, "another update replaced it");
         let queued_id = RolloutId(self.next_id());
         let service = self.service_mut(id)?;
         let Update { spec, by, cause } = update;
@@ -136,7 +144,7 @@ impl State {
             self.check_image_policy(Some(&service), &queued.spec.template)
         };
         if let Some(Err(why)) = service.queued.as_deref().map(check) {
-            self.drop_queued(now, id, &Actor::warren(), &why.to_string());
+            self.drop_queued(now, id, &Actor::warren(), Outcome::Cancelled, &why.to_string());
             return Ok(Applied::Done);
         }
 
@@ -148,12 +156,20 @@ impl State {
         let update = Update {
             spec: merged_spec(&queued, service),
             by: queued.by.clone(),
-            cause: queued.cause,
+            cause: queued.cause.clone(),
         };
 
         let applied = if update.spec.template == service.spec.template {
             let service = self.set_spec(now, id, update.spec)?;
             touch(service, now, &update.by);
+
+            let version = service.current;
+            if service.stable == Some(version) {
+                service.keep_outcome(&queued, now, Outcome::Completed, "");
+            } else {
+                let why = format!("the service already has {version}, which hasn't been accepted");
+                service.keep_outcome(&queued, now, Outcome::Cancelled, &why);
+            }
             service_result(service, Effect::Changed)
         } else {
             self.roll_out(now, id, update, reserved_id)?
@@ -170,10 +186,13 @@ impl State {
         now: Now,
         id: ServiceId,
         by: &Actor,
+        outcome: Outcome,
         why: &str,
     ) -> Option<Actor> {
         let service = self.service_mut(id).ok()?;
-        let QueuedUpdate { id: rollout, by: author, .. } = *service.queued.take()?;
+        let queued = service.queued.take()?;
+        service.keep_outcome(&queued, now, outcome, why);
+        let QueuedUpdate { id: rollout, by: author, .. } = *queued;
 
         let why = why.to_owned();
         let change = ServiceChange::Unqueued { of: author.clone(), why: why.clone() };
@@ -183,6 +202,20 @@ impl State {
         let entry = TimelineEntry { at: now.at, wall: now.wall, by: by.clone(), what };
         self.edit_rollout(id, |rollout| rollout.note(entry));
         Some(author)
+    }
+}
+
+impl Service {
+    /// Remembers how a queued update has ended without a rollout.
+    fn keep_outcome(&mut self, queued: &QueuedUpdate, now: Now, outcome: Outcome, why: &str) {
+        self.unstarted.push(UnstartedUpdate {
+            id: queued.id,
+            by: queued.by.clone(),
+            image: queued.spec.template.image.clone(),
+            end: End { outcome, reason: why.to_owned(), at: now.at, wall: now.wall },
+        });
+        let surplus = self.unstarted.len().saturating_sub(ROLLOUTS_KEPT);
+        self.unstarted.drain(..surplus);
     }
 }
 

@@ -7,7 +7,7 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{Back, Kind, Rollout, Skip, Trigger, has_failed};
+use crate::rollout::{Back, Kind, Outcome, Rollout, Skip, Trigger, has_failed};
 use crate::scheduler::wanted_tasks;
 use crate::spec::{Analysis, Strategy};
 
@@ -56,7 +56,7 @@ impl State {
             }
         };
 
-        self.drop_queued(now, id, &by, "the service was rolled back");
+        self.drop_queued(now, id, &by, Outcome::Cancelled, "the service was rolled back");
         if let Applied::Rollout { dropped, .. } = &mut applied {
             *dropped = queued_by;
         }

@@ -4,7 +4,7 @@ use super::rollout_start::Begin;
 use super::service_edit::touch;
 use super::{Now, State};
 use crate::command::{Applied, Rejection, RolloutAction};
-use crate::id::{RevisionNumber, ServiceId};
+use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::service::{Actor, Service};
 use crate::rollout::{
     Approval, GateKind, Goal, Kind, Pause, Phase, Promotion, Rollout, RolloutEvent, Skip, Trigger,
@@ -18,10 +18,14 @@ impl State {
         &mut self,
         now: Now,
         id: ServiceId,
+        named: Option<RolloutId>,
         action: RolloutAction,
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let service = self.writable(id, None)?;
+        if let Some(named) = named {
+            service.check_latest(named)?;
+        }
         let Some(rollout) = service.rollout.clone() else {
             return self.steer_ended(now, id, &action, by);
         };
@@ -56,7 +60,8 @@ impl State {
             RolloutAction::Resume { reason } => {
                 self.resume(now, id, &rollout, &by, reason)?;
             }
-            RolloutAction::Promote { how, reason } => {
+            RolloutAction::Promote { how, step, reason } => {
+                expect_current_step(&rollout, step)?;
                 self.promote(now, id, &rollout, how, &by, reason)?;
             }
             RolloutAction::Retry { reason } => {
@@ -412,6 +417,20 @@ fn check_promotable(rollout: &Rollout) -> Result<(), Rejection> {
         | Phase::Monitoring
         | Phase::Standby
         | Phase::Probation => Ok(()),
+    }
+}
+
+/// Refuses a promotion if the rollout has moved on since its author looked at it.
+fn expect_current_step(rollout: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
+    let step = rollout.step_number();
+    match expected {
+        Some(expected) if expected != step => {
+            let why = format!(
+                "it is now at step {step}, not at step {expected}: look at it again, then decide"
+            );
+            Err(not_now(rollout, &why))
+        }
+        Some(_) | None => Ok(()),
     }
 }
 

@@ -524,7 +524,13 @@ impl State {
         }
 
         // A queued update's spec is based on the failed version, so it would release that version's changes again.
-        self.drop_queued(now, id, &by, &format!("{} was rolled back", rollout.to));
+        self.drop_queued(
+            now,
+            id,
+            &by,
+            Outcome::Cancelled,
+            &format!("{} was rolled back", rollout.to),
+        );
 
         let ends_at_once = rollout.phase <= Phase::Preparing && self.is_stable_alone(id, from);
         if !ends_at_once {

@@ -171,7 +171,7 @@ impl State {
         update: Update,
         reserved_id: Option<RolloutId>,
     ) -> Result<Applied, Rejection> {
-        self.drop_queued(now, id, &update.by, "another update took its place");
+        self.drop_queued(now, id, &update.by, Outcome::Superseded, "another update took its place");
         self.set_advance(now, id, update.spec.advance, &update.by, &update.cause);
         remember_replicas(self.service_mut(id)?, update.spec.mode);
         self.keep_interim_secrets(id, &update.spec);
@@ -282,7 +282,7 @@ impl State {
         }
 
         let why = "the service is being deleted";
-        self.drop_queued(now, id, &by, why);
+        self.drop_queued(now, id, &by, Outcome::Cancelled, why);
         self.end_rollout(now, id, Outcome::Cancelled, why.to_owned(), &by);
 
         self.service_mut(id)?.deleting = true;
@@ -361,6 +361,7 @@ fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Servic
         past: Vec::new(),
         baseline: None,
         queued: None,
+        unstarted: Vec::new(),
         frozen: None,
         round: 0,
         stopped: false,

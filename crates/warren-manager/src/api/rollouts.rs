@@ -5,7 +5,8 @@ use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use crate::access::Permission;
 use crate::leader::freeze::is_window;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::{Code, Request, Status};
 use v1::rollouts_server::Rollouts;
 use warren_core::State;
@@ -18,8 +19,10 @@ use warren_core::units::Weight;
 use warren_wire::status::ApiError;
 use warren_wire::{convert, render, v1};
 
+type RolloutStream = BoxStream<'static, Result<v1::WatchRolloutResponse, Status>>;
+
 impl Rollouts for Api {
-    type WatchRolloutStream = BoxStream<'static, Result<v1::WatchRolloutResponse, Status>>;
+    type WatchRolloutStream = RolloutStream;
 
     async fn get_rollout(
         &self,
@@ -27,7 +30,8 @@ impl Rollouts for Api {
     ) -> RpcResult<v1::GetRolloutResponse> {
         self.read("GetRollout", request, |snapshot, request| {
             let service = lookup::service(&snapshot.state, &request.service_id)?;
-            Ok(v1::GetRolloutResponse { rollout: Some(snapshot.rollout(&service, None)?) })
+            let rollout = snapshot.rollout(&service, rollout_id(&request.rollout_id)?)?;
+            Ok(v1::GetRolloutResponse { rollout: Some(rollout) })
         })
         .await
     }
@@ -37,18 +41,26 @@ impl Rollouts for Api {
         request: Request<v1::WatchRolloutRequest>,
     ) -> RpcResult<Self::WatchRolloutStream> {
         let may_deploy = principal(&request).may(Permission::Deploy);
-        let v1::WatchRolloutRequest { service_id, rollout_id } = request.into_inner();
+        let request = request.into_inner();
         let work = Box::pin(async move {
-            let id = Some(rollout_id).filter(|id| !id.is_empty());
-            let rollout = id.map(|id| id.parse::<RolloutId>()).transpose();
-            let rollout = rollout.map_err(|error| ApiError::field("rollout_id", error))?;
-            let service = lookup::service(&self.linearizable_read().await?.state, &service_id)?;
+            let named = rollout_id(&request.rollout_id)?;
+            let snapshot = self.linearizable_read().await?;
+            let service = lookup::service(&snapshot.state, &request.service_id)?;
             let id = service.id;
 
-            Ok(self.stream_changes(may_deploy, move |sources| {
-                let rollout = sources.followed(sources.state.service(id)?, rollout);
+            let changes = self.stream_changes(may_deploy, move |sources| {
+                let service = sources.state.service(id)?;
+                let rollout = match named {
+                    Some(named) => Some(sources.named_rollout(service, named)?),
+                    None => sources.live_or_last(service),
+                };
                 Some(v1::WatchRolloutResponse { index: sources.state.applied().0, rollout })
-            }))
+            });
+            let Some(named) = named else { return Ok(changes) };
+
+            snapshot.rollout(&service, Some(named))?;
+            let unknown = Rejection::UnknownRollout(service.spec.name.clone(), named);
+            Ok(until_outcome(changes, unknown.into()))
         });
         self.call("WatchRollout", CALL_TIMEOUT, work).await
     }
@@ -71,7 +83,7 @@ impl Rollouts for Api {
         let apply = |request: v1::PauseRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let pause = RolloutAction::Pause { reason: request.reason };
-            self.steer(&request.service_id, pause, &[], author).await
+            self.steer(&request.service_id, &request.rollout_id, pause, &[], author).await
         };
         let respond =
             |written: &Written| Ok(v1::PauseRolloutResponse { rollout: Some(written.rollout()?) });
@@ -85,7 +97,8 @@ impl Rollouts for Api {
         let apply = |request: v1::ResumeRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let steer = RolloutAction::Resume { reason: request.reason };
-            self.steer(&request.service_id, steer, &request.accept, author).await
+            self.steer(&request.service_id, &request.rollout_id, steer, &request.accept, author)
+                .await
         };
         let respond =
             |written: &Written| Ok(v1::ResumeRolloutResponse { rollout: Some(written.rollout()?) });
@@ -98,12 +111,10 @@ impl Rollouts for Api {
     ) -> RpcResult<v1::PromoteRolloutResponse> {
         let apply = |request: v1::PromoteRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
-            if let Some(step) = request.step {
-                self.expect_step(&request.service_id, step).await?;
-            }
-            let steer =
-                RolloutAction::Promote { how: promotion(&request)?, reason: request.reason };
-            self.steer(&request.service_id, steer, &request.accept, author).await
+            let how = promotion(&request)?;
+            let steer = RolloutAction::Promote { how, step: request.step, reason: request.reason };
+            self.steer(&request.service_id, &request.rollout_id, steer, &request.accept, author)
+                .await
         };
         let respond = |written: &Written| {
             Ok(v1::PromoteRolloutResponse { rollout: Some(written.rollout()?) })
@@ -126,7 +137,7 @@ impl Rollouts for Api {
         let apply = |request: v1::RetryRolloutRequest, author: Author| async move {
             check_reason("reason", &request.reason)?;
             let steer = RolloutAction::Retry { reason: request.reason };
-            self.steer(&request.service_id, steer, &[], author).await
+            self.steer(&request.service_id, &request.rollout_id, steer, &[], author).await
         };
         let respond =
             |written: &Written| Ok(v1::RetryRolloutResponse { rollout: Some(written.rollout()?) });
@@ -140,13 +151,18 @@ impl Rollouts for Api {
         let principal = principal(&request);
         let apply = |request: v1::ApproveRolloutRequest, author: Author| async move {
             check_reason("comment", &request.comment)?;
+            if request.rollout_id.is_empty() {
+                let problem = "is empty: name the rollout that you have reviewed, as in r7";
+                return Err(ApiError::field("rollout_id", problem));
+            }
+
             let state = self.linearizable_read().await?.state;
             let service = lookup::service(&state, &request.service_id)?;
             let wanted = service.rollout.as_ref().and_then(|live| live.approval_wanted());
             let roles = wanted.map_or_else(Vec::new, |(_, rule)| principal.roles(&rule.roles));
             let steer =
                 RolloutAction::Approve { roles, comment: request.comment, step: request.step };
-            self.steer(&request.service_id, steer, &[], author).await
+            self.steer(&request.service_id, &request.rollout_id, steer, &[], author).await
         };
         let respond = |written: &Written| {
             Ok(v1::ApproveRolloutResponse { rollout: Some(written.rollout()?) })
@@ -184,32 +200,21 @@ impl Rollouts for Api {
 }
 
 impl Api {
-    /// Refuses a promotion if the rollout has moved on since the caller looked at it.
-    async fn expect_step(&self, service: &str, expected: u32) -> Result<(), ApiError> {
-        let snapshot = self.linearizable_read().await?;
-        let service = lookup::service(&snapshot.state, service)?;
-        let step = snapshot.rollout(&service, None)?.step;
-        if step == expected {
-            return Ok(());
-        }
-        let message = format!("the rollout is now at step {step}, not at step {expected}");
-        let hint = "look at it again, then decide";
-        Err(ApiError::new(Code::FailedPrecondition, message).hint(hint))
-    }
-
     /// Sends a command to the rollout of a service.
     async fn steer(
         &self,
-        text: &str,
+        service: &str,
+        rollout: &str,
         steer: RolloutAction,
         accept: &[String],
         author: Author,
     ) -> Result<Written, ApiError> {
-        let service = lookup::service(&self.linearizable_read().await?.state, text)?.id;
+        let rollout = rollout_id(rollout)?;
+        let service = lookup::service(&self.linearizable_read().await?.state, service)?.id;
         let by = author.by.clone();
         let consent = author.principal.consent(accept)?;
-        self.commit_as(&author, Command::SteerRollout { service, steer, by }.accepting(consent))
-            .await
+        let command = Command::SteerRollout { service, rollout, steer, by };
+        self.commit_as(&author, command.accepting(consent)).await
     }
 
     async fn rollback(
@@ -226,6 +231,7 @@ impl Api {
         let consent = author.principal.consent(&request.accept)?;
         let state = self.linearizable_read().await?.state;
         let service = lookup::service(&state, &request.service_id)?;
+        let rollout = rollout_id(&request.rollout_id)?;
         let to = (request.to_version != 0).then_some(RevisionNumber(request.to_version));
         if let Some(revision) = to.and_then(|to| service.revisions.get(&to))
             && !service.has_accepted(revision.number)
@@ -237,6 +243,10 @@ impl Api {
                 );
                 return Err(ApiError::field("gradual", problem));
             }
+            // The update expects the generation that was read here, so this still holds when it's applied.
+            if let Some(named) = rollout {
+                service.check_latest(named)?;
+            }
             let update = self
                 .update_to_revision(&state, &service, revision, request.reason, &author)
                 .await?;
@@ -245,6 +255,7 @@ impl Api {
 
         let command = Command::RollbackService {
             service: service.id,
+            rollout,
             to,
             back: if request.gradual { Back::Gradual } else { Back::Immediate },
             by: author.by.clone(),
@@ -335,7 +346,14 @@ impl Snapshot {
             last: String::new(),
             instead: "start one with `warren service update`".to_owned(),
         };
-        self.sources().followed(service, id).ok_or_else(|| missing().into())
+        let sources = self.sources();
+        let found = match id {
+            Some(id) => sources
+                .named_rollout(service, id)
+                .ok_or_else(|| Rejection::UnknownRollout(service.spec.name.clone(), id)),
+            None => sources.live_or_last(service).ok_or_else(missing),
+        };
+        Ok(found?)
     }
 }
 
@@ -344,15 +362,30 @@ fn rolled_back(written: &Written) -> Result<v1::RollbackServiceResponse, ApiErro
         Applied::Rollout { dropped: Some(of), .. } => of.to_string(),
         _ => String::new(),
     };
-    let queued_rollout_id = match &written.applied {
-        Applied::Queued { rollout, .. } => rollout.to_string(),
-        _ => String::new(),
-    };
-    Ok(v1::RollbackServiceResponse {
-        rollout: Some(written.rollout()?),
-        dropped,
-        queued_rollout_id,
-    })
+    let changed = !matches!(written.applied, Applied::Service { changed: false, .. });
+    Ok(v1::RollbackServiceResponse { rollout: Some(written.rollout()?), dropped, changed })
+}
+
+/// Parses the field `rollout_id`, which may be empty.
+fn rollout_id(text: &str) -> Result<Option<RolloutId>, ApiError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|error| ApiError::field("rollout_id", error))
+}
+
+/// Ends the stream of one rollout after its outcome, or with `unknown` if it's gone before that.
+fn until_outcome(changes: RolloutStream, unknown: ApiError) -> RolloutStream {
+    let messages = stream::try_unfold(Some(changes), move |changes| {
+        let unknown = unknown.clone();
+        async move {
+            let Some(mut changes) = changes else { return Ok::<_, Status>(None) };
+            let message = changes.try_next().await?.unwrap_or_default();
+            let has_ended = message.rollout.as_ref().ok_or(unknown)?.has_ended();
+            Ok(Some((message, if has_ended { None } else { Some(changes) })))
+        }
+    });
+    messages.boxed()
 }
 
 fn promotion(request: &v1::PromoteRolloutRequest) -> Result<Promotion, ApiError> {

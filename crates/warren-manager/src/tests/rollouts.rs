@@ -53,7 +53,7 @@ fn gauges(state: &State) -> String {
 /// A rollback by a user.
 fn back(service: ServiceId, by: &Actor) -> Command {
     let (back, reason) = (Back::Immediate, "it is slow".to_owned());
-    Command::RollbackService { service, to: None, back, by: by.clone(), reason }
+    Command::RollbackService { service, rollout: None, to: None, back, by: by.clone(), reason }
 }
 
 async fn live(site: &Site, node: &mut Attached, web: ServiceId, phase: Phase) -> Arc<State> {

@@ -30,7 +30,8 @@ async fn a_node_reads_its_tasks_as_long_as_a_rollout_measures_them() {
 
     let (by, reason) = (Actor::named("ann"), String::new());
     let back = Back::Immediate;
-    let rollback = Command::RollbackService { service: web, to: None, back, by, reason };
+    let rollback =
+        Command::RollbackService { service: web, rollout: None, to: None, back, by, reason };
     site.apply(rollback).await.unwrap();
     node.until("nobody needs them", |agent| agent.measured.is_empty()).await;
     site.stop().await;

@@ -277,7 +277,8 @@ impl Scenario {
     ) -> Result<Command, String> {
         let id = service.id;
         let by = self.by();
-        let steer = |steer| Ok(Command::SteerRollout { service: id, steer, by: self.by() });
+        let steer =
+            |steer| Ok(Command::SteerRollout { service: id, rollout: None, steer, by: self.by() });
         match verb {
             "update" => self.update(service, flags),
             "scale" => {
@@ -288,6 +289,7 @@ impl Scenario {
             "delete" => Ok(Command::DeleteService { service: id, by }),
             "rollback" => Ok(Command::RollbackService {
                 service: id,
+                rollout: None,
                 to: flags.parsed::<RevisionNumber>("to")?,
                 back: if flags.has("gradual") { Back::Gradual } else { Back::Immediate },
                 by,
@@ -303,7 +305,7 @@ impl Scenario {
                     None if flags.has("full") => Promotion::Full,
                     None => Promotion::Next,
                 };
-                steer(RolloutAction::Promote { how, reason: String::new() })
+                steer(RolloutAction::Promote { how, step: None, reason: String::new() })
             }
             "approve" => {
                 let roles = flags.value("role").map(RoleName::parse).transpose();

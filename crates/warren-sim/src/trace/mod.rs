@@ -262,8 +262,12 @@ impl Play<'_> {
         let by = Actor::named(format!("approver-{}", rollout.approvals.len() + 1));
         let comment = String::new();
         let steer = RolloutAction::Approve { roles, comment, step: None };
-        let _result =
-            self.cluster.request(Command::SteerRollout { service: self.service, steer, by });
+        let _result = self.cluster.request(Command::SteerRollout {
+            service: self.service,
+            rollout: None,
+            steer,
+            by,
+        });
     }
 
     fn service(&self) -> Option<&Service> {

@@ -125,7 +125,10 @@ fn unapproved_rollout_waits() {
     assert_eq!(outcome(&trace), Some(Outcome::Completed), "{:?}", trace.finish);
     asked.approve = false;
     let Finish::Waits(waits) = asked.play().unwrap().finish else { panic!("it continues") };
-    assert_eq!(waits, ["0 of 2 approvals: approve with `warren rollout approve`"]);
+    assert_eq!(waits.len(), 1);
+    assert!(
+        waits[0].starts_with("0 of 2 approvals: approve with `warren rollout approve --rollout r")
+    );
     let mut asked = simulation(Strategy::Canary, &["never-ready:v2"]);
     asked.next.update.failure_action = warren_core::spec::FailureAction::Pause;
     let Finish::Waits(waits) = asked.play().unwrap().finish else { panic!("it continues") };

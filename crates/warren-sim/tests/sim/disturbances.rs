@@ -190,7 +190,9 @@ fn release_that_keeps_its_database_down_is_left_to_a_user() {
 
     let steer = RolloutAction::Resume { reason: String::new() };
     let service = shop.service("web").id;
-    shop.cluster.request(Command::SteerRollout { service, steer, by: by() }).unwrap();
+    shop.cluster
+        .request(Command::SteerRollout { service, rollout: None, steer, by: by() })
+        .unwrap();
     shop.is_accepted_for_good();
 }
 
@@ -271,6 +273,7 @@ fn disturbance_does_not_delay_a_rollback() {
     let service = shop.service("web").id;
     let rollback = Command::RollbackService {
         service,
+        rollout: None,
         to: None,
         back: Back::Immediate,
         by: by(),

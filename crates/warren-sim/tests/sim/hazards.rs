@@ -143,7 +143,8 @@ impl History {
                 let to = one_of(&mut self.rng, &[None, None, Some(RevisionNumber(1))]);
                 let back = Back::Immediate;
                 let reason = String::new();
-                let command = Command::RollbackService { service, to, back, by: by(), reason };
+                let command =
+                    Command::RollbackService { service, rollout: None, to, back, by: by(), reason };
                 (format!("service rollback {to:?}"), command)
             }
             8 => ("app rollback".to_owned(), rollback()),
@@ -159,7 +160,10 @@ impl History {
             11 => {
                 let reason = String::new();
                 let steer = RolloutAction::Retry { reason };
-                ("retry".to_owned(), Command::SteerRollout { service, steer, by: by() })
+                (
+                    "retry".to_owned(),
+                    Command::SteerRollout { service, rollout: None, steer, by: by() },
+                )
             }
             _ => self.draw_transfer(),
         }

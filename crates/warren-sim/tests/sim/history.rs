@@ -438,7 +438,7 @@ fn create_filler(cpus: u32) -> Command {
 
 pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Option<Command> {
     let id = service.id;
-    let steer = |steer| Command::SteerRollout { service: id, steer, by: by() };
+    let steer = |steer| Command::SteerRollout { service: id, rollout: None, steer, by: by() };
     let update_to = |spec: ServiceSpec| {
         let (spec, expect, cause) =
             (Box::new(spec.checked().ok()?), service.generation, "a change".to_owned());
@@ -458,6 +458,7 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
         }
         Op::Rollback { to, gradual } => Command::RollbackService {
             service: id,
+            rollout: None,
             to: to.map(RevisionNumber),
             back: if *gradual { Back::Gradual } else { Back::Immediate },
             by: by(),
@@ -465,7 +466,9 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
         },
         Op::Pause => steer(RolloutAction::Pause { reason: "wait".to_owned() }),
         Op::Resume => steer(RolloutAction::Resume { reason: String::new() }),
-        Op::Promote(how) => steer(RolloutAction::Promote { how: *how, reason: String::new() }),
+        Op::Promote(how) => {
+            steer(RolloutAction::Promote { how: *how, step: None, reason: String::new() })
+        }
         Op::Retry => steer(RolloutAction::Retry { reason: String::new() }),
         Op::Approve => {
             steer(RolloutAction::Approve { roles: Vec::new(), comment: String::new(), step: None })
@@ -525,7 +528,8 @@ pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
 
 /// The user's action for a rollout that's waiting for one. Rollouts that never finish on their own are rolled back.
 pub(crate) fn user_action(live: &Rollout, service: &Service, round: u32) -> Option<Command> {
-    let steer = |steer| Some(Command::SteerRollout { service: service.id, steer, by: by() });
+    let steer =
+        |steer| Some(Command::SteerRollout { service: service.id, rollout: None, steer, by: by() });
     if live.phase.is_back() && !live.is_held_for_data() {
         return None;
     }
@@ -533,7 +537,8 @@ pub(crate) fn user_action(live: &Rollout, service: &Service, round: u32) -> Opti
     if live.from.is_some() && (round >= 20 || failed) {
         let (service, back) = (service.id, Back::Immediate);
         let reason = String::new();
-        let rollback = Command::RollbackService { service, to: None, back, by: by(), reason };
+        let rollback =
+            Command::RollbackService { service, rollout: None, to: None, back, by: by(), reason };
         let hazards = ["older-image", "interrupts-migration"].map(|name| name.parse().unwrap());
         return Some(rollback.accepting(hazards.into_iter().collect()));
     }

@@ -77,8 +77,14 @@ fn consent_lapses_with_an_update_that_is_cancelled_before_it_starts() {
     cluster.request(accepting("older-image", update)).unwrap();
 
     let reason = String::new();
-    let cancel =
-        Command::RollbackService { service, to: None, back: Back::Immediate, by: by(), reason };
+    let cancel = Command::RollbackService {
+        service,
+        rollout: None,
+        to: None,
+        back: Back::Immediate,
+        by: by(),
+        reason,
+    };
     cluster.request(cancel).unwrap();
     cluster.advance(secs(60));
 
@@ -146,7 +152,14 @@ fn rollback_of_a_downgrade_is_guarded_like_an_upgrade() {
     let reason = String::new();
     let back = Back::Immediate;
     cluster
-        .request(Command::RollbackService { service, to: Some(to), back, by: by(), reason })
+        .request(Command::RollbackService {
+            service,
+            rollout: None,
+            to: Some(to),
+            back,
+            by: by(),
+            reason,
+        })
         .unwrap();
     cluster.advance(secs(900));
 

@@ -440,6 +440,7 @@ fn users_rollback_clears_the_alert_of_a_failed_probation() {
 
     let rollback = Command::RollbackService {
         service: app.service("web").id,
+        rollout: None,
         to: None,
         back: Back::Immediate,
         by: Actor::named("ann".to_owned()),

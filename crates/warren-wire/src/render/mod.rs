@@ -2,6 +2,7 @@
 
 mod app;
 mod problem;
+mod queued;
 mod rollout;
 mod thresholds;
 mod transfer;

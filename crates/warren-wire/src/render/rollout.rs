@@ -51,12 +51,16 @@ impl Sources<'_> {
         })
     }
 
-    /// The rollout `id`, even if others have started since. If it has not started yet, or is no longer stored: the same
-    /// as [`Self::live_or_last`].
+    /// The rollout `id`, even if it's only queued, never started, or others have started since. Absent if it's unknown.
     #[must_use]
-    pub fn followed(&self, service: &Service, id: Option<RolloutId>) -> Option<v1::Rollout> {
-        let ended = service.past.iter().find(|rollout| Some(rollout.id) == id);
-        ended.map(|ended| self.rollout(service, ended)).or_else(|| self.live_or_last(service))
+    pub fn named_rollout(&self, service: &Service, id: RolloutId) -> Option<v1::Rollout> {
+        if service.latest_rollout().is_some_and(|latest| latest.id == id) {
+            return self.live_or_last(service);
+        }
+        match service.rollout_with_id(id) {
+            Some(ended) => Some(self.rollout(service, ended)),
+            None => super::queued::as_rollout(service, id),
+        }
     }
 
     /// All stored rollouts, newest first.
@@ -96,7 +100,7 @@ impl Sources<'_> {
             strategy: DeploymentStrategy::from(rollout.strategy).into(),
             phase: RolloutPhase::from(rollout.phase).into(),
             attempt: rollout.attempt,
-            step: step_number(rollout),
+            step: rollout.step_number(),
             steps: u32::try_from(rollout.steps.len()).unwrap_or(u32::MAX),
             progress_percent: rollout.progress(self.replicas(service)),
             outcome: end.map_or(RolloutOutcome::Unspecified, |end| end.outcome.into()).into(),
@@ -492,14 +496,6 @@ fn queued(queued: &QueuedUpdate) -> v1::QueuedUpdate {
         cause: queued.cause.clone(),
         image: queued.spec.template.image.to_string(),
     }
-}
-
-/// The API counts steps from 1, and uses 0 outside of them.
-fn step_number(rollout: &Rollout) -> u32 {
-    let is_in_step = !rollout.steps.is_empty()
-        && rollout.phase > Phase::Preparing
-        && rollout.phase != Phase::Probation;
-    if is_in_step { rollout.step + 1 } else { 0 }
 }
 
 pub(super) fn probation_status(rollout: &Rollout) -> v1::ProbationStatus {

@@ -156,7 +156,7 @@ async fn hooks() -> anyhow::Result<()> {
     let mut services = ServicesClient::new(deployer.shown());
     services.update_service(update).await?;
     node.ok(&["service", "update", "web", "--env", "VERSION=v2", "--detach"]).await?;
-    let asked = || GetRolloutRequest { service_id: "web".to_owned() };
+    let asked = || GetRolloutRequest { service_id: "web".to_owned(), ..Default::default() };
     wait::until("the hook is given up", SOON, async || {
         let response = RolloutsClient::new(deployer.shown()).get_rollout(asked()).await?;
         let rollout: Rollout = response.into_inner().rollout.context("a rollout")?;

@@ -7,12 +7,13 @@ pub mod timeline;
 pub mod watch;
 
 use crate::client::{ClientArgs, StaleArgs, change, service_error};
-use crate::commands::Run;
 use crate::commands::accept::AcceptArgs;
+use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
-use crate::rollout;
+use crate::rollout::{self, RolloutArgs};
 use clap::{Args, Subcommand};
+use std::io::IsTerminal as _;
 use warren_core::spec::Percent;
 use warren_wire::v1;
 
@@ -44,8 +45,8 @@ run_subcommand!(
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout status web"))]
 pub struct Status {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     #[command(flatten)]
     stale: StaleArgs,
     #[command(flatten)]
@@ -55,7 +56,7 @@ pub struct Status {
 impl Run for Status {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let rollout = rollout::latest(&client, &self.name).await?;
+        let rollout = self.target.get(&client).await?;
         output::print(self.output.output, &rollout, rollout::page)
     }
 }
@@ -66,8 +67,8 @@ impl Run for Status {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout pause web --reason 'latency looks odd'"))]
 pub struct Pause {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -77,7 +78,11 @@ impl Run for Pause {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let message = v1::PauseRolloutRequest { service_id: self.name, reason };
+        let message = v1::PauseRolloutRequest {
+            rollout_id: self.target.id(),
+            service_id: self.target.name,
+            reason,
+        };
         let response =
             client.rollouts().pause_rollout(change(message)?).await.map_err(service_error)?;
         print_state("paused", response.into_inner().rollout);
@@ -92,8 +97,8 @@ impl Run for Pause {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout resume web"))]
 pub struct Resume {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -105,8 +110,12 @@ impl Run for Resume {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let mut message =
-            v1::ResumeRolloutRequest { service_id: self.name, reason, accept: self.accept.names() };
+        let mut message = v1::ResumeRolloutRequest {
+            rollout_id: self.target.id(),
+            service_id: self.target.name,
+            reason,
+            accept: self.accept.names(),
+        };
         let call = async |message| {
             client.rollouts().resume_rollout(change(message)?).await.map_err(service_error)
         };
@@ -127,8 +136,8 @@ impl Run for Resume {
     "warren rollout promote web --full --reason 'a fix that cannot wait'"
 ))]
 pub struct Promote {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Percentage of traffic to give to the new version
     #[arg(long, visible_alias = "weight", value_name = "PERCENT")]
     to: Option<Percent>,
@@ -145,9 +154,10 @@ pub struct Promote {
 impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        rollout::until_begun(&client, &self.name).await;
+        rollout::until_begun(&client, &self.target.name).await;
         let message = v1::PromoteRolloutRequest {
-            service_id: self.name,
+            rollout_id: self.target.id(),
+            service_id: self.target.name,
             to_percent: self.to.map(|percent| percent.0.into()),
             full: self.full,
             reason: self.reason.unwrap_or_default(),
@@ -168,8 +178,8 @@ impl Run for Promote {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout retry web"))]
 pub struct Retry {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -179,7 +189,11 @@ impl Run for Retry {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let reason = self.reason.unwrap_or_default();
-        let message = v1::RetryRolloutRequest { service_id: self.name, reason };
+        let message = v1::RetryRolloutRequest {
+            rollout_id: self.target.id(),
+            service_id: self.target.name,
+            reason,
+        };
         let response =
             client.rollouts().retry_rollout(change(message)?).await.map_err(service_error)?;
         print_state("retried", response.into_inner().rollout);
@@ -188,11 +202,14 @@ impl Run for Retry {
 }
 
 /// Approve a rollout that is waiting for approval
+///
+/// Name the rollout that you have reviewed with --rollout, so that the approval can't land on a later one. Without it,
+/// Warren shows the current rollout, and asks if there's a terminal.
 #[derive(Args, Debug)]
-#[command(after_help = examples!("warren rollout approve web --comment 'dashboards are green'"))]
+#[command(after_help = examples!("warren rollout approve web --rollout r7 --comment 'dashboards are green'"))]
 pub struct Approve {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Comment to record in the history
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
@@ -205,7 +222,26 @@ impl Run for Approve {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let comment = self.comment.unwrap_or_default();
-        let message = v1::ApproveRolloutRequest { service_id: self.name, comment, step: self.step };
+        let shown = self.target.get(&client).await?;
+        if self.target.rollout.is_none() && !shown.approval_wanted.is_empty() {
+            // It may no longer be the rollout that the user has looked at.
+            let what = format!(
+                "{}, which {} has started for {}",
+                shown.id, shown.started_by, shown.to_image
+            );
+            if std::io::stdin().is_terminal() {
+                confirm(false, &format!("Approve {what}?"))?;
+            } else {
+                output::say(format_args!("{}: approving {what}", shown.service));
+            }
+        }
+
+        let message = v1::ApproveRolloutRequest {
+            service_id: self.target.name,
+            rollout_id: shown.id,
+            comment,
+            step: self.step,
+        };
         let response =
             client.rollouts().approve_rollout(change(message)?).await.map_err(service_error)?;
         print_state("approved", response.into_inner().rollout);

@@ -4,7 +4,7 @@ use crate::client::ClientArgs;
 use crate::commands::Run;
 use crate::error::Result;
 use crate::progress::WaitArgs;
-use crate::rollout::{self, AwaitedRollout, Show};
+use crate::rollout::{self, AwaitedRollout, RolloutArgs, Show};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ use std::time::Duration;
     "warren rollout watch web --timeout 30m"
 ))]
 pub struct Watch {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Wait only for the end of the current step, and not for its approval
     #[arg(long)]
     step: bool,
@@ -54,10 +54,10 @@ impl Run for Watch {
         };
         let wait = WaitArgs { wait_timeout: self.timeout, ..WaitArgs::default() };
 
-        let current = rollout::latest(&client, &self.name).await?;
+        let current = self.target.get(&client).await?;
         // A rollout that prepares its first step is at step 0.
         let step = self.step.then_some(current.step.max(1));
         let awaited = AwaitedRollout { id: current.id, version: 0, step };
-        rollout::follow(&client, &self.name, &awaited, show, &wait).await
+        rollout::follow(&client, &self.target.name, &awaited, show, &wait).await
     }
 }

@@ -6,7 +6,7 @@ use crate::commands::accept::AcceptArgs;
 use crate::commands::rollout::print_state;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
-use crate::rollout;
+use crate::rollout::{self, RolloutArgs};
 use clap::{Args, Subcommand};
 use warren_wire::v1::{self, DeploymentStrategy};
 
@@ -23,8 +23,8 @@ run_subcommand!(Canary: Status, Promote);
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service canary status web"))]
 pub struct Status {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -32,14 +32,14 @@ pub struct Status {
 impl Run for Status {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let rollout = canary(&client, &self.name).await?;
+        let rollout = canary(&client, &self.target).await?;
         output::print(self.output.output, &rollout, rollout::page)
     }
 }
 
 /// The last rollout of a service, which must be a canary.
-async fn canary(client: &Client, name: &str) -> Result<v1::Rollout> {
-    let rollout = rollout::latest(client, name).await?;
+async fn canary(client: &Client, target: &RolloutArgs) -> Result<v1::Rollout> {
+    let rollout = target.get(client).await?;
     if rollout.strategy() == DeploymentStrategy::Canary {
         return Ok(rollout);
     }
@@ -58,8 +58,8 @@ async fn canary(client: &Client, name: &str) -> Result<v1::Rollout> {
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service canary promote web"))]
 pub struct Promote {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -70,10 +70,11 @@ pub struct Promote {
 impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        canary(&client, &self.name).await?;
-        rollout::until_begun(&client, &self.name).await;
+        let canary = canary(&client, &self.target).await?;
+        rollout::until_begun(&client, &self.target.name).await;
         let message = v1::PromoteRolloutRequest {
-            service_id: self.name,
+            service_id: self.target.name,
+            rollout_id: canary.id,
             full: true,
             reason: self.reason.unwrap_or_default(),
             accept: self.accept.names(),

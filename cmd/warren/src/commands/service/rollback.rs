@@ -7,7 +7,7 @@ use crate::commands::accept::AcceptArgs;
 use crate::error::Result;
 use crate::output;
 use crate::progress::WaitArgs;
-use crate::rollout::{self, AwaitedRollout, Show};
+use crate::rollout::{self, AwaitedRollout, RolloutArgs, Show};
 use clap::Args;
 use warren_wire::v1;
 
@@ -23,16 +23,17 @@ use warren_wire::v1;
 /// If the current image may have converted the service's data, Warren asks before it starts the older one on it. In a
 /// script, add --accept older-image.
 ///
-/// The exit code is 0 once the earlier version has all traffic. In a script, use --to: if Warren has just rolled back
-/// by itself, the service would otherwise go back one version further.
+/// The exit code is 0 once the earlier version has all traffic. In a script, name the rollout to undo with --rollout:
+/// if Warren has just rolled back by itself, the service would otherwise go back one version further.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service rollback web --reason 'errors at checkout'",
-    "warren service rollback web --to v3"
+    "warren service rollback web --to v3",
+    "warren service rollback web --rollout r7"
 ))]
 pub struct Rollback {
-    /// Name or ID of the service
-    name: String,
+    #[command(flatten)]
+    target: RolloutArgs,
     /// Version to return to, as in 3 or v3; see `warren service history`
     #[arg(long, value_name = "VERSION", value_parser = version)]
     to: Option<u32>,
@@ -58,7 +59,8 @@ impl Run for Rollback {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let request = v1::RollbackServiceRequest {
-            service_id: self.name,
+            rollout_id: self.target.id(),
+            service_id: self.target.name,
             to_version: self.to.unwrap_or_default(),
             now: self.now,
             reason: self.reason.unwrap_or_default(),
@@ -90,9 +92,18 @@ async fn start_and_follow(
         output::say(format_args!("{service}: the queued update by {author} is dropped"));
     }
 
-    if !response.queued_rollout_id.is_empty() {
-        let awaited =
-            AwaitedRollout { id: response.queued_rollout_id, version: to_version, step: None };
+    // What has replaced the named rollout may be anybody's, so there's nothing to say about the service's version.
+    if !message.rollout_id.is_empty()
+        && rollout.has_ended()
+        && (!response.changed || rollout.is_unstarted())
+    {
+        let what = if response.changed { "was withdrawn" } else { "is undone already" };
+        output::say(format_args!("{name}: {} {what}", message.rollout_id));
+        return Ok(());
+    }
+
+    if rollout.is_unstarted() {
+        let awaited = AwaitedRollout { id: rollout.id, version: to_version, step: None };
         output::say(format_args!(
             "{name}: v{to_version} was never accepted, so this is an update; it's queued as {} until the current rollout ends",
             awaited.id

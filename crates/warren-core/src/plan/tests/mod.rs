@@ -466,7 +466,14 @@ fn a_rollback_restores_the_number_of_tasks_unless_somebody_has_scaled_since() {
             }
             let back = Back::Immediate;
             let reason = String::new();
-            world.apply(Command::RollbackService { service: web, to: None, back, by, reason });
+            world.apply(Command::RollbackService {
+                service: web,
+                rollout: None,
+                to: None,
+                back,
+                by,
+                reason,
+            });
             world.settle();
             assert_eq!(world.feed.state.service(web).unwrap().current.0, 1);
             assert_eq!(world.serving(web), scaled.unwrap_or(5), "accepted: {is_accepted}");

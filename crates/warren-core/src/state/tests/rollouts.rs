@@ -45,6 +45,7 @@ fn canary(change: impl FnOnce(&mut UpdateSettings)) -> (Feed, ServiceId) {
 fn rollback(feed: &mut Feed, service: ServiceId) {
     let command = Command::RollbackService {
         service,
+        rollout: None,
         to: None,
         back: Back::Immediate,
         by: by(),
@@ -91,7 +92,7 @@ fn no_part_of_a_plan_applies_after_another_change() {
         rollback,
         |feed, service| {
             let steer = RolloutAction::Pause { reason: String::new() };
-            feed.apply(Command::SteerRollout { service, steer, by: by() }).unwrap();
+            feed.apply(Command::SteerRollout { service, rollout: None, steer, by: by() }).unwrap();
         },
         // An earlier plan that timed out, but was committed after all.
         |feed, service| moved(feed, service, Transition::Available(1)),
@@ -145,7 +146,7 @@ fn approval_for_one_step_does_not_apply_to_another() {
     let approve = |feed: &mut Feed, who: &str, step| {
         let steer = RolloutAction::Approve { roles: Vec::new(), comment: String::new(), step };
         let by = Actor::named(who.to_owned());
-        feed.apply(Command::SteerRollout { service: web, steer, by })
+        feed.apply(Command::SteerRollout { service: web, rollout: None, steer, by })
     };
     let waits = |feed: &Feed| {
         let live = feed.state.service(web).unwrap().rollout.clone().unwrap();
@@ -178,10 +179,13 @@ fn promotion_to_a_weight_skips_no_approval() {
         update.steps = vec![step(10, true), step(25, false), step(50, true), step(100, false)];
     });
     moved(&mut feed, web, Transition::Step(0));
-    let mut steer =
-        |steer| feed.apply(Command::SteerRollout { service: web, steer, by: by() }).map(|_| ());
+    let mut steer = |steer| {
+        feed.apply(Command::SteerRollout { service: web, rollout: None, steer, by: by() })
+            .map(|_| ())
+    };
     let to = |percent| RolloutAction::Promote {
         how: Promotion::To(share(percent)),
+        step: None,
         reason: String::new(),
     };
     let expect_refusal = |refused: Result<(), Rejection>, expected: [&str; 2]| match refused {
@@ -205,7 +209,7 @@ fn the_reason_of_each_decision_is_in_the_timeline_and_in_the_audit_log() {
     let (mut feed, web) = canary(|_| {});
     moved(&mut feed, web, Transition::Step(0));
     let steer = |feed: &mut Feed, steer: RolloutAction| {
-        feed.apply(Command::SteerRollout { service: web, steer, by: by() }).unwrap();
+        feed.apply(Command::SteerRollout { service: web, rollout: None, steer, by: by() }).unwrap();
         let live = feed.state.service(web).unwrap().rollout.clone().unwrap();
         let told = live.timeline.last().unwrap().what.clone();
         let noted = feed.state.audit().entries().next_back().unwrap().detail.clone();
@@ -219,7 +223,8 @@ fn the_reason_of_each_decision_is_in_the_timeline_and_in_the_audit_log() {
     let resumed = steer(&mut feed, RolloutAction::Resume { reason: "back again".to_owned() });
     expect(resumed, ["resumed", "resumed: back again", r#"reason="back again""#]);
     let reason = "all is quiet".to_owned();
-    let promoted = steer(&mut feed, RolloutAction::Promote { how: Promotion::Next, reason });
+    let promoted =
+        steer(&mut feed, RolloutAction::Promote { how: Promotion::Next, step: None, reason });
     let (next, why) =
         ("promoted to the next step: all is quiet", r#"to=next reason="all is quiet""#);
     expect(promoted, ["promoted", next, why]);
@@ -310,6 +315,7 @@ fn rollback_is_reversed_by_naming_the_revision_it_leaves() {
     rollback(&mut feed, web);
     let command = Command::RollbackService {
         service: web,
+        rollout: None,
         to: Some(crate::id::RevisionNumber(2)),
         back: Back::Immediate,
         by: by(),

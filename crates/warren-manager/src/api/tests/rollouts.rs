@@ -24,7 +24,7 @@ fn settings(update: v1::UpdateSettings) -> Option<v1::ServiceSpec> {
 }
 
 fn get(service: &str) -> v1::GetRolloutRequest {
-    v1::GetRolloutRequest { service_id: service.to_owned() }
+    v1::GetRolloutRequest { service_id: service.to_owned(), ..Default::default() }
 }
 
 fn back(service: &str) -> v1::RollbackServiceRequest {
@@ -36,7 +36,11 @@ fn promote(service: &str) -> v1::PromoteRolloutRequest {
 }
 
 fn pause(service: &str, reason: &str) -> v1::PauseRolloutRequest {
-    v1::PauseRolloutRequest { service_id: service.to_owned(), reason: reason.to_owned() }
+    v1::PauseRolloutRequest {
+        service_id: service.to_owned(),
+        reason: reason.to_owned(),
+        ..Default::default()
+    }
 }
 
 impl Cluster {
@@ -187,7 +191,8 @@ async fn canary_is_paused_resumed_promoted_and_retried() {
     let pauses = paused.rollout.unwrap().pauses;
     assert!(pauses[0].starts_with("by ") && pauses[0].ends_with(": lunch"), "{pauses:?}");
     let reason = "back again".to_owned();
-    let resume = v1::ResumeRolloutRequest { service_id: "web".into(), reason };
+    let resume =
+        v1::ResumeRolloutRequest { service_id: "web".into(), reason, ..Default::default() };
     let resumed = rollouts.resume_rollout(resume.clone()).await.unwrap().into_inner();
     let resumed = resumed.rollout.unwrap();
     assert!(resumed.pauses.is_empty());
@@ -206,7 +211,7 @@ async fn canary_is_paused_resumed_promoted_and_retried() {
     assert!(error.message.contains("it is on its way to 50%"), "{error}");
     assert!(error.message.contains("choose a larger weight, or roll back"), "{error}");
     let reason = "it was the disk".to_owned();
-    let retry = v1::RetryRolloutRequest { service_id: "web".into(), reason };
+    let retry = v1::RetryRolloutRequest { service_id: "web".into(), reason, ..Default::default() };
     let again = rollouts.retry_rollout(retry).await.unwrap().into_inner().rollout.unwrap();
     assert_eq!(again.attempt, 2);
     assert_eq!(again.timeline.last().unwrap().text, "attempt 2: it was the disk");
@@ -227,8 +232,8 @@ async fn an_approval_needs_the_role_that_the_rule_names() {
     let wanted = cluster.rollout("web").await.approval_wanted;
     assert_eq!(wanted, "the start needs 1 approval by release-captain, and has 0");
     let mut elsewhere = cluster.outside().await;
-    let approve =
-        v1::ApproveRolloutRequest { service_id: "web".into(), comment: "go".into(), step: Some(0) };
+    let rollout_id = cluster.rollout("web").await.id;
+    let approve = v1::ApproveRolloutRequest { service_id: "web".into(), rollout_id, comment: "go".into(), step: Some(0) };
     let error = refusal(elsewhere.approve_rollout(approve.clone()).await);
     assert_eq!(error.code, Code::PermissionDenied);
     let message = "127.0.0.1 cannot approve this step: it requires the role release-captain";

@@ -16,7 +16,8 @@ use maud::{Markup, html};
 use warren_view::format::share;
 use warren_wire::v1::{self, RolloutOutcome, RolloutPhase};
 
-/// The field with the rollout that the form was rendered for. Absent if the action doesn't depend on it.
+/// The field with the rollout that the form was rendered for. The cluster refuses the form if that is no longer the
+/// latest, so that nobody approves a version they haven't seen.
 const ROLLOUT: &str = "rollout";
 /// The field with the step that the form was rendered for.
 const STEP: &str = "step";
@@ -128,16 +129,22 @@ impl Action {
         let fields = &visit.fields;
         let mut rollouts = visit.api().rollouts();
         let reason = fields.get(REASON).to_owned();
+        let rollout_id = fields.get(ROLLOUT).to_owned();
 
         match self {
             Self::Approve => {
                 let step = Some(fields.number(STEP)?);
-                let request = v1::ApproveRolloutRequest { service_id, comment: reason, step };
+                let request =
+                    v1::ApproveRolloutRequest { service_id, rollout_id, comment: reason, step };
                 rollouts.approve_rollout(visit.change(request)?).await?;
             }
             Self::Resume => {
-                let request =
-                    v1::ResumeRolloutRequest { service_id, reason, accept: form::accepted(visit) };
+                let request = v1::ResumeRolloutRequest {
+                    service_id,
+                    rollout_id,
+                    reason,
+                    accept: form::accepted(visit),
+                };
                 rollouts.resume_rollout(visit.change(request)?).await?;
             }
             Self::Promote => {
@@ -149,6 +156,7 @@ impl Action {
                 let step = Some(fields.number(STEP)?);
                 let request = v1::PromoteRolloutRequest {
                     service_id,
+                    rollout_id,
                     to_percent,
                     full,
                     reason,
@@ -158,16 +166,17 @@ impl Action {
                 rollouts.promote_rollout(visit.change(request)?).await?;
             }
             Self::Pause => {
-                let request = v1::PauseRolloutRequest { service_id, reason };
+                let request = v1::PauseRolloutRequest { service_id, rollout_id, reason };
                 rollouts.pause_rollout(visit.change(request)?).await?;
             }
             Self::Retry => {
-                let request = v1::RetryRolloutRequest { service_id, reason };
+                let request = v1::RetryRolloutRequest { service_id, rollout_id, reason };
                 rollouts.retry_rollout(visit.change(request)?).await?;
             }
             Self::RollBack => {
                 let request = v1::RollbackServiceRequest {
                     service_id,
+                    rollout_id,
                     to_version: fields.number(TO)?,
                     reason,
                     accept: form::accepted(visit),
@@ -213,12 +222,13 @@ impl Action {
     /// The form's fields other than the reason: the visitor's choice, and the rollout and step it applies to.
     fn choices(self, visit: &Visit, rollout: &v1::Rollout, to: u32) -> Markup {
         if self == Self::RollBack {
-            return html! { input type="hidden" name=(TO) value=(to); };
+            return html! {
+                input type="hidden" name=(ROLLOUT) value=(rollout.id);
+                input type="hidden" name=(TO) value=(to);
+            };
         }
         html! {
-            @if !rollout.has_ended() {
-                input type="hidden" name=(ROLLOUT) value=(rollout.id);
-            }
+            input type="hidden" name=(ROLLOUT) value=(rollout.id);
             input type="hidden" name=(STEP) value=(rollout.step);
             @if self == Self::Promote { (goals(visit, rollout)) }
         }
@@ -297,24 +307,8 @@ pub(super) async fn submit(
         Ok(found) => found,
         Err(failure) => return frame::failure(&visit, &failure),
     };
-    let result = match check_same_rollout(&visit, &rollout) {
-        Ok(()) => action.send(&visit, service).await,
-        Err(failure) => Err(failure),
-    };
+    let result = action.send(&visit, service).await;
     action.confirmation(&visit, &rollout).respond(&visit, result)
-}
-
-/// Rejects a form rendered for an earlier rollout, so that nobody approves a version they haven't seen.
-fn check_same_rollout(visit: &Visit, rollout: &v1::Rollout) -> Result<(), Failure> {
-    let shown = visit.fields.get(ROLLOUT);
-    if shown.is_empty() || shown == rollout.id {
-        return Ok(());
-    }
-    let message = format!(
-        "rollout {} to v{} has started since you opened this form, and nothing was changed",
-        rollout.id, rollout.to_version
-    );
-    Err(Failure::new(StatusCode::CONFLICT, message).hint("look at it first"))
 }
 
 /// Finds the action with this name, and the current rollout of the service.
@@ -327,7 +321,7 @@ async fn load(
     let action = action.ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, format!("there is no action {name} for a rollout"))
     })?;
-    let request = read(v1::GetRolloutRequest { service_id });
+    let request = read(v1::GetRolloutRequest { service_id, ..Default::default() });
     let rollout = visit.api().rollouts().get_rollout(request).await?.into_inner().rollout;
     Ok((action, rollout.unwrap_or_default()))
 }
@@ -425,14 +419,13 @@ mod tests {
         let choices = question.choices.into_string();
         assert!(choices.contains(r#"name="rollout" value="r7""#), "{choices}");
         assert!(choices.contains(r#"name="step" value="2""#), "{choices}");
-        assert!(check_same_rollout(&ann("rollout=r7"), &canary()).is_ok());
-        let newer = v1::Rollout { id: "r8".into(), to_version: 3, ..canary() };
-        let refused = check_same_rollout(&ann("rollout=r7"), &newer).unwrap_err();
-        assert!(refused.message.starts_with("rollout r8 to v3 has started"), "{refused:?}");
 
+        let newer = v1::Rollout { id: "r8".into(), to_version: 3, ..canary() };
         let back = Action::RollBack.confirmation(&ann("to=5"), &newer);
         assert_eq!(back.title, "Roll back web to v5");
-        assert!(back.choices.into_string().contains(r#"name="to" value="5""#));
+        let choices = back.choices.into_string();
+        assert!(choices.contains(r#"name="to" value="5""#), "{choices}");
+        assert!(choices.contains(r#"name="rollout" value="r8""#), "{choices}");
     }
 
     #[tokio::test]

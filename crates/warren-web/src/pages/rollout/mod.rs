@@ -62,7 +62,8 @@ impl Page for RolloutPage {
         let mut rollouts_client = api.rollouts();
         let mut services_client = api.services();
         let mut tasks_client = api.tasks();
-        let rollout_request = v1::GetRolloutRequest { service_id: self.service.clone() };
+        let rollout_request =
+            v1::GetRolloutRequest { service_id: self.service.clone(), ..Default::default() };
         let history_request = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
         let tasks_request =
             v1::ListTasksRequest { service_id: self.service.clone(), ..Default::default() };

@@ -1,0 +1,144 @@
+//! Commands that name the rollout that their author has seen, so that they never affect another one.
+
+use super::{Now, State};
+use crate::command::{Applied, Rejection};
+use crate::id::{RevisionNumber, RolloutId, ServiceId};
+use crate::objects::service::{Actor, Service};
+use crate::rollout::{Back, Kind, Outcome, Rollout};
+
+/// The fields of [`Command::RollbackService`](crate::command::Command::RollbackService) that say how to roll back.
+pub(super) struct RollbackRequest {
+    pub(super) to: Option<RevisionNumber>,
+    pub(super) back: Back,
+    pub(super) by: Actor,
+    pub(super) reason: String,
+}
+
+impl State {
+    /// Rolls a service back. If the user has `named` a rollout, only that one is undone, and only once.
+    pub(super) fn rollback_for_user(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        named: Option<RolloutId>,
+        request: RollbackRequest,
+    ) -> Result<Applied, Rejection> {
+        let RollbackRequest { mut to, back, by, reason } = request;
+        let service = self.writable(id, None)?.clone();
+
+        if let Some(named) = named {
+            if to.is_none() && service.queued.as_ref().is_some_and(|queued| queued.id == named) {
+                self.drop_queued(now, id, &by, Outcome::Cancelled, &format!("{by} withdrew it"));
+                return self.undo_result(id, named, true);
+            }
+            if to.is_none() && service.unstarted_update(named).is_some() {
+                return self.undo_result(id, named, false);
+            }
+
+            let rollout = service.rollout_with_id(named);
+            match rollout.filter(|rollout| to.is_none() || to == rollout.from) {
+                Some(rollout) => match service.undoing_of(rollout) {
+                    // Asking again only hastens a gradual rollback.
+                    Some(undoing) if !(undoing.is_gradual_rollback() && undoing.end.is_none()) => {
+                        return self.undo_result(id, undoing.id, false);
+                    }
+                    Some(_) => {}
+                    None => {
+                        service.check_nothing_builds_on(rollout)?;
+                        to = rollout.from;
+                    }
+                },
+                // Going to any other version only depends on which rollout is the latest.
+                None => service.check_latest(named)?,
+            }
+        }
+
+        let why = format!("{by} asked for it");
+        let applied = self.rollback_service(now, id, to, back, by, reason)?;
+        self.hold_service(id, &why);
+        Ok(applied)
+    }
+
+    /// The result of a rollback that starts nothing. `rollout` is the one to follow.
+    fn undo_result(
+        &self,
+        id: ServiceId,
+        rollout: RolloutId,
+        changed: bool,
+    ) -> Result<Applied, Rejection> {
+        let service = self.service(id).ok_or(Rejection::NoService(id))?;
+        Ok(Applied::Service {
+            id,
+            generation: service.generation,
+            revision: service.current,
+            changed,
+            rollout: Some(rollout),
+        })
+    }
+}
+
+impl Service {
+    /// Checks that `named` is its current rollout or, without one, its last.
+    ///
+    /// # Errors
+    /// It's unknown, hasn't started, or another one has started since.
+    pub fn check_latest(&self, named: RolloutId) -> Result<(), Rejection> {
+        let latest = self.latest_rollout();
+        if latest.is_some_and(|latest| latest.id == named) {
+            return Ok(());
+        }
+
+        if self.queued.as_ref().is_some_and(|queued| queued.id == named) {
+            return Err(Rejection::NotNow(format!(
+                "rollout {named} is queued, and hasn't started: wait for the end of the one before it"
+            )));
+        }
+        let is_known =
+            self.rollout_with_id(named).is_some() || self.unstarted_update(named).is_some();
+        match latest {
+            Some(latest) if is_known => Err(self.replaced(named, latest)),
+            Some(_) | None => Err(Rejection::UnknownRollout(self.spec.name.clone(), named)),
+        }
+    }
+
+    /// The rollout that undoes `rollout`, or has undone it: itself, or a later rollback. `None` if it's in effect.
+    fn undoing_of<'s>(&'s self, rollout: &'s Rollout) -> Option<&'s Rollout> {
+        if is_given_up(rollout) {
+            return Some(rollout);
+        }
+
+        let next = self.rollouts_after(rollout).find(|later| !is_given_up(later))?;
+        (next.kind == Kind::Rollback && next.from == Some(rollout.to)).then_some(next)
+    }
+
+    /// Checks that undoing `rollout` would undo no later one with it.
+    fn check_nothing_builds_on(&self, rollout: &Rollout) -> Result<(), Rejection> {
+        let mut later = self.rollouts_after(rollout);
+        match later.find(|later| later.end.is_none() || !is_given_up(later)) {
+            Some(later) => Err(self.replaced(rollout.id, later)),
+            None => Ok(()),
+        }
+    }
+
+    /// The rollouts that started after `rollout`, oldest first.
+    fn rollouts_after(&self, rollout: &Rollout) -> impl Iterator<Item = &Rollout> {
+        let id = rollout.id;
+        let all = self.past.iter().chain(&self.rollout).map(AsRef::as_ref);
+        all.skip_while(move |earlier: &&Rollout| earlier.id != id).skip(1)
+    }
+
+    fn replaced(&self, named: RolloutId, later: &Rollout) -> Rejection {
+        let name = &self.spec.name;
+        Rejection::Replaced(format!(
+            "{named} is no longer the latest rollout of {name}: {} has started {} to {}. Nothing was changed; look \
+             at it with `warren rollout status {name}`",
+            later.by, later.id, later.to
+        ))
+    }
+}
+
+/// Whether a rollout is returning to the revision before it, or has ended without replacing that.
+fn is_given_up(rollout: &Rollout) -> bool {
+    let has_lost = rollout.end.as_ref().is_some_and(|end| end.outcome != Outcome::Completed);
+    rollout.from.is_some() && (rollout.abort.is_some() || has_lost)
+}
