@@ -289,8 +289,13 @@ impl Log {
         };
         let after_db = vec![(parse("shop-db"), Condition::Ready)];
         let members = vec![member("shop-db", Vec::new()), member("shop-web", after_db)];
-        let change =
-            AppChange::Release { members, node: None, prune: false, reason: "launch".to_owned() };
+        let change = AppChange::Release {
+            expect: None,
+            members,
+            node: None,
+            prune: false,
+            reason: "launch".to_owned(),
+        };
         self.ok(ChangeApp { name: parse("shop"), change, by: ann() });
         let seq = self.state.apps().next().unwrap().active_release().unwrap().seq;
         let to = app::Transition::Step(0, Progress::Updating);

@@ -243,9 +243,10 @@ impl Run for Rollback {
             to: self.to,
             accept: self.accept.names(),
             with_data: self.with_data,
+            expect_release: None,
         };
         if self.with_data {
-            confirm(self.yes, &release::preview_restore(&client, &message).await?)?;
+            confirm(self.yes, &release::preview_restore(&client, &mut message).await?)?;
         }
 
         let call = async |message| Ok(client.apps().rollback_app(change(message)?).await?);

@@ -7,8 +7,15 @@ use warren_view::backups::age;
 use warren_wire::v1;
 
 /// Says what a rollback with data would lose, and returns the question to ask.
-pub async fn preview_restore(client: &Client, rollback: &v1::RollbackAppRequest) -> Result<String> {
-    let plan = plan(client, rollback.clone()).await?;
+pub async fn preview_restore(
+    client: &Client,
+    rollback: &mut v1::RollbackAppRequest,
+) -> Result<String> {
+    let response = plan(client, rollback.clone()).await?;
+    // The user confirms this plan, so no other may be carried out.
+    rollback.expect_release = Some(response.last_release);
+
+    let plan = response.release.unwrap_or_default();
     let releases = super::get(client, &rollback.app).await?.releases;
     for volume in &plan.volumes {
         let name = &volume.name;
@@ -53,9 +60,8 @@ pub async fn suggest_snapshot(
     rollback: v1::RollbackAppRequest,
     mut error: Error,
 ) -> Error {
-    let message = request(v1::RollbackAppRequest { with_data: true, ..rollback });
-    let plan = client.apps().plan_rollback(message).await;
-    if plan.is_ok_and(|plan| plan.get_ref().hazards.is_empty()) {
+    let plan = plan(client, v1::RollbackAppRequest { with_data: true, ..rollback }).await;
+    if plan.is_ok_and(|plan| plan.hazards.is_empty()) {
         error.hint +=
             ". With --with-data instead, volumes return to their snapshots from before the release";
     }
@@ -100,7 +106,10 @@ pub(super) fn describe(release: &v1::Release, volume: &v1::ReleaseVolume) -> Opt
     }
 }
 
-async fn plan(client: &Client, rollback: v1::RollbackAppRequest) -> Result<v1::Release> {
-    let message = request(rollback);
-    Ok(client.apps().plan_rollback(message).await?.into_inner().release.unwrap_or_default())
+async fn plan(
+    client: &Client,
+    rollback: v1::RollbackAppRequest,
+) -> Result<v1::PlanRollbackResponse> {
+    let message = request(v1::PlanRollbackRequest { rollback: Some(rollback) });
+    Ok(client.apps().plan_rollback(message).await?.into_inner())
 }

@@ -33,6 +33,18 @@ const WAITS_SHOWN: usize = 4;
 /// How many lines of a failed task's output are shown.
 const LAST_LINES: u32 = 20;
 
+/// Checks a release, and says what it would change.
+///
+/// # Errors
+/// The cluster would refuse it.
+pub async fn plan(
+    client: &Client,
+    release: &v1::ReleaseRequest,
+) -> Result<v1::PlanReleaseResponse> {
+    let message = v1::PlanReleaseRequest { release: Some(release.clone()) };
+    Ok(client.apps().plan_release(crate::client::change(message)?).await?.into_inner())
+}
+
 /// Reads an app with its releases.
 pub async fn get(client: &Client, app: &str) -> Result<v1::App> {
     let found =

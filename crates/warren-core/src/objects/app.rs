@@ -232,6 +232,8 @@ pub enum Outcome {
 pub enum AppChange {
     /// Starts a release, unless the app already is like that. It replaces one that's in progress.
     Release {
+        /// The number of the app's last release as the author saw it, or 0 if it had none. Absent: any.
+        expect: Option<u32>,
         /// All services of the app, in any order.
         members: Vec<Member>,
         /// The node to remember for later releases.
@@ -243,6 +245,8 @@ pub enum AppChange {
     },
     /// Starts a release with the members of an earlier one, and runs no jobs.
     Rollback {
+        /// The number of the app's last release as the author saw it, or 0 if it had none. Absent: any.
+        expect: Option<u32>,
         /// That release. By default, the one that succeeded before the current one.
         to: Option<u32>,
         /// Whether volumes return to the snapshots that later releases have taken.

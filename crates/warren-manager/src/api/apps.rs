@@ -22,11 +22,12 @@ impl Apps for Api {
 
     async fn plan_release(
         &self,
-        request: Request<v1::ReleaseRequest>,
+        request: Request<v1::PlanReleaseRequest>,
     ) -> RpcResult<v1::PlanReleaseResponse> {
         let principal = principal(&request);
         let work = Box::pin(async move {
-            let mut prepared = self.prepare_release(request.into_inner(), &principal, None).await?;
+            let release = request.into_inner().release.unwrap_or_default();
+            let mut prepared = self.prepare_release(release, &principal, None).await?;
             let kept_images = std::mem::take(&mut prepared.kept_images);
 
             let mut plan = plan(prepared)?;
@@ -66,10 +67,10 @@ impl Apps for Api {
 
     async fn plan_rollback(
         &self,
-        request: Request<v1::RollbackAppRequest>,
+        request: Request<v1::PlanRollbackRequest>,
     ) -> RpcResult<v1::PlanRollbackResponse> {
         let principal = principal(&request);
-        let request = request.into_inner();
+        let request = request.into_inner().rollback.unwrap_or_default();
         let work = Box::pin(async move {
             let snapshot = self.linearizable_read().await?;
             let name = &snapshot.state.app(&text("app", &request.app)?)?.name;
@@ -79,6 +80,7 @@ impl Apps for Api {
             Ok(v1::PlanRollbackResponse {
                 release: plan.release.map(|release| snapshot.sources().release(&release, &[])),
                 hazards: hazard::render(&plan.hazards),
+                last_release: snapshot.state.last_release_number(name),
             })
         });
         self.call("PlanRollback", CALL_TIMEOUT, work).await
@@ -189,8 +191,12 @@ impl Api {
 }
 
 fn rollback_command(app: &AppName, request: &v1::RollbackAppRequest, by: Actor) -> Command {
-    let v1::RollbackAppRequest { to, with_data, .. } = *request;
-    Command::ChangeApp { name: app.clone(), change: AppChange::Rollback { to, with_data }, by }
+    let v1::RollbackAppRequest { expect_release: expect, to, with_data, .. } = *request;
+    Command::ChangeApp {
+        name: app.clone(),
+        change: AppChange::Rollback { expect, to, with_data },
+        by,
+    }
 }
 
 /// Compares a release with the services as they are. Starting it has changed nothing but their `advance`.
@@ -253,6 +259,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         new_volumes: new_volumes.collect(),
         snapshots,
         number: result.number,
+        last_release: before.last_release_number(&app),
         changed: result.changed,
         services,
         warnings,

@@ -208,7 +208,10 @@ fn job_that_changes_nothing_does_not_prevent_a_rollback() {
 }
 
 fn rollback_with_data() -> Command {
-    accepting("interrupts-migration", change(AppChange::Rollback { to: None, with_data: true }))
+    accepting(
+        "interrupts-migration",
+        change(AppChange::Rollback { expect: None, to: None, with_data: true }),
+    )
 }
 
 fn serves_first_version(cluster: &Cluster) -> bool {

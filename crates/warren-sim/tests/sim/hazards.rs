@@ -149,7 +149,8 @@ impl History {
             }
             8 => ("app rollback".to_owned(), rollback()),
             9 => {
-                let command = change(AppChange::Rollback { to: None, with_data: true });
+                let command =
+                    change(AppChange::Rollback { expect: None, to: None, with_data: true });
                 ("app rollback --with-data".to_owned(), command)
             }
             10 => {

@@ -206,7 +206,13 @@ fn version_that_never_ran_has_written_nothing() {
 }
 
 fn deploy_and_prune(members: Vec<Member>) -> Command {
-    change(AppChange::Release { members, node: None, prune: true, reason: String::new() })
+    change(AppChange::Release {
+        expect: None,
+        members,
+        node: None,
+        prune: true,
+        reason: String::new(),
+    })
 }
 
 #[test]

@@ -61,8 +61,13 @@ impl App {
     fn begin_release(&mut self, tag: u32) {
         self.released_at = self.cluster.elapsed();
         let members = members(tag, &self.manifests);
-        let release =
-            AppChange::Release { members, node: None, prune: true, reason: String::new() };
+        let release = AppChange::Release {
+            expect: None,
+            members,
+            node: None,
+            prune: true,
+            reason: String::new(),
+        };
         self.cluster.request(change(release)).unwrap();
     }
 
@@ -512,7 +517,9 @@ fn port_moves_to_another_service_and_back() {
         app.stays();
         assert_eq!(app.service(name).spec.publish.len(), 1);
 
-        app.cluster.request(change(AppChange::Rollback { to: None, with_data: false })).unwrap();
+        app.cluster
+            .request(change(AppChange::Rollback { expect: None, to: None, with_data: false }))
+            .unwrap();
         assert_eq!(finish(&mut app.cluster), Outcome::Succeeded, "{}", app.story());
         assert_eq!(app.service("web").spec.publish.len(), 1);
     }
@@ -562,7 +569,13 @@ fn moved_port_returns_from_a_service_that_was_left_behind() {
     let failing = json!({ "name": "migrate", "image": "shop", "mode": "job", "args": ["false"] });
     let mut members = members(3, &[failing, worker()]);
     members.push(member(web(), 3, &[("migrate", Condition::Completed)]));
-    let release = AppChange::Release { members, node: None, prune: true, reason: String::new() };
+    let release = AppChange::Release {
+        expect: None,
+        members,
+        node: None,
+        prune: true,
+        reason: String::new(),
+    };
     app.cluster.request(change(release)).unwrap();
 
     assert_eq!(finish(&mut app.cluster), Outcome::RolledBack, "{}", app.story());

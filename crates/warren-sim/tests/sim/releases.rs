@@ -55,11 +55,17 @@ pub(crate) fn change(change: AppChange) -> Command {
 }
 
 pub(crate) fn deploy(members: Vec<Member>) -> Command {
-    change(AppChange::Release { members, node: None, prune: false, reason: String::new() })
+    change(AppChange::Release {
+        expect: None,
+        members,
+        node: None,
+        prune: false,
+        reason: String::new(),
+    })
 }
 
 pub(crate) fn rollback() -> Command {
-    change(AppChange::Rollback { to: None, with_data: false })
+    change(AppChange::Rollback { expect: None, to: None, with_data: false })
 }
 
 /// `names` is a list as for `--accept`.
@@ -182,7 +188,7 @@ fn rollback_keeps_an_approval_that_a_later_release_added() {
         assert_eq!(finish(&mut cluster), Outcome::Succeeded);
     }
 
-    let rollback = AppChange::Rollback { to: Some(1), with_data: false };
+    let rollback = AppChange::Rollback { expect: None, to: Some(1), with_data: false };
     cluster.request(change(rollback)).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
 
@@ -244,7 +250,13 @@ fn equal_or_refused_release_changes_nothing() {
     let mut members = shop(1, 1);
     members[3].spec.name = "renamed".parse().unwrap();
     members[2].after.clear();
-    let rename = AppChange::Release { members, node: None, prune: true, reason: String::new() };
+    let rename = AppChange::Release {
+        expect: None,
+        members,
+        node: None,
+        prune: true,
+        reason: String::new(),
+    };
     let refused = cluster.request(change(rename)).unwrap_err().to_string();
     assert!(refused.contains("`warren service rm db`"), "{refused}");
     assert_eq!((last(&cluster).number, cluster.state().services().len()), (1, 4));
@@ -258,8 +270,13 @@ fn app_cannot_lie_in_wait_for_the_volume_of_another() {
         let manifest =
             json!({ "name": app, "image": "pg", "replicas": replicas, "mounts": mounts });
         let members = vec![member(manifest, 1, &[])];
-        let change =
-            AppChange::Release { members, node: None, prune: false, reason: String::new() };
+        let change = AppChange::Release {
+            expect: None,
+            members,
+            node: None,
+            prune: false,
+            reason: String::new(),
+        };
         cluster.request(Command::ChangeApp {
             name: app.parse().unwrap(),
             change,
@@ -282,6 +299,7 @@ fn second_app_only_writes_to_a_volume_that_it_calls_external() {
 
         let mut cluster = live(1);
         let change = AppChange::Release {
+            expect: None,
             members: vec![db],
             node: None,
             prune: false,

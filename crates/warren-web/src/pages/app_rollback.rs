@@ -16,6 +16,8 @@ use warren_wire::v1::{self, StepProgress};
 
 /// The field with the release that the visitor was shown, so that a deploy in the meantime doesn't change the target.
 const TARGET: &str = "to";
+/// The field with the app's last release when the form was rendered, so that a later one isn't undone unseen.
+const LAST: &str = "last";
 
 /// The button, if the app has an earlier release.
 pub(super) fn button(visit: &Visit, app: &v1::App) -> Markup {
@@ -60,7 +62,8 @@ fn refuse(visit: &Visit, app: &str, failure: Failure) -> Response {
 }
 
 async fn confirmation(visit: &Visit, app: &str) -> Result<Confirmation, Failure> {
-    let request = v1::RollbackAppRequest { app: app.to_owned(), ..Default::default() };
+    let rollback = v1::RollbackAppRequest { app: app.to_owned(), ..Default::default() };
+    let request = v1::PlanRollbackRequest { rollback: Some(rollback) };
     let plan = visit.api().apps().plan_rollback(read(request)).await?.into_inner();
     let release = plan.release.ok_or_else(unchanged)?;
     let target = release.restores.unwrap_or_default();
@@ -90,6 +93,7 @@ async fn confirmation(visit: &Visit, app: &str) -> Result<Confirmation, Failure>
         name_to_type: None,
         choices: html! {
             input type="hidden" name=(TARGET) value=(target);
+            input type="hidden" name=(LAST) value=(plan.last_release);
             (form::hazard_checkboxes(&plan.hazards))
         },
         back: format!("apps/{app}"),
@@ -100,6 +104,7 @@ async fn roll_back(visit: &Visit, app: &str) -> Result<(), Failure> {
     let request = v1::RollbackAppRequest {
         app: app.to_owned(),
         to: Some(visit.fields.number(TARGET)?),
+        expect_release: visit.fields.number(LAST).ok(),
         accept: form::accepted(visit),
         ..Default::default()
     };

@@ -131,7 +131,8 @@ impl Run for Deploy {
         let PreparedRelease { client, mut request, notes, adoption } = self.prepare(client).await?;
         let app = request.app.clone();
 
-        let plan = client.apps().plan_release(change(request.clone())?).await?.into_inner();
+        let plan = release::plan(&client, &request).await?;
+        request.expect_release = Some(plan.last_release);
         self.print_notes(&notes, &plan);
 
         // Without a change, the last release may still be running or paused.

@@ -75,7 +75,8 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         match change {
-            AppChange::Release { members, node, prune, reason } => {
+            AppChange::Release { expect, members, node, prune, reason } => {
+                self.check_last_release(name, expect)?;
                 let release =
                     Release { reason, ..self.draft_release(now, name, members, None, by)? };
                 if !prune && let Some(orphan) = release.removed.first() {
@@ -87,7 +88,8 @@ impl State {
 
                 self.begin_release(now, name, release, node)
             }
-            AppChange::Rollback { to, with_data } => {
+            AppChange::Rollback { expect, to, with_data } => {
+                self.check_last_release(name, expect)?;
                 let rollback = self.draft_rollback(now, name, to, with_data, by)?;
                 self.begin_rollback(now, name, rollback)
             }
@@ -99,6 +101,29 @@ impl State {
             }
             AppChange::Remove => self.remove_app(now, name, by),
         }
+    }
+
+    /// The number of an app's last release, or 0 if there is no such app.
+    #[must_use]
+    pub fn last_release_number(&self, name: &AppName) -> u32 {
+        let last = self.app(name).ok().and_then(|app| app.releases.last());
+        last.map_or(0, |release| release.number)
+    }
+
+    /// Refuses a change whose author has planned it before the app's last release, which it might undo.
+    fn check_last_release(&self, name: &AppName, expect: Option<u32>) -> Result<(), Rejection> {
+        let last = self.last_release_number(name);
+        if expect.is_none_or(|expected| expected == last) {
+            return Ok(());
+        }
+
+        let what = match self.app(name).ok().and_then(|app| app.releases.last()) {
+            Some(release) => format!("{} has started release {last} of {name}", release.by),
+            None => format!("{name} was deleted"),
+        };
+        Err(Rejection::Replaced(format!(
+            "{what} in the meantime, so nothing was changed: look at `warren app history {name}`, then try again"
+        )))
     }
 
     fn remove_app(&mut self, now: Now, name: &AppName, by: Actor) -> Result<Applied, Rejection> {

@@ -350,8 +350,8 @@ fn release_command(
 ) -> Command {
     let name = app.clone();
     let Some(SourceCommit { seq, declaration, is_confirmed }) = commit else {
-        let v1::ReleaseRequest { prune, reason, .. } = request;
-        let change = AppChange::Release { members, node, prune, reason };
+        let v1::ReleaseRequest { expect_release: expect, prune, reason, .. } = request;
+        let change = AppChange::Release { expect, members, node, prune, reason };
         return Command::ChangeApp { name, change, by };
     };
 

@@ -56,7 +56,7 @@ impl Adoption {
         let lock = File::create(data_dir.join(format!("adopt-{app}.lock")))?;
         lock.try_lock()
             .map_err(|_| Error::new(Exit::Failed, format!("another command is adopting {app}")))?;
-        client.apps().plan_release(change(request.clone())?).await?;
+        release::plan(client, &request).await?;
         self.check_running(&running_ids(&self.containers)).await?;
         output::say(format_args!("If this command is killed, {}", self.way_back(&app)));
 
