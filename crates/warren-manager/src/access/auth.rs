@@ -2,6 +2,7 @@
 
 use super::anonymous::{self, AnonymousCalls};
 use super::forward::{self, Forward};
+use super::forwarded_stream::until_leader_is_lost;
 use super::permissions::{Permission, ServedBy, need};
 use super::quotas::{CallQuotas, Resource};
 use super::rate_limit::{AuthThrottle, CallerKey, RateLimit, retry_later};
@@ -408,9 +409,15 @@ where
                             sent = layer.forward.send(node, &address, &principal, request) => sent,
                             error = layer.until_deposed(node) => Err(error.into()),
                         };
-                        let error_response =
-                            |status| layer.forwarding_error(status, need, served_by).into_http();
-                        Ok(result.unwrap_or_else(error_response))
+                        Ok(match result {
+                            Ok(response) if need == Permission::View => {
+                                response.map(|body| until_leader_is_lost(body, layer.raft, node))
+                            }
+                            Ok(response) => response,
+                            Err(status) => {
+                                layer.forwarding_error(status, need, served_by).into_http()
+                            }
+                        })
                     }
                 }
             };

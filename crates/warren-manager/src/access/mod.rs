@@ -7,6 +7,7 @@ mod auth;
 mod connection;
 mod connection_limit;
 mod forward;
+mod forwarded_stream;
 mod permissions;
 mod principal;
 mod quotas;

@@ -16,6 +16,7 @@ use warren_core::State;
 use warren_core::id::{LogIndex, ServiceId};
 use warren_core::objects::credentials::TokenScope;
 use warren_core::objects::event::Event;
+use warren_raft::Leadership;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::{render, v1};
 
@@ -41,6 +42,7 @@ impl Events for Api {
 
 struct Watch {
     states: watch::Receiver<Arc<State>>,
+    leadership: watch::Receiver<Leadership>,
     shutdown: CancellationToken,
     only: Option<ServiceId>,
     scope: Option<Arc<TokenScope>>,
@@ -86,6 +88,7 @@ impl Api {
 
         Ok(Watch {
             states: self.manager.raft.state(),
+            leadership: self.manager.raft.leadership(),
             shutdown: self.shutdown.clone(),
             only,
             scope: scope::current(),
@@ -146,7 +149,11 @@ impl Watch {
     }
 
     async fn wait_for_change(&mut self) -> Result<(), ApiError> {
+        // A leader that's cut off hears of no more events.
+        let is_deposed = |now: &Leadership| !matches!(now, Leadership::Leader { .. });
+        let deposed = async { self.leadership.wait_for(is_deposed).await.map(drop) };
         tokio::select! {
+            _ = deposed => Err(errors::leadership_lost()),
             () = self.shutdown.cancelled() => Err(errors::stopping()),
             changed = self.states.changed() => changed.map_err(|_| errors::stopping()),
         }
