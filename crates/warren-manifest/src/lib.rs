@@ -17,7 +17,7 @@ mod yaml;
 
 pub use check::quote_numbers;
 pub use file::{ManifestFile, ManifestKind, analysis_templates};
-pub use patch::{REPLACE, changed_paths, dropped_field, patch, set};
+pub use patch::{REPLACE, changed_paths, dropped_field, is_path, patch, set};
 pub use shape::{Field, Shape, json_schema};
 pub use yaml::{Error, MANIFEST_BYTES_MAX, image_policy};
 

@@ -49,6 +49,12 @@ pub fn patch(
     edit(current, &edits)
 }
 
+/// Whether `text` may be part of a field mask.
+#[must_use]
+pub fn is_path(text: &str) -> bool {
+    text == REPLACE || Path::parse(text).is_ok()
+}
+
 /// Gives a replacement for a replicated service the current number of replicas, unless it has its own.
 fn keep_replicas(current: &ServiceSpec, given: &mut Value) {
     let Mode::Replicated { replicas } = current.mode else { return };

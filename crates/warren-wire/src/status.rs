@@ -20,6 +20,8 @@ pub const DETAILS_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 const DOMAIN: &str = "warren";
 /// The key in an `ErrorInfo`'s metadata for a hint about what to do next.
 const HINT: &str = "hint";
+/// The key for the field that the message starts with, if that isn't the path in `BadRequest`. Empty for none.
+const FIELD: &str = "field";
 
 /// The metadata key for the leader's address, if another manager is the leader.
 pub const LEADER: &str = "warren-leader";
@@ -63,8 +65,10 @@ pub struct ApiError {
     pub reason: String,
     /// What went wrong and why, in a sentence.
     pub message: String,
-    /// The path of the invalid field in the API, for example `spec.template.image`.
+    /// The invalid field as the message names it, for example `spec.image`.
     pub field: Option<String>,
+    /// The path of that field in the request, if it's another one, for example `members[2].spec.image`.
+    pub path: Option<Box<str>>,
     /// What to do next, if the message does not say it.
     pub hint: Option<String>,
     /// The hazards that the request hasn't accepted, if that's why it was refused.
@@ -90,6 +94,7 @@ impl ApiError {
             reason: code_name(code),
             message: message.into(),
             field: None,
+            path: None,
             hint: None,
             hazards: Box::default(),
         }
@@ -100,6 +105,29 @@ impl ApiError {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Sets the path of the invalid field in the request.
+    #[must_use]
+    pub fn at(mut self, path: String) -> Self {
+        self.path = Some(path.into());
+        self
+    }
+
+    /// Makes the path relative to a request in which the checked message is the field `parent`. The text stays.
+    #[must_use]
+    pub fn below(self, parent: &str) -> Self {
+        match self.request_path().map(str::to_owned) {
+            Some(path) if path.is_empty() => self.at(parent.to_owned()),
+            Some(path) => self.at(format!("{parent}.{path}")),
+            None => self,
+        }
+    }
+
+    /// The path of the invalid field in the request. Of two fields that conflict, it's the first.
+    #[must_use]
+    pub fn request_path(&self) -> Option<&str> {
+        self.path.as_deref().or(self.field.as_deref())?.split(" and ").next()
     }
 
     /// Creates an INVALID_ARGUMENT error about a field.
@@ -206,11 +234,15 @@ impl From<ApiError> for Status {
             metadata.insert(HINT.to_owned(), truncate(hint, HINT_BYTES_MAX).to_owned());
         }
 
+        let path = error.request_path().filter(|path| path.len() <= DETAIL_BYTES_MAX);
+        if path.is_some() && path != error.field.as_deref() {
+            let field = error.field.as_deref().unwrap_or_default();
+            metadata.insert(FIELD.to_owned(), truncate(field, DETAIL_BYTES_MAX).to_owned());
+        }
+
         let mut details = ErrorDetails::with_error_info(&error.reason, DOMAIN, metadata);
-        if let Some(field) = &error.field
-            && field.len() <= DETAIL_BYTES_MAX
-        {
-            details.add_bad_request_violation(field, truncate(&error.message, DETAIL_BYTES_MAX));
+        if let Some(path) = path {
+            details.add_bad_request_violation(path, truncate(&error.message, DETAIL_BYTES_MAX));
         }
 
         // The message names the field too, for clients that ignore the details.
@@ -237,7 +269,14 @@ impl From<Status> for ApiError {
 
         let violation =
             status.get_details_bad_request().and_then(|mut request| request.field_violations.pop());
-        let field = violation.map(|violation| violation.field);
+        let path = violation.map(|violation| violation.field);
+        let named =
+            status.get_details_error_info().and_then(|mut info| info.metadata.remove(FIELD));
+        let (field, path) = match named {
+            Some(named) if named.is_empty() => (None, path),
+            Some(named) => (Some(named), path),
+            None => (path, None),
+        };
 
         // The field is stored separately, so strip its name from the start of the message.
         let mut message = status.message();
@@ -250,7 +289,8 @@ impl From<Status> for ApiError {
             message = status.code().description();
         }
 
-        let mut error = Self { field, ..Self::new(status.code(), message) };
+        let path = path.map(Into::into);
+        let mut error = Self { field, path, ..Self::new(status.code(), message) };
         if let Some(mut info) = status.get_details_error_info() {
             error.reason = info.reason;
             error.hint = info.metadata.remove(HINT);

@@ -5,6 +5,7 @@ use super::problems::problems_of_app;
 use super::release::{Prepared, parse_list, response};
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
+use futures::TryFutureExt as _;
 use futures::stream::BoxStream;
 use tonic::{Request, Status};
 use v1::apps_server::Apps;
@@ -27,7 +28,8 @@ impl Apps for Api {
         let principal = principal(&request);
         let work = Box::pin(async move {
             let release = request.into_inner().release.unwrap_or_default();
-            let mut prepared = self.prepare_release(release, &principal, None).await?;
+            let prepared = self.prepare_release(release, &principal, None).await;
+            let mut prepared = prepared.map_err(|error| error.below("release"))?;
             let kept_images = std::mem::take(&mut prepared.kept_images);
 
             let mut plan = plan(prepared)?;
@@ -83,6 +85,7 @@ impl Apps for Api {
                 last_release: snapshot.state.last_release_number(name),
             })
         });
+        let work = work.map_err(|error: ApiError| error.below("rollback"));
         self.call("PlanRollback", CALL_TIMEOUT, work).await
     }
 

@@ -11,6 +11,7 @@ use super::{
     versions,
 };
 use crate::access::{Permission, Principal};
+use futures::TryFutureExt as _;
 use futures::stream::BoxStream;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -211,7 +212,8 @@ impl Services for Api {
         request: Request<v1::PlanUpdateRequest>,
     ) -> RpcResult<v1::PlanUpdateResponse> {
         let principal = principal(&request);
-        let work = Box::pin(self.plan(request.into_inner(), principal));
+        let plan = self.plan(request.into_inner(), principal);
+        let work = Box::pin(plan.map_err(|error| error.below("update")));
         self.call("PlanUpdate", CALL_TIMEOUT, work).await
     }
 

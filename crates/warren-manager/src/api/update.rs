@@ -39,7 +39,15 @@ pub(super) fn overlay(
 
     let mut new_spec = match &request.spec {
         Some(spec) => {
-            patched(current, spec, &request.update_mask).map_err(|error| error.within("spec"))?
+            let unknown_path =
+                request.update_mask.iter().position(|path| !warren_manifest::is_path(path));
+            patched(current, spec, &request.update_mask).map_err(|error| {
+                let error = ApiError::from(error.within("spec"));
+                match unknown_path {
+                    Some(index) => error.at(format!("update_mask[{index}]")),
+                    None => error,
+                }
+            })?
         }
         None => current.clone(),
     };
@@ -51,16 +59,40 @@ pub(super) fn overlay(
     if let Some(strategy) = request.strategy {
         new_spec.update.strategy = variant::<v1::DeploymentStrategy>("strategy", strategy)?.into();
     }
+    let usual_checks = new_spec.update.safety();
     if let Some(config) = &request.update_config {
         apply_shorthand(&mut new_spec.update, config)?;
     }
 
-    let mut new_spec = new_spec.checked()?;
-    if let Some(once) = &request.once {
-        new_spec.update.once =
-            Some(safety_checks(&new_spec, once).map_err(|error| error.within("once"))?);
+    let mut new_spec = new_spec.checked().map_err(|error| blame(error, request))?;
+    let mut once = None;
+    if let Some(given) = &request.once {
+        once = Some(safety_checks(&new_spec, given).map_err(|error| error.within("once"))?);
     }
+
+    // As with the flags, a shorthand only weakens the checks of the rollout that it starts.
+    let requested_checks = new_spec.update.safety();
+    let rolls_out = !request.image.is_empty() || new_spec.template != current.template;
+    if rolls_out && !new_spec.update.restore_weakened(usual_checks).is_empty() {
+        once = once.or(Some(requested_checks));
+    }
+    new_spec.update.once = once;
     Ok(new_spec)
+}
+
+/// Points an error in the resulting spec at the field of the request that has caused it.
+fn blame(error: FieldError, request: &v1::UpdateServiceRequest) -> ApiError {
+    let is_of_rollout = error.field.starts_with("update") || error.field.starts_with("canary");
+    let path = if request.update_config.is_some() && is_of_rollout {
+        "update_config".to_owned()
+    } else if request.spec.is_some() {
+        format!("spec.{}", error.field)
+    } else if request.strategy.is_some() {
+        "strategy".to_owned()
+    } else {
+        "image".to_owned()
+    };
+    ApiError::from(error).at(path)
 }
 
 /// Refuses an update that would drop a field which its client is too old to know.
@@ -176,11 +208,19 @@ fn apply_shorthand(
     }
 
     let steps = config.canary_steps.iter().map(|percent| weight("canary_steps", *percent));
-    update.shape_canary(
+    let shaped = update.shape_canary(
         &steps.collect::<Result<Vec<_>, _>>()?,
         seconds("stability_window_seconds", config.stability_window_seconds)?,
         config.canary_weight.map(|percent| weight("canary_weight", percent)).transpose()?,
-    )
+    );
+    shaped.map_err(|error| {
+        let field = match error.field.as_str() {
+            "canary.window" => "stability_window_seconds",
+            "canary.weight" => "canary_weight",
+            _ => "canary_steps",
+        };
+        FieldError::new(format!("update_config.{field}"), error.problem)
+    })
 }
 
 /// Returns the image that a node must resolve before `next` replaces `current`. `None` if the known digest is still
@@ -347,7 +387,7 @@ mod tests {
         now.template.init = true;
         now.routes = vec!["a.example,to=80,max-body=1Mi".parse().unwrap()];
         let mut seen = spec::redacted(&now, true);
-        (seen.init, seen.routes[0].max_body) = (false, String::new());
+        (seen.init, seen.routes[0].max_body) = (None, String::new());
         let update = |mask: &[&str]| {
             let mut spec = seen.clone();
             spec.env.insert("A".into(), "1".into());

@@ -26,10 +26,11 @@ impl Api {
             state.forget_image_policy();
         }
 
-        for spec in request.specs {
+        for (position, spec) in request.specs.into_iter().enumerate() {
             last.clone_from(&spec.name);
             let command =
-                Box::pin(self.command_for_spec(principal, &state, spec, skip_resolve)).await?;
+                Box::pin(self.command_for_spec(principal, &state, spec, skip_resolve)).await;
+            let command = command.map_err(|error| in_spec(error, &format!("specs[{position}]")))?;
             dashboard::check(principal, &state, &command)?;
 
             let index = LogIndex(state.applied().0 + 1);
@@ -80,4 +81,13 @@ impl Api {
             cause: String::new(),
         })
     }
+}
+
+/// Points an error about a spec's field at that spec in the request, which is the field `parent`.
+pub(super) fn in_spec(error: ApiError, parent: &str) -> ApiError {
+    let Some(path) = error.request_path() else { return error };
+    let path = path.strip_prefix("spec.").unwrap_or(path);
+    let path =
+        if matches!(path, "" | "spec") { parent.to_owned() } else { format!("{parent}.{path}") };
+    error.at(path)
 }

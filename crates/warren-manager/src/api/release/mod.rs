@@ -8,6 +8,7 @@ use super::app_node::pin_to_node;
 use super::services::check_capabilities;
 use super::trial::{Trial, try_despite_hazards, try_on};
 use super::update::safety_checks;
+use super::validate::in_spec;
 use super::{Api, adoption, dashboard, files, scoped, update};
 use crate::access::Principal;
 use crate::sources::SourceCommit;
@@ -301,8 +302,9 @@ impl Api {
         members: &mut [Member],
     ) -> Result<(), ApiError> {
         let mut results = Vec::new();
-        for Member { spec, .. } in members {
+        for (index, Member { spec, .. }) in members.iter_mut().enumerate() {
             let result = self.check_member(principal, state, origin, app, spec);
+            let result = result.map_err(|error| in_spec(error, &format!("members[{index}].spec")));
             results.push(result.map_err(|error| with_context(spec.name.as_str(), error)));
         }
         collect_all(results)?;
@@ -417,9 +419,10 @@ pub(super) fn response(applied: &Applied) -> v1::ReleaseResponse {
 }
 
 fn parse_members(members: &[v1::Member], versions: &Versions) -> Result<Vec<Member>, ApiError> {
-    collect_all(members.iter().map(|member| {
+    collect_all(members.iter().enumerate().map(|(index, member)| {
         let given = member.spec.clone().unwrap_or_default();
-        parse_member(member, &given, versions).map_err(|error| with_context(&given.name, error))
+        let parsed = parse_member(member, &given, versions);
+        parsed.map_err(|error| with_context(&given.name, error.below(&format!("members[{index}]"))))
     }))
 }
 
@@ -428,7 +431,7 @@ fn parse_member(
     given: &v1::ServiceSpec,
     versions: &Versions,
 ) -> Result<Member, ApiError> {
-    let mut spec = update::parse(given)?;
+    let mut spec = update::parse(given).map_err(|error| error.within("spec"))?;
     for file in &mut spec.template.files {
         file.version =
             file.version.or_else(|| versions.get(&(file.kind, file.name.clone())).copied());
@@ -510,7 +513,8 @@ fn keep_pins(state: &State, app: &AppName, spec: &mut ServiceSpec) {
 /// Prefixes an error's message with the name of the member or file, and the field, that it's about.
 fn with_context(name: &str, error: ApiError) -> ApiError {
     let field = error.field.as_deref().map(|field| field.trim_start_matches("spec."));
-    let field = field.filter(|field| !field.is_empty()).map(|field| format!("{field}: "));
+    let field =
+        field.filter(|field| !matches!(*field, "" | "spec")).map(|field| format!("{field}: "));
     let message = format!("{name:.63}: {}{}", field.unwrap_or_default(), error.message);
     ApiError { message, field: None, ..error }
 }
