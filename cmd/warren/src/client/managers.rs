@@ -27,6 +27,22 @@ pub enum Managers {
 /// # Errors
 /// No manager is reachable, or the cluster has a CA that nobody confirmed.
 pub async fn of_login(context: &Context) -> Result<Channel> {
+    Ok(refresh(context).await?.channel)
+}
+
+/// A connection to a manager, and the login with the managers and the CA that the cluster has now.
+pub struct Refreshed {
+    /// The connection.
+    pub channel: Channel,
+    /// The login.
+    pub context: Context,
+}
+
+/// Connects like [`of_login`], and also returns what it has learned.
+///
+/// # Errors
+/// As [`of_login`].
+pub async fn refresh(context: &Context) -> Result<Refreshed> {
     let ca = from_pem(&context.authority)
         .map_err(|error| Error::new(Exit::Failed, error).hint("log in again: `warren login`"))?;
     let Path { via, discovery } = Box::pin(path::choose(context, &ca)).await?;
@@ -63,7 +79,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
     };
 
     if let Some(channel) = first_trusted(discovery.channels, &trusted.managers) {
-        return Ok(channel);
+        return Ok(Refreshed { channel, context: trusted });
     }
 
     // Discovery left no connection to a trusted manager, so dial each known address.
@@ -72,7 +88,7 @@ pub async fn of_login(context: &Context) -> Result<Channel> {
     let addresses = trusted.managers.iter().map(|manager| &manager.address);
     for address in addresses.chain(&trusted.reached_at) {
         match connect_known(address, &trusted.managers, no_credentials.clone(), &via).await {
-            Ok((_, channel)) => return Ok(channel),
+            Ok((_, channel)) => return Ok(Refreshed { channel, context: trusted.clone() }),
             Err(error) => why = error.to_string(),
         }
     }

@@ -9,6 +9,7 @@ mod path;
 mod stale;
 mod watch;
 
+pub use managers::refresh;
 pub use stale::StaleArgs;
 pub use watch::Update;
 

@@ -127,8 +127,9 @@ impl Run for Rm {
 
 /// Write what a gRPC client needs to connect to a cluster
 ///
-/// Creates DIRECTORY with four files: `address` (a manager), `server-name` (the name in its certificate), `ca.pem` (the
-/// cluster's certificate authority) and `token` (your access token). Export again after `warren cluster rotate-ca`.
+/// Creates DIRECTORY with four files: `addresses` (the managers, one on each line), `server-name` (the name in their
+/// certificates), `ca.pem` (the cluster's certificate authority) and `token` (your access token). It asks the cluster
+/// for the current ones, so export again after you change the managers or run `warren cluster rotate-ca`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren context export ./warren-api", "warren context export ./staging --context staging"))]
 pub struct Export {
@@ -146,14 +147,20 @@ impl Run for Export {
             )
             .hint("run `warren token create NAME --role ROLE` on a manager, then `warren login`")
         })?;
-        let context = contexts.named(name)?;
+        let context = Box::pin(crate::client::refresh(contexts.named(name)?)).await?.context;
 
         let managers = context.managers.iter().map(|manager| &manager.address);
         // Through a tunnel, those addresses are as the server sees them.
         let reached_at = if context.ssh.is_empty() { context.reached_at.as_slice() } else { &[] };
-        let address = reached_at.iter().chain(managers).next().map_or("", String::as_str);
+        let mut addresses = String::new();
+        for address in reached_at.iter().chain(managers) {
+            if !addresses.lines().any(|line| line == address) {
+                addresses += &format!("{address}\n");
+            }
+        }
+
         let files = [
-            ("address", address),
+            ("addresses", addresses.as_str()),
             ("server-name", MANAGER_NAME),
             ("ca.pem", &context.authority),
             ("token", &context.secret),
