@@ -171,6 +171,8 @@ pub struct TaskObserved {
     pub oom_kills: u32,
     /// Whether its health check passes. Absent without a check, or before its first result.
     pub healthy: Option<bool>,
+    /// Whether that check has ever failed, as far as this leader knows. Its node then restarts it.
+    pub was_unhealthy: bool,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
     /// When `smoke` last changed in a way that matters.

@@ -263,7 +263,8 @@ impl Observer {
             let before = self.observed.judgements.get(id);
             before.is_none_or(|before| {
                 before.finding != judgement.finding
-                    || before.warning != judgement.warning
+                    || before.objection != judgement.objection
+                    || before.waivers != judgement.waivers
                     || before.evidence.pending != judgement.evidence.pending
                     || before.is_quiet != judgement.is_quiet
             })
@@ -393,6 +394,8 @@ impl Observer {
             is_suspect: status.is_suspect,
             oom_kills: status.oom_kills,
             healthy: status.healthy,
+            was_unhealthy: status.healthy == Some(false)
+                || old.is_some_and(|old| old.was_unhealthy),
             smoke: status.smoke.clone(),
             smoke_since: old
                 .filter(|old| old.smoke.is_equivalent(&status.smoke))

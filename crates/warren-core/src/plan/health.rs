@@ -2,11 +2,12 @@
 
 use super::Planner;
 use super::task_view::TaskView;
+use crate::failure_cause;
 use crate::id::Slot;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::outside_faults;
-use crate::rollout::{Kind, Migration, Phase, Rollout};
+use crate::rollout::{Kind, Migration, Phase, Rollout, Trigger};
 use crate::smoke::Verdict;
 use crate::spec::RestartCondition;
 use crate::time::ClusterTime;
@@ -25,8 +26,8 @@ pub(super) struct Health {
     pub(super) migration: Option<Migration>,
     /// Whether a task has exited so recently that a disturbance may yet explain it.
     pub(super) has_unexplained_exit: bool,
-    /// Whether the smoke test is all that speaks against a failing task.
-    pub(super) fails_smoke_test: bool,
+    /// Why the task in the last of the failing slots has failed.
+    pub(super) trigger: Option<Trigger>,
 }
 
 impl Health {
@@ -107,24 +108,31 @@ pub(super) fn health(
         }
     }
 
-    let is_failing =
-        |task: &&TaskView<'_>| health.failing.iter().any(|(slot, _)| *slot == task.slot);
-    let mut failing = tasks.iter().filter(is_judged).filter(is_failing);
-    // Nodes don't report the result of a readiness check apart from the smoke test's.
-    health.fails_smoke_test = service.spec.template.readiness.is_none()
-        && failing.any(|task| only_fails_smoke_test(rollout, task));
+    // The reason of a rollback names the highest slot, so its trigger comes from that one too.
+    let last_slot = health.failing.iter().map(|(slot, _)| *slot).max();
+    let in_slot = tasks.iter().filter(is_judged).filter(|task| Some(task.slot) == last_slot);
+    let is_replacement = |task: &&TaskView<'_>| task.phase < TaskPhase::Running;
+    health.trigger = in_slot.min_by_key(is_replacement).map(|task| trigger(service, rollout, task));
     health
 }
 
-/// Whether `--analysis off` would let a task pass. An update has to keep its ports open even then.
-fn only_fails_smoke_test(rollout: &Rollout, task: &TaskView<'_>) -> bool {
-    task.status.is_some_and(|status| {
-        let is_waivable = rollout.from.is_none() || !status.smoke.awaits_port;
-        !status.smoke.is_clear()
-            && is_waivable
-            && status.healthy != Some(false)
-            && status.restarts == 0
-    })
+/// Why a failing task has failed.
+fn trigger(service: &Service, rollout: &Rollout, task: &TaskView<'_>) -> Trigger {
+    if let Some(trigger) = failure_cause::of_exit(task, task.status) {
+        return trigger;
+    }
+    let Some(status) = task.status else { return Trigger::HealthCheck };
+
+    // The smoke test can't pass before a readiness check does, so with one, only its own verdict says anything.
+    let has_readiness_check = service.spec.template.readiness.is_some();
+    if status.smoke.is_clear() || (has_readiness_check && status.smoke.verdict != Verdict::Failed) {
+        Trigger::HealthCheck
+    } else if status.smoke.awaits_port && rollout.from.is_some() {
+        // Even with `--analysis off`, an update has to keep its ports open.
+        Trigger::ClosedPort
+    } else {
+        Trigger::SmokeTest
+    }
 }
 
 /// How often a task has lost its readiness in this attempt, without a disturbance to explain that.

@@ -129,8 +129,8 @@ pub struct Facts<'a> {
     pub is_quiet: bool,
     /// Slots of the new revision that currently fail, each with the reason.
     pub failing: Vec<(Slot, String)>,
-    /// Whether the smoke test is all that speaks against one of those.
-    pub fails_smoke_test: bool,
+    /// Why the last of those has failed.
+    pub trigger_of_tasks: Option<Trigger>,
     /// Whether a new task has exited so recently that a disturbance may yet explain it.
     pub has_unexplained_exit: bool,
     /// The new task that must not be interrupted, if any.

@@ -15,8 +15,8 @@ pub(super) fn new_failures(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transiti
 
 impl Facts<'_> {
     /// The trigger of a rollback because of the failing slots.
-    pub(super) const fn trigger_of_tasks(&self) -> Trigger {
-        if self.fails_smoke_test { Trigger::SmokeTest } else { Trigger::HealthCheck }
+    pub(super) fn trigger_of_tasks(&self) -> Trigger {
+        self.trigger_of_tasks.unwrap_or(Trigger::HealthCheck)
     }
 }
 
@@ -196,18 +196,16 @@ mod tests {
     }
 
     #[test]
-    fn unrelated_pause_does_not_dismiss_a_finding() {
+    fn only_the_settings_dismiss_a_finding() {
         let finding = Some((Trigger::ErrorRate, "it is worse".to_owned()));
         let facts = Facts { replicas: 20, finding, ..Facts::default() };
         let mut rollout = update(3);
         let (by, since, reason) = (Actor::warren(), rollout.since, String::new());
-        rollout.pauses.insert(Pause::FailureAction, Paused { by, since, reason });
-        let suspects = |rollout: &Rollout| {
-            new_suspicion(rollout, &facts, detect(rollout, &facts).as_ref()).is_some()
-        };
-        assert!(!suspects(&rollout), "it waits because of its tasks");
-        rollout.tolerated = 3;
-        assert!(suspects(&rollout), "it waits because of the errors");
+        rollout.pauses.insert(Pause::FailureAction, Paused { by, since, reason, waiver: None });
+        assert_eq!(new_suspicion(&rollout, &facts), None);
+
+        rollout.settings.failure_action = FailureAction::Continue;
+        assert!(new_suspicion(&rollout, &facts).is_some());
     }
 
     /// The checks are the health of tasks, webhooks, errors, latency and progress.

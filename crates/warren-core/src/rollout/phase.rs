@@ -109,8 +109,16 @@ pub enum Pause {
 #[derive(Display, EnumIter)]
 #[strum(serialize_all = "snake_case")]
 pub enum Trigger {
-    /// Tasks of the new revision exited, or did not become ready in time.
+    /// A task of the new revision couldn't start, as when its image is missing.
+    StartFailed,
+    /// One exited.
+    Crashed,
+    /// One used more memory than its limit.
+    OutOfMemory,
+    /// One failed its health or readiness check, or wasn't ready in time.
     HealthCheck,
+    /// One never opened a port that the old revision had open.
+    ClosedPort,
     /// They ran, but failed the smoke test in a way that `--analysis off` would overlook.
     SmokeTest,
     /// The rollout made no progress for too long.

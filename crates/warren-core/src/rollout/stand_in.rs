@@ -7,8 +7,8 @@
 //! Standing in passes no gate: the rollout stays in its step, with its clock stopped.
 
 use super::{
-    Facts, Kind, Mounts, Next, Phase, Rollout, RolloutEvent, RolloutWait, Standing, Transition,
-    Trigger,
+    Facts, GateKind, Goal, Kind, Mounts, Next, Phase, Rollout, RolloutEvent, RolloutWait, Standing,
+    Transition,
 };
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -65,7 +65,9 @@ impl Rollout {
         }
 
         let smallest = Weight::from_per_mille(1).unwrap_or_default();
-        let is_approved = self.weight > Weight::ZERO || self.missing_approval(smallest).is_none();
+        let gates = self.gates(Goal::Weight(smallest));
+        let is_approved =
+            self.weight > Weight::ZERO || gates.iter().all(|gate| gate.kind != GateKind::Approval);
         is_approved && self.pauses.is_empty()
     }
 }
@@ -107,7 +109,7 @@ pub(super) fn revoke(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition>
     let stand_ins = rollout.timeline.iter().filter(|entry| entry.what == RolloutEvent::StoodIn);
     let has_failed = deadline(rollout)? <= facts.now || stand_ins.count() >= STAND_INS_MAX;
     let reason = format!("slot {slot} of {}: {why}", rollout.to);
-    has_failed.then_some(Transition::Revoke { trigger: Trigger::HealthCheck, reason })
+    has_failed.then_some(Transition::Revoke { trigger: facts.trigger_of_tasks(), reason })
 }
 
 /// By when the new revision has to have recovered. `None` unless the old one stands in.

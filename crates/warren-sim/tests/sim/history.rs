@@ -335,7 +335,11 @@ pub(crate) fn find_blame(cluster: &Cluster) -> Option<String> {
                 entry.what,
                 RolloutEvent::SlotFailed { .. }
                     | RolloutEvent::Aborted {
-                        trigger: Trigger::HealthCheck
+                        trigger: Trigger::StartFailed
+                            | Trigger::Crashed
+                            | Trigger::OutOfMemory
+                            | Trigger::ClosedPort
+                            | Trigger::HealthCheck
                             | Trigger::SmokeTest
                             | Trigger::ErrorRate
                             | Trigger::Latency,

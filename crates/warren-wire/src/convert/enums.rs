@@ -96,8 +96,8 @@ from_core! {
         Succeeded, Failed, TimedOut, Stopped, Lost, Skipped, Missed
     }
     v1::RollbackCause = Trigger {
-        HealthCheck, SmokeTest, Deadline, Hook, PreStart, ErrorRate, Latency, Analysis, Manual,
-        Reverted
+        StartFailed, Crashed, OutOfMemory, HealthCheck, ClosedPort, SmokeTest, Deadline, Hook,
+        PreStart, ErrorRate, Latency, Analysis, Manual, Reverted
     }
     v1::ProbationStatus = ProbationStatus {
         Pending, Passed, CutShort, Inconclusive, Failed, RolledBack

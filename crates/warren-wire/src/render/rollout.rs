@@ -119,6 +119,7 @@ impl Sources<'_> {
             cause: rollout.cause.clone(),
             timeline: timeline(rollout),
             trigger: trigger.unwrap_or_default().into(),
+            failure: rollout.failure.map(v1::RollbackCause::from).unwrap_or_default().into(),
             duration_ms: millis(until.since(rollout.started)),
             from_image: image_name(rollout.from_image.as_ref()),
             to_image: image_name(rollout.to_image.as_ref()),

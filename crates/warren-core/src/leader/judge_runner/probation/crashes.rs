@@ -1,6 +1,7 @@
 //! Decides when the exits of a revision on probation are a reason to roll back.
 
 use crate::analysis::judge::CELL;
+use crate::failure_cause;
 use crate::id::TaskId;
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
@@ -31,6 +32,8 @@ struct Streak {
     last: ClusterTime,
     /// How the last one exited.
     detail: String,
+    /// The cause of the last crash.
+    trigger: Option<Trigger>,
 }
 
 impl Crashes {
@@ -62,7 +65,8 @@ impl Crashes {
             // Wait before blaming the task, because a dependency's failure may be reported after the exit it caused.
             let is_own_fault =
                 task.changed >= counts_from && view.now.since(task.changed) >= timings.recovery();
-            return standing(old_worked && is_own_fault, why);
+            let trigger = failure_cause::of_exit(task, view.observed.tasks.get(&task.id));
+            return standing(old_worked && is_own_fault, trigger, why);
         }
 
         let Some(streak) = self.streak.as_ref().filter(|streak| streak.count >= CRASHES_MIN) else {
@@ -84,7 +88,7 @@ impl Crashes {
         let length_text = span(Duration::from_secs(length.as_secs()));
         let why =
             format!("its tasks exited {} times in {length_text}: {}", streak.count, streak.detail);
-        standing(old_worked && is_lasting, why)
+        standing(old_worked && is_lasting, streak.trigger, why)
     }
 
     fn count(&mut self, view: LeaderView<'_>, service: &Service, rollout: &Rollout) {
@@ -101,14 +105,19 @@ impl Crashes {
                     .get_or_insert_with(|| Streak { first: view.now, ..Streak::default() });
                 streak.count = streak.count.saturating_add(new);
                 streak.last = view.now;
+                streak.trigger = failure_cause::of_exit(task, Some(heard));
                 streak.detail.clone_from(&heard.last_exit);
             }
         }
     }
 }
 
-fn standing(has_failed: bool, why: String) -> Standing {
-    if has_failed { Standing::Failed(Trigger::HealthCheck, why) } else { Standing::Doubtful(why) }
+fn standing(has_failed: bool, trigger: Option<Trigger>, why: String) -> Standing {
+    if has_failed {
+        Standing::Failed(trigger.unwrap_or(Trigger::Crashed), why)
+    } else {
+        Standing::Doubtful(why)
+    }
 }
 
 /// The task that exited last, if none is left and the restart policy won't start another.
