@@ -49,8 +49,9 @@ macro_rules! id {
 }
 
 id!(
-    /// A service, for as long as it exists. A later service with the same name has another ID. Printed `s12`.
-    ServiceId, u64, "s", "a service"
+    /// A service, for as long as it exists. A later service with the same name has another ID. Printed `svc_12`,
+    /// which can't be a service's name.
+    ServiceId, u64, "svc_", "a service"
 );
 id!(
     /// One placed run of a revision. Printed `t34`.

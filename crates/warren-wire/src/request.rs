@@ -17,7 +17,7 @@ pub struct RequestId([u8; 16]);
 
 /// A string that isn't a valid request ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("is not a request id: send 128 random bits as 32 lower-case hexadecimal digits")]
+#[error("is not a request id: send a random UUID, or 128 random bits as 32 hexadecimal digits")]
 pub struct InvalidRequestId;
 
 impl RequestId {
@@ -55,10 +55,9 @@ impl FromStr for RequestId {
     type Err = InvalidRequestId;
 
     fn from_str(text: &str) -> Result<Self, InvalidRequestId> {
-        if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            return Err(InvalidRequestId);
-        }
-        unhex(text).map(Self).ok_or(InvalidRequestId)
+        let is_uuid = text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+        let digits = if is_uuid { text.replace('-', "") } else { text.to_owned() };
+        unhex(&digits.to_ascii_lowercase()).map(Self).ok_or(InvalidRequestId)
     }
 }
 

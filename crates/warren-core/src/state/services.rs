@@ -42,7 +42,8 @@ impl State {
         let settings = spec.update.for_rollout();
         spec.update.once = None;
         let id = ServiceId(self.next_id());
-        let service = new_service(id, spec, now, &by);
+        let generation = Generation(self.stored.last_deleted_generation + 1);
+        let service = new_service(id, generation, spec, now, &by);
         self.names.insert(service.spec.name.clone(), id);
         self.stored.traffic_epoch += 1;
 
@@ -324,6 +325,8 @@ impl State {
 
         let name = service.spec.name.clone();
         let by = service.changed_by.clone();
+        self.stored.last_deleted_generation =
+            self.stored.last_deleted_generation.max(service.generation.0);
         self.record_service(now, id, by, ServiceChange::Removed);
 
         self.names.remove(&name);
@@ -343,7 +346,13 @@ impl State {
 }
 
 /// The record of a service with its first revision, and no rollout yet.
-fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Service {
+fn new_service(
+    id: ServiceId,
+    generation: Generation,
+    spec: ServiceSpec,
+    now: Now,
+    by: &Actor,
+) -> Service {
     let number = RevisionNumber(1);
     let first = new_revision(number, &spec, now, by.clone(), String::new());
     let scheduled = spec.job.schedule.as_ref().map(|_| now.wall).unwrap_or_default();
@@ -351,7 +360,7 @@ fn new_service(id: ServiceId, spec: ServiceSpec, now: Now, by: &Actor) -> Servic
     Service {
         id,
         app: None,
-        generation: Generation(1),
+        generation,
         changed_by: by.clone(),
         revisions: BTreeMap::from([(number, first)]),
         current: number,

@@ -41,6 +41,9 @@ pub(super) struct Stored {
     pub(super) applied: LogIndex,
     pub(super) time: ClusterTime,
     pub(super) last_id: u64,
+    /// The highest generation of any deleted service. New services start above it, so that a generation which was read
+    /// before a service was created again never matches.
+    pub(super) last_deleted_generation: u64,
     pub(super) traffic_epoch: u64,
     pub(super) cluster: Option<Arc<Cluster>>,
     pub(super) services: OrdMap<ServiceId, Arc<Service>>,

@@ -1,5 +1,5 @@
-//! Looks up the service, task or node that a request names. Names take precedence over IDs, because names are what
-//! users type.
+//! Looks up the service, task or node that a request names. Text that could be a name as well as an ID is refused if it
+//! matches both.
 
 use std::sync::Arc;
 use warren_core::State;
@@ -85,9 +85,17 @@ pub(super) fn tasks(state: &State, text: &str) -> Result<Tasks, ApiError> {
         return Ok(Tasks::Slot(tasks));
     }
 
+    // A service may be named like a task, and a command must not run in the wrong one.
+    let with_id = text.strip_prefix("id:").unwrap_or(text).parse::<TaskId>();
     match service(state, text) {
+        Ok(_) if with_id.as_ref().is_ok_and(|id| state.task(*id).is_some()) => {
+            let message = format!("{text} may be a service or a task");
+            let hint =
+                format!("write {text}.1 for the service's first task, or id:{text} for the task");
+            Err(ApiError::new(Code::FailedPrecondition, message).hint(hint))
+        }
         Ok(service) => Ok(Tasks::Service(newest_first(state, &service, |_| true))),
-        Err(error) => match text.parse::<TaskId>() {
+        Err(error) => match with_id {
             Ok(id) => {
                 let missing = || ApiError::new(Code::NotFound, format!("there is no task {id}"));
                 Ok(Tasks::One(Arc::clone(state.task(id).ok_or_else(missing)?)))
