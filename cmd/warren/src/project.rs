@@ -134,19 +134,27 @@ pub fn warn_of_untracked(plan: &Plan) {
 pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
     let mut deployed = Deployed::default();
 
-    let volumes =
-        client.volumes().list_volumes(failover_request(v1::ListVolumesRequest {})).await?;
+    let volumes = client
+        .volumes()
+        .list_all_volumes(failover_request(v1::ListVolumesRequest::default()))
+        .await?;
     deployed.volumes.extend(volumes.into_inner().volumes.into_iter().map(|volume| volume.name));
 
-    let services =
-        client.services().list_services(failover_request(v1::ListServicesRequest {})).await?;
+    let services = client
+        .services()
+        .list_all_services(failover_request(v1::ListServicesRequest::default()))
+        .await?;
     for service in services.into_inner().services.into_iter().filter(|service| service.app == app) {
         let paths = service.spec.unwrap_or_default().mounts.into_iter().map(|mount| mount.bind);
         deployed.binds.extend(paths.filter(|path| !path.is_empty()).map(PathBuf::from));
     }
 
-    let apps =
-        client.apps().list_apps(failover_request(v1::ListAppsRequest {})).await?.into_inner().apps;
+    let apps = client
+        .apps()
+        .list_all_apps(failover_request(v1::ListAppsRequest::default()))
+        .await?
+        .into_inner()
+        .apps;
     let existing = apps.into_iter().find(|existing| existing.name == app).unwrap_or_default();
     for added in existing.added_routes {
         let route = added.route.parse().map_err(|why: String| Error::new(Exit::Failed, why))?;

@@ -106,8 +106,10 @@ fn existing_names(client: &ClientArgs) -> Result<Vec<String>> {
     let mut names = Vec::new();
     let lookup = async {
         let mut services = client.connect().await?.services();
-        let listed =
-            services.list_services(request(v1::ListServicesRequest {})).await?.into_inner();
+        let listed = services
+            .list_all_services(request(v1::ListServicesRequest::default()))
+            .await?
+            .into_inner();
         names.extend(listed.services.into_iter().filter_map(|service| Some(service.spec?.name)));
         Ok(())
     };

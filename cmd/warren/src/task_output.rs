@@ -56,7 +56,7 @@ const SIGKILL_CODE: i32 = 137;
 /// Warns if a task of the service had to be killed since `started_at`, which for a database means crash recovery.
 pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
     let message = v1::ListTasksRequest { service_id: name.to_owned(), ..Default::default() };
-    let Ok(listed) = client.tasks().list_tasks(request(message)).await else { return };
+    let Ok(listed) = client.tasks().list_all_tasks(request(message)).await else { return };
 
     let is_killed = |task: &&v1::Task| {
         task.phase() == TaskPhase::Stopped

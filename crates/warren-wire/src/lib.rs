@@ -11,6 +11,7 @@ mod compatibility;
 pub mod convert;
 pub mod discovery;
 mod json;
+pub mod pages;
 pub mod pki;
 mod predicates;
 pub mod render;

@@ -32,8 +32,9 @@ impl Fleet {
     }
 
     async fn look(&self, api: &Api, alive: &[usize]) -> anyhow::Result<()> {
-        let services = api.services.clone().list_services(ListServicesRequest::default()).await?;
-        let tasks = api.tasks.clone().list_tasks(ListTasksRequest::default()).await?;
+        let services =
+            api.services.clone().list_all_services(ListServicesRequest::default()).await?;
+        let tasks = api.tasks.clone().list_all_tasks(ListTasksRequest::default()).await?;
         let tasks = tasks.into_inner().tasks;
         let live = tasks.into_iter().filter(|task| !task.has_ended());
         let live: Vec<Task> = live.collect();

@@ -41,8 +41,12 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let apps =
-            client.apps().list_apps(request(v1::ListAppsRequest {})).await?.into_inner().apps;
+        let apps = client
+            .apps()
+            .list_all_apps(request(v1::ListAppsRequest::default()))
+            .await?
+            .into_inner()
+            .apps;
 
         output::print(self.output.output, &apps, |apps| {
             let header = ["NAME", "SERVICES", "RELEASE", "STATUS", "PROBLEMS", "STARTED", "URL"];
@@ -95,7 +99,7 @@ impl Run for Ps {
         for service_id in release::get(&client, &name).await?.services {
             let message =
                 v1::ListTasksRequest { service_id, include_runs: true, ..Default::default() };
-            tasks.extend(client.tasks().list_tasks(request(message)).await?.into_inner().tasks);
+            tasks.extend(client.tasks().list_all_tasks(request(message)).await?.into_inner().tasks);
         }
         tasks.retain(|task| !ps::is_past(task));
 
@@ -339,7 +343,9 @@ impl Run for Rm {
 
 /// Whoever returns to Compose would find outdated data under a volume's own name.
 async fn mention_renamed(client: &Client, names: &[String]) {
-    let Ok(listed) = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await else {
+    let Ok(listed) =
+        client.volumes().list_all_volumes(request(v1::ListVolumesRequest::default())).await
+    else {
         return;
     };
     for v1::Volume { name, docker_volume, .. } in listed.into_inner().volumes {

@@ -377,7 +377,8 @@ fn page(change: &Change) -> String {
 }
 
 async fn services_by_name(client: &Client) -> Result<BTreeMap<String, v1::Service>> {
-    let list = client.services().list_services(request(v1::ListServicesRequest {})).await?;
+    let list =
+        client.services().list_all_services(request(v1::ListServicesRequest::default())).await?;
 
     let mut services = BTreeMap::new();
     for service in list.into_inner().services {

@@ -156,8 +156,8 @@ async fn find(client: &Client, host: &str) -> Result<v1::HostCertificate> {
 
 /// The certificates of all HTTPS routes.
 async fn all(client: &Client) -> Result<Vec<v1::HostCertificate>> {
-    let request = failover_request(v1::ListCertificatesRequest {});
-    Ok(client.certificates().list_certificates(request).await?.into_inner().certificates)
+    let request = failover_request(v1::ListCertificatesRequest::default());
+    Ok(client.certificates().list_all_certificates(request).await?.into_inner().certificates)
 }
 
 #[cfg(test)]

@@ -112,8 +112,8 @@ impl Ls {
     /// Warren cannot be reached.
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let request = request(v1::ListFilesRequest { kind: number(kind) });
-        let files = client.files().list_files(request).await?.into_inner().files;
+        let request = request(v1::ListFilesRequest { kind: number(kind), ..Default::default() });
+        let files = client.files().list_all_files(request).await?.into_inner().files;
         output::print(self.output.output, &files, |files| {
             let rows = files.iter().map(|file| {
                 let newest = file.versions.last().cloned().unwrap_or_default();

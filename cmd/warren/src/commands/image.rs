@@ -55,8 +55,12 @@ pub struct Ls {
 
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
-        let list =
-            client.connect().await?.images().list_images(request(v1::ListImagesRequest {})).await?;
+        let list = client
+            .connect()
+            .await?
+            .images()
+            .list_all_images(request(v1::ListImagesRequest::default()))
+            .await?;
         output::print(self.output.output, &list.into_inner().images, |images| {
             let rows = images.iter().cloned().map(|image| {
                 let id = format!("{:.12}", image.id.trim_start_matches("sha256:"));

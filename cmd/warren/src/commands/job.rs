@@ -34,8 +34,12 @@ pub struct Ls {
 
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
-        let list =
-            client.connect().await?.jobs().list_jobs(request(v1::ListJobsRequest {})).await?;
+        let list = client
+            .connect()
+            .await?
+            .jobs()
+            .list_all_jobs(request(v1::ListJobsRequest::default()))
+            .await?;
         output::print(self.output.output, &list.into_inner().jobs, |jobs| {
             let header = ["NAME", "IMAGE", "SCHEDULE", "NEXT RUN", "LAST RUN", "LAST SUCCESS"];
             output::table(&header, jobs.iter().cloned().map(job_row))

@@ -50,7 +50,10 @@ struct Row {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let list = client.services().list_services(request(v1::ListServicesRequest {})).await?;
+        let list = client
+            .services()
+            .list_all_services(request(v1::ListServicesRequest::default()))
+            .await?;
         let rows = rows(list.into_inner().services)?;
         output::print(self.output.output, &rows, |rows| table(rows))
     }

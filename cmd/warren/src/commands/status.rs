@@ -57,9 +57,9 @@ impl Run for Status {
         let all_services = v1::ExplainServiceRequest { service_id: String::new() };
         let (cluster, nodes, services, tasks, waits, freezes) = tokio::try_join!(
             clusters.get_cluster(request(v1::GetClusterRequest {})),
-            nodes.list_nodes(request(v1::ListNodesRequest {})),
-            services.list_services(request(v1::ListServicesRequest {})),
-            tasks.list_tasks(request(v1::ListTasksRequest::default())),
+            nodes.list_all_nodes(request(v1::ListNodesRequest::default())),
+            services.list_all_services(request(v1::ListServicesRequest::default())),
+            tasks.list_all_tasks(request(v1::ListTasksRequest::default())),
             waits.explain_service(request(all_services)),
             rollouts.list_freezes(request(v1::ListFreezesRequest {})),
         )?;

@@ -464,7 +464,7 @@ async fn print_last_lines(client: &Client, step: &v1::ReleaseStep) {
         include_runs: true,
         ..Default::default()
     };
-    let Ok(response) = client.tasks().list_tasks(request(message)).await else { return };
+    let Ok(response) = client.tasks().list_all_tasks(request(message)).await else { return };
     let mut tasks = response.into_inner().tasks;
     if step.version != 0 {
         tasks.retain(|task| task.version == step.version);

@@ -69,8 +69,8 @@ impl Page {
             }
             Self::Usage => services_and_nodes(client).await.map(Content::Usage),
             Self::Rollouts => {
-                let message = request(v1::ListServicesRequest {});
-                let services = client.services().list_services(message).await?;
+                let message = request(v1::ListServicesRequest::default());
+                let services = client.services().list_all_services(message).await?;
                 Ok(Content::Rollouts(services.into_inner().services))
             }
             Self::Rollout(name) => {
@@ -83,7 +83,7 @@ impl Page {
                 let mut tasks = client.tasks();
                 let (history, tasks) = tokio::try_join!(
                     services.get_traffic_history(request(history_request)),
-                    tasks.list_tasks(request(tasks_request)),
+                    tasks.list_all_tasks(request(tasks_request)),
                 )?;
 
                 let samples = history.into_inner().samples;
@@ -106,8 +106,9 @@ impl Page {
 }
 
 async fn services_and_nodes(client: &Client) -> Result<Overview> {
-    let services = client.services().list_services(request(v1::ListServicesRequest {})).await?;
-    let nodes = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await?;
+    let services =
+        client.services().list_all_services(request(v1::ListServicesRequest::default())).await?;
+    let nodes = client.nodes().list_all_nodes(request(v1::ListNodesRequest::default())).await?;
 
     Ok(Overview {
         problems: Vec::new(),

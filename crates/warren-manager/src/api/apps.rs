@@ -15,6 +15,7 @@ use warren_core::objects::service::Actor;
 use warren_core::rollout::later_gates_warning;
 use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{hazard, spec, text};
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, PlannedAction};
 
@@ -172,9 +173,13 @@ impl Apps for Api {
         &self,
         request: Request<v1::ListAppsRequest>,
     ) -> RpcResult<v1::ListAppsResponse> {
-        self.read("ListApps", request, |snapshot, _| {
-            let apps = snapshot.state.apps().map(|app| self.render_app(snapshot, app, 1));
-            Ok(v1::ListAppsResponse { apps: apps.collect() })
+        self.read("ListApps", request, |snapshot, request| {
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                snapshot.state.apps(),
+                |app| app.name.to_string(),
+                |app| self.render_app(snapshot, app, 1),
+            );
+            Ok(v1::ListAppsResponse { apps: page.items, next_page_token: page.next_page_token })
         })
         .await
     }

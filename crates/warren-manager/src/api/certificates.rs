@@ -11,18 +11,27 @@ use warren_core::command::Command;
 use warren_core::objects::certificate::CertificateChange;
 use warren_core::spec::{FileKind, FileName, RouteHost, RouteTls, ServiceSpec, htpasswd};
 use warren_wire::convert::text;
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
 impl TlsCertificates for Api {
     async fn list_certificates(
         &self,
-        _request: Request<v1::ListCertificatesRequest>,
+        request: Request<v1::ListCertificatesRequest>,
     ) -> RpcResult<v1::ListCertificatesResponse> {
+        let request = request.into_inner();
         let work = Box::pin(async {
             let state = self.linearizable_read().await?.state;
-            let certificates = self.manager.known_certificates.certificates(&state);
-            Ok(v1::ListCertificatesResponse { certificates })
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                self.manager.known_certificates.certificates(&state),
+                |certificate| certificate.host.clone(),
+                |certificate| certificate,
+            );
+            Ok(v1::ListCertificatesResponse {
+                certificates: page.items,
+                next_page_token: page.next_page_token,
+            })
         });
         self.call("ListCertificates", CALL_TIMEOUT, work).await
     }

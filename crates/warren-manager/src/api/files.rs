@@ -12,6 +12,7 @@ use warren_core::command::{Command, Rejection};
 use warren_core::objects::secret::{CONFIG_BYTES_MAX, NewVersion, SECRET_BYTES_MAX};
 use warren_core::spec::{FileKind, FileName, FileVersion, Template};
 use warren_wire::convert::{self, file, text};
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 use zeroize::Zeroizing;
@@ -48,12 +49,16 @@ impl Files for Api {
         &self,
         request: Request<v1::ListFilesRequest>,
     ) -> RpcResult<v1::ListFilesResponse> {
-        let kind = request.into_inner().kind;
+        let request = request.into_inner();
         let work = Box::pin(async move {
-            let kind = file::kind("kind", kind)?;
+            let kind = file::kind("kind", request.kind)?;
             let state = self.linearizable_read().await?.state;
-            let files = state.stored_files(kind).map(|item| file::info(&state, item)).collect();
-            Ok(v1::ListFilesResponse { files })
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                state.stored_files(kind),
+                |stored| stored.name.to_string(),
+                |stored| file::info(&state, stored),
+            );
+            Ok(v1::ListFilesResponse { files: page.items, next_page_token: page.next_page_token })
         });
         self.call("ListFiles", CALL_TIMEOUT, work).await
     }

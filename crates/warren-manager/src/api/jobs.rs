@@ -18,6 +18,7 @@ use warren_core::scheduler::check_capabilities;
 use warren_core::spec::{Mode, RunSpec, ServiceSpec};
 use warren_core::time::millis;
 use warren_wire::convert::spec::{read, render};
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, RunStatus};
 
@@ -26,11 +27,13 @@ impl Jobs for Api {
         &self,
         request: Request<v1::ListJobsRequest>,
     ) -> RpcResult<v1::ListJobsResponse> {
-        self.read("ListJobs", request, |snapshot, _| {
-            let jobs = snapshot.state.services().filter(|service| service.spec.mode == Mode::Job);
-            let mut jobs: Vec<_> = jobs.map(|service| snapshot.job(service)).collect();
-            jobs.sort_by(|one, other| one.name.cmp(&other.name));
-            Ok(v1::ListJobsResponse { jobs })
+        self.read("ListJobs", request, |snapshot, request| {
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                snapshot.state.services().filter(|service| service.spec.mode == Mode::Job),
+                |service| service.spec.name.to_string(),
+                |service| snapshot.job(service),
+            );
+            Ok(v1::ListJobsResponse { jobs: page.items, next_page_token: page.next_page_token })
         })
         .await
     }

@@ -18,6 +18,7 @@ use warren_core::scheduler;
 use warren_core::spec::{FieldError, LabelKey};
 use warren_raft::Raft;
 use warren_wire::convert::{labels, text};
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -37,9 +38,13 @@ impl Nodes for Api {
         &self,
         request: Request<v1::ListNodesRequest>,
     ) -> RpcResult<v1::ListNodesResponse> {
-        self.read("ListNodes", request, |snapshot, _| {
-            let nodes = snapshot.state.nodes().map(|node| snapshot.node(node)).collect();
-            Ok(v1::ListNodesResponse { nodes })
+        self.read("ListNodes", request, |snapshot, request| {
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                snapshot.state.nodes(),
+                |node| format!("{:020}", node.id.0),
+                |node| snapshot.node(node),
+            );
+            Ok(v1::ListNodesResponse { nodes: page.items, next_page_token: page.next_page_token })
         })
         .await
     }

@@ -15,6 +15,7 @@ use warren_core::objects::image::{Digest, LAYERS_MAX, PUSHED, PushedImage};
 use warren_core::spec::{AppName, Image, PinnedImage, Template};
 use warren_core::time::WallTime;
 use warren_wire::convert::text;
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -81,7 +82,7 @@ impl Images for Api {
         &self,
         request: Request<v1::ListImagesRequest>,
     ) -> RpcResult<v1::ListImagesResponse> {
-        self.read("ListImages", request, |snapshot, _| {
+        self.read("ListImages", request, |snapshot, request| {
             let used = snapshot.state.used_images();
             let images = snapshot.state.images().map(|image| {
                 let users = used.iter().filter(|(pinned, _)| *pinned == image.pinned());
@@ -96,7 +97,10 @@ impl Images for Api {
                     missing: !image.blobs().all(|blob| self.manager.blobs.has(&blob.digest)),
                 }
             });
-            Ok(v1::ListImagesResponse { images: images.collect() })
+
+            let page = PageRequest::new(request.page_size, &request.page_token)?;
+            let page = page.select(images, |image| image.name.clone(), |image| image);
+            Ok(v1::ListImagesResponse { images: page.items, next_page_token: page.next_page_token })
         })
         .await
     }

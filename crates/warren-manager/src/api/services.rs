@@ -26,6 +26,7 @@ use warren_core::objects::service::Service;
 use warren_core::rollout::{later_gates_warning, preview};
 use warren_core::scheduler;
 use warren_core::spec::{Mode, REPLICAS_MAX, SPAN_MAX, ServiceSpec};
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -121,14 +122,17 @@ impl Services for Api {
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesResponse> {
-        self.read("ListServices", request, |snapshot, _| {
+        self.read("ListServices", request, |snapshot, request| {
             let sources = snapshot.sources();
-            let mut services: Vec<_> = snapshot.state.services().collect();
-            services.sort_by_key(|service| &service.spec.name);
-            let services = services
-                .into_iter()
-                .map(|service| snapshot.with_traffic(service.id, sources.service(service)));
-            Ok(v1::ListServicesResponse { services: services.collect() })
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                snapshot.state.services(),
+                |service| service.spec.name.to_string(),
+                |service| snapshot.with_traffic(service.id, sources.service(service)),
+            );
+            Ok(v1::ListServicesResponse {
+                services: page.items,
+                next_page_token: page.next_page_token,
+            })
         })
         .await
     }

@@ -5,6 +5,9 @@ use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup};
 use futures::stream::BoxStream;
 use tonic::{Request, Status, Streaming};
 use v1::tasks_server::Tasks;
+use warren_core::objects::service::Service;
+use warren_core::objects::task::Task;
+use warren_wire::pages::PageRequest;
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
@@ -44,23 +47,32 @@ fn list(
         "" => None,
         text => Some(lookup::node(state, text)?.id),
     };
-    let mut services = match request.service_id.as_str() {
+    let services = match request.service_id.as_str() {
         "" => state.services().cloned().collect(),
         text => vec![lookup::service(state, text)?],
     };
-    services.sort_by(|one, other| one.spec.name.cmp(&other.spec.name));
-
-    let sources = snapshot.sources();
-    let node_id = node.map(|id| id.to_string());
-    let on_node = |task: &v1::Task| node_id.as_ref().is_none_or(|id| task.node_id == *id);
 
     let mut tasks = Vec::new();
     for service in &services {
-        tasks.extend(sources.tasks_of(service).into_iter().filter(on_node));
+        tasks.extend(state.tasks_of(service.id).map(|task| (service, task)));
         if request.include_runs {
-            let run_tasks = service.runs.kept.iter().rev().filter_map(|run| state.task(run.task?));
-            tasks.extend(run_tasks.map(|task| sources.task(task)).filter(on_node));
+            let run_tasks = service.runs.kept.iter().filter_map(|run| state.task(run.task?));
+            tasks.extend(run_tasks.map(|task| (service, task)));
         }
     }
-    Ok(v1::ListTasksResponse { tasks })
+    tasks.retain(|(_, task)| node.is_none_or(|node| task.node == node));
+
+    let sources = snapshot.sources();
+    let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+        tasks,
+        |(service, task)| sort_key(service, task),
+        |(_, task)| sources.task(task),
+    );
+    Ok(v1::ListTasksResponse { tasks: page.items, next_page_token: page.next_page_token })
+}
+
+/// Orders tasks by service and slot, with the runs last, and the newest first within a slot.
+fn sort_key(service: &Service, task: &Task) -> String {
+    let slot = if task.slot.is_run() { u32::MAX } else { task.slot.0 };
+    format!("{} {slot:010} {:020}", service.spec.name, u64::MAX - task.id.0)
 }

@@ -13,6 +13,7 @@ use warren_core::objects::volume::VolumeChange;
 use warren_core::objects::volume_copy::CopyChange;
 use warren_core::spec::VolumeName;
 use warren_wire::convert::text;
+use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
@@ -70,11 +71,17 @@ impl Volumes for Api {
         &self,
         request: Request<v1::ListVolumesRequest>,
     ) -> RpcResult<v1::ListVolumesResponse> {
-        self.read("ListVolumes", request, |snapshot, _| {
+        self.read("ListVolumes", request, |snapshot, request| {
             let sources = snapshot.sources();
-            let volumes =
-                snapshot.state.volumes().map(|volume| sources.volume(volume, wall_now())).collect();
-            Ok(v1::ListVolumesResponse { volumes })
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                snapshot.state.volumes(),
+                |volume| volume.name.to_string(),
+                |volume| sources.volume(volume, wall_now()),
+            );
+            Ok(v1::ListVolumesResponse {
+                volumes: page.items,
+                next_page_token: page.next_page_token,
+            })
         })
         .await
     }
@@ -153,13 +160,23 @@ impl Volumes for Api {
             let mut copies: Vec<_> =
                 kept.map(|copy| sources.volume_copy(copy)).chain(backups).collect();
             copies.retain(|copy| request.name.is_empty() || copy.volume == request.name);
-            copies.sort_by_cached_key(|copy| (copy.volume.clone(), copy.taken_unix_ms));
 
             // A mistyped name shouldn't look like a volume without copies.
             if copies.is_empty() && !request.name.is_empty() {
                 snapshot.volume(&text("name", &request.name)?)?;
             }
-            Ok(v1::ListCopiesResponse { copies })
+
+            let page = PageRequest::new(request.page_size, &request.page_token)?.select(
+                copies,
+                |copy| {
+                    format!(
+                        "{} {:020} {} {}",
+                        copy.volume, copy.taken_unix_ms, copy.id, copy.restic_snapshot
+                    )
+                },
+                |copy| copy,
+            );
+            Ok(v1::ListCopiesResponse { copies: page.items, next_page_token: page.next_page_token })
         })
         .await
     }

@@ -75,7 +75,8 @@ async fn app_view(
     let app = api.apps().get_app(read(v1::GetAppRequest { app: name.to_owned() })).await?;
     let app = app.into_inner().app.unwrap_or_default();
 
-    let members = api.services().list_services(read(v1::ListServicesRequest {})).await?;
+    let members =
+        api.services().list_all_services(read(v1::ListServicesRequest::default())).await?;
     let mut members = members.into_inner().services;
     members.retain(|service| service.app == name);
     sources.retain(|source| source.name == name);
@@ -117,7 +118,7 @@ async fn logs(
             ..Default::default()
         };
         // It may have just been deleted.
-        let Ok(listed) = api.tasks().list_tasks(read(request)).await else { continue };
+        let Ok(listed) = api.tasks().list_all_tasks(read(request)).await else { continue };
         tasks.extend(
             listed
                 .into_inner()
@@ -143,7 +144,7 @@ async fn logs(
 
 /// All apps, each with its last release.
 pub(super) async fn all(api: &Api) -> Result<Vec<v1::App>, Failure> {
-    Ok(api.apps().list_apps(read(v1::ListAppsRequest {})).await?.into_inner().apps)
+    Ok(api.apps().list_all_apps(read(v1::ListAppsRequest::default())).await?.into_inner().apps)
 }
 
 /// The newest `limit` releases of these apps. Empty if there are none.

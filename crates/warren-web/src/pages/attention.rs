@@ -33,8 +33,8 @@ impl Page for Attention {
         let mut nodes = api.nodes();
         let (problems, services, nodes, apps) = tokio::join!(
             services::problems(api),
-            services.list_services(read(v1::ListServicesRequest {})),
-            nodes.list_nodes(read(v1::ListNodesRequest {})),
+            services.list_all_services(read(v1::ListServicesRequest::default())),
+            nodes.list_all_nodes(read(v1::ListNodesRequest::default())),
             apps::all(api),
         );
 

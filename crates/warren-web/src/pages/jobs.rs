@@ -47,7 +47,7 @@ impl Page for Jobs {
 
 /// All jobs, each with its last run.
 async fn all(api: &Api) -> Result<Vec<v1::Job>, Failure> {
-    Ok(api.jobs().list_jobs(read(v1::ListJobsRequest {})).await?.into_inner().jobs)
+    Ok(api.jobs().list_all_jobs(read(v1::ListJobsRequest::default())).await?.into_inner().jobs)
 }
 
 fn jobs(jobs: &[v1::Job]) -> Markup {

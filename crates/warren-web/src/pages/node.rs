@@ -42,7 +42,7 @@ impl Page for NodePage {
         let of_node = v1::ListTasksRequest { node_id: node_id.clone(), ..Default::default() };
         let (node, tasks) = tokio::try_join!(
             nodes.get_node(read(v1::GetNodeRequest { node_id })),
-            tasks.list_tasks(read(of_node)),
+            tasks.list_all_tasks(read(of_node)),
         )?;
 
         let node = node.into_inner().node.unwrap_or_default();

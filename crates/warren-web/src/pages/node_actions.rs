@@ -183,7 +183,7 @@ async fn load(visit: &Visit, node_id: String, name: &str) -> Result<(Action, Dat
     let mut volumes = visit.api().volumes();
     let (node, volumes) = tokio::try_join!(
         nodes.get_node(read(v1::GetNodeRequest { node_id })),
-        volumes.list_volumes(read(v1::ListVolumesRequest {})),
+        volumes.list_all_volumes(read(v1::ListVolumesRequest::default())),
     )?;
 
     let node = node.into_inner().node.unwrap_or_default();

@@ -35,8 +35,8 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Nodes {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let request = read(v1::ListNodesRequest {});
-        let nodes = visit.api().nodes().list_nodes(request).await?.into_inner().nodes;
+        let request = read(v1::ListNodesRequest::default());
+        let nodes = visit.api().nodes().list_all_nodes(request).await?.into_inner().nodes;
 
         let (found, placement) = match find_placement(visit.api(), visit.fields.get(SERVICE)).await
         {
@@ -70,7 +70,7 @@ async fn find_placement(api: &Api, service: &str) -> Result<Option<Placement>, F
 
     let service = service.to_owned();
     let request = v1::ListTasksRequest { service_id: service.clone(), ..Default::default() };
-    let found = api.tasks().list_tasks(read(request)).await?.into_inner().tasks;
+    let found = api.tasks().list_all_tasks(read(request)).await?.into_inner().tasks;
 
     let mut tasks: BTreeMap<String, usize> = BTreeMap::new();
     for task in found.into_iter().filter(|task| !task.has_ended()) {
@@ -165,7 +165,9 @@ mod tests {
                     ..Default::default()
                 };
                 let nodes = vec![node("n1", "one"), node("n2", "two")];
-                return Ok(vec![v1::ListNodesResponse { nodes }.encode_to_vec()]);
+                return Ok(vec![
+                    v1::ListNodesResponse { nodes, ..Default::default() }.encode_to_vec(),
+                ]);
             }
             if call == "ListVolumes" {
                 return Ok(vec![v1::ListVolumesResponse::default().encode_to_vec()]);
@@ -183,7 +185,7 @@ mod tests {
                 task("n1", TaskPhase::Starting),
                 task("n2", TaskPhase::Failed),
             ];
-            Ok(vec![v1::ListTasksResponse { tasks }.encode_to_vec()])
+            Ok(vec![v1::ListTasksResponse { tasks, ..Default::default() }.encode_to_vec()])
         });
         let ann = Visitor { api, ..visitor(&["view"], Duration::from_secs(60)) };
         let visit = Visit { fields: Fields::parse(query.as_bytes()), ..visit_of(ann, "nodes") };

@@ -24,8 +24,9 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Rollouts {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let request = read(v1::ListServicesRequest {});
-        let services = visit.api().services().list_services(request).await?.into_inner().services;
+        let request = read(v1::ListServicesRequest::default());
+        let services =
+            visit.api().services().list_all_services(request).await?.into_inner().services;
         let problems = problems(visit.api()).await?;
         let (live, idle): (Vec<_>, Vec<_>) =
             services.into_iter().partition(|service| service.rollout.is_some());

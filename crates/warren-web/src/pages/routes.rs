@@ -41,8 +41,8 @@ impl Page for Routes {
         let mut services_client = visit.api().services();
         let mut certificates_client = visit.api().certificates();
         let (services, certificates) = tokio::try_join!(
-            services_client.list_services(read(v1::ListServicesRequest {})),
-            certificates_client.list_certificates(read(v1::ListCertificatesRequest {})),
+            services_client.list_all_services(read(v1::ListServicesRequest::default())),
+            certificates_client.list_all_certificates(read(v1::ListCertificatesRequest::default())),
         )?;
         let services = services.into_inner().services;
         let certificates = certificates.into_inner().certificates;

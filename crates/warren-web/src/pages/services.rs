@@ -36,8 +36,9 @@ pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
 
 impl Page for Services {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
-        let request = read(v1::ListServicesRequest {});
-        let mut shown = visit.api().services().list_services(request).await?.into_inner().services;
+        let request = read(v1::ListServicesRequest::default());
+        let mut shown =
+            visit.api().services().list_all_services(request).await?.into_inner().services;
         let problems = problems(visit.api()).await?;
         let part = visit.fields.get(NAME).to_lowercase();
         shown.retain(|service| name_of(service).contains(&part));

@@ -9,8 +9,12 @@ use warren_wire::v1;
 
 /// The volumes of one app, or all. Empty if there are none.
 pub(super) async fn table(api: &Api, app: Option<&str>) -> Result<Markup, Failure> {
-    let mut volumes =
-        api.volumes().list_volumes(read(v1::ListVolumesRequest {})).await?.into_inner().volumes;
+    let mut volumes = api
+        .volumes()
+        .list_all_volumes(read(v1::ListVolumesRequest::default()))
+        .await?
+        .into_inner()
+        .volumes;
     volumes.retain(|volume| app.is_none_or(|app| volume.app == app));
     if volumes.is_empty() {
         return Ok(Markup::default());

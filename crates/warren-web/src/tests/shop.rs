@@ -53,7 +53,8 @@ impl Shop {
             _ if !self.is_open && call.starts_with("List") => Vec::new(),
             _ if !self.is_open => return Err(Status::not_found("there is no service web")),
             "ListServices" => {
-                v1::ListServicesResponse { services: self.services() }.encode_to_vec()
+                v1::ListServicesResponse { services: self.services(), ..Default::default() }
+                    .encode_to_vec()
             }
             "ListProblems" => {
                 v1::ListProblemsResponse { problems: self.problems() }.encode_to_vec()
@@ -67,7 +68,9 @@ impl Shop {
                 v1::GetTrafficHistoryResponse { samples: self.traffic() }.encode_to_vec()
             }
             "ExplainRoute" => self.explained_route().encode_to_vec(),
-            "ListTasks" => v1::ListTasksResponse { tasks: self.tasks() }.encode_to_vec(),
+            "ListTasks" => {
+                v1::ListTasksResponse { tasks: self.tasks(), ..Default::default() }.encode_to_vec()
+            }
             "GetRollout" => {
                 v1::GetRolloutResponse { rollout: Some(self.rollout()) }.encode_to_vec()
             }
@@ -75,24 +78,29 @@ impl Shop {
                 let rollouts = vec![self.rollout(), self.ended_rollout()];
                 v1::ListRolloutsResponse { rollouts }.encode_to_vec()
             }
-            "ListNodes" => v1::ListNodesResponse { nodes: self.nodes() }.encode_to_vec(),
+            "ListNodes" => {
+                v1::ListNodesResponse { nodes: self.nodes(), ..Default::default() }.encode_to_vec()
+            }
             "GetNode" => {
                 let node = self.nodes().into_iter().next();
                 v1::GetNodeResponse { node }.encode_to_vec()
             }
             "ListVolumes" => {
-                v1::ListVolumesResponse { volumes: vec![self.volume()] }.encode_to_vec()
+                v1::ListVolumesResponse { volumes: vec![self.volume()], ..Default::default() }
+                    .encode_to_vec()
             }
             "ListCertificates" => {
                 let certificates = vec![self.certificate()];
-                v1::ListCertificatesResponse { certificates }.encode_to_vec()
+                v1::ListCertificatesResponse { certificates, ..Default::default() }.encode_to_vec()
             }
-            "ListApps" => v1::ListAppsResponse { apps: vec![self.app(1)] }.encode_to_vec(),
+            "ListApps" => v1::ListAppsResponse { apps: vec![self.app(1)], ..Default::default() }
+                .encode_to_vec(),
             "GetApp" => v1::GetAppResponse { app: Some(self.app(0)) }.encode_to_vec(),
             "ListSources" => {
                 v1::ListSourcesResponse { sources: vec![self.source()] }.encode_to_vec()
             }
-            "ListJobs" => v1::ListJobsResponse { jobs: vec![self.job()] }.encode_to_vec(),
+            "ListJobs" => v1::ListJobsResponse { jobs: vec![self.job()], ..Default::default() }
+                .encode_to_vec(),
             "ListRuns" => v1::ListRunsResponse { runs: self.runs() }.encode_to_vec(),
             "PlanRollback" => {
                 let release = self
@@ -100,7 +108,7 @@ impl Shop {
                     .releases
                     .pop()
                     .map(|release| v1::Release { restores: Some(16), ..release });
-                v1::PlanRollbackResponse { release, hazards: Vec::new() }.encode_to_vec()
+                v1::PlanRollbackResponse { last_release: 2, release, hazards: Vec::new() }.encode_to_vec()
             }
             "ListAudit" => self.audit().encode_to_vec(),
             _ => return Err(Status::unimplemented(format!("the shop has no answer to {call}"))),

@@ -43,7 +43,7 @@ impl Writer {
         let sockets: Vec<PathBuf> =
             managers.iter().map(|node| node.data_dir().join("warren.sock")).collect();
         let mut first = NodesClient::new(api::channel(sockets.first().context("a manager")?));
-        let nodes = first.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+        let nodes = first.list_all_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
         let id = nodes.first().map(|node| node.id.clone()).context("a node")?;
         let seen = Arc::new(Mutex::new(Vec::new()));
         let told = Arc::clone(&seen);

@@ -94,7 +94,7 @@ async fn rate<F: AsyncFnMut(u32) -> anyhow::Result<()>>(loops: Vec<F>) -> anyhow
 async fn warren(node: &Node, clients: u32) -> anyhow::Result<f64> {
     let socket = node.data_dir().join("warren.sock");
     let mut first = NodesClient::new(connect(&socket).await?);
-    let nodes = first.list_nodes(ListNodesRequest {}).await?.into_inner().nodes;
+    let nodes = first.list_all_nodes(ListNodesRequest::default()).await?.into_inner().nodes;
     let id = nodes.first().map(|node| node.id.clone()).unwrap_or_default();
     let mut loops = Vec::new();
     for client in 0..clients {

@@ -88,7 +88,7 @@ async fn old_token() -> anyhow::Result<()> {
     let authority = std::fs::read_to_string(node.data_dir().join("pki/authority.crt"))?;
     let channel = connect_by_ca(node.listen(), &authority).await?;
     let list = async |shown: &MetadataValue<Ascii>| {
-        let mut request = Request::new(v1::ListServicesRequest {});
+        let mut request = Request::new(v1::ListServicesRequest::default());
         request.metadata_mut().insert("authorization", shown.clone());
         ServicesClient::new(channel.clone()).list_services(request).await.map(drop)
     };

@@ -170,7 +170,7 @@ async fn hooks() -> anyhow::Result<()> {
     let mut services = ServicesClient::new(viewer.shown());
     let get = || GetServiceRequest { service_id: "web".to_owned() };
     let one = services.get_service(get()).await?.into_inner();
-    let all = services.list_services(ListServicesRequest {}).await?.into_inner();
+    let all = services.list_services(ListServicesRequest::default()).await?.into_inner();
     let rollout = RolloutsClient::new(viewer.shown()).get_rollout(asked()).await?.into_inner();
     let seen = format!("{one:?}{all:?}{rollout:?}");
     ensure!(seen.contains("/***") && !seen.contains(SECRET), "{seen}");

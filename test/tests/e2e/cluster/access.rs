@@ -37,7 +37,7 @@ async fn refused() -> anyhow::Result<()> {
     for (channel, code) in [(stranger, Code::Unauthenticated), (as_worker, Code::PermissionDenied)]
     {
         let mut services = v1::services_client::ServicesClient::new(channel.clone());
-        let looked = services.list_services(v1::ListServicesRequest {}).await;
+        let looked = services.list_services(v1::ListServicesRequest::default()).await;
         ensure!(looked.as_ref().err().map(tonic::Status::code) == Some(code), "{looked:?}");
         let mut nodes = v1::nodes_client::NodesClient::new(channel.clone());
         let removed =

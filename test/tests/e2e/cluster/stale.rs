@@ -19,7 +19,7 @@ const ROUNDING: Duration = Duration::from_millis(10);
 
 /// How stale a manager reports that its state may be.
 async fn age(manager: &Node) -> anyhow::Result<Duration> {
-    let mut request = Request::new(ListServicesRequest {});
+    let mut request = Request::new(ListServicesRequest::default());
     request.metadata_mut().insert(STALE, "1".parse()?);
     let response = Api::of(manager).services.list_services(request).await?;
     let age = response.metadata().get(AGE).context("it has heard no leader")?;

@@ -148,7 +148,8 @@ async fn generation(node: &Node) -> anyhow::Result<u64> {
 }
 
 async fn names(node: &Node) -> anyhow::Result<BTreeSet<String>> {
-    let response = Api::of(node).services.list_services(ListServicesRequest {}).await?.into_inner();
+    let response =
+        Api::of(node).services.list_services(ListServicesRequest::default()).await?.into_inner();
     let name = |service: Service| Some(service.spec?.name);
     Ok(response.services.into_iter().filter_map(name).collect())
 }

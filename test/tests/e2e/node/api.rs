@@ -85,7 +85,8 @@ async fn oversized_request_is_rejected_without_side_effects() {
     let codes = [Code::OutOfRange, Code::ResourceExhausted, Code::InvalidArgument];
     assert!(codes.contains(&error.code()), "{error}");
     // It still serves, and nothing was stored.
-    let left = services.list_services(v1::ListServicesRequest {}).await.unwrap().into_inner();
+    let left =
+        services.list_services(v1::ListServicesRequest::default()).await.unwrap().into_inner();
     assert!(left.services.is_empty(), "{left:?}");
 }
 

@@ -95,7 +95,7 @@ impl Known {
 }
 
 async fn list(channel: Channel, token: &str) -> Result<(), Status> {
-    let mut request = Request::new(v1::ListServicesRequest {});
+    let mut request = Request::new(v1::ListServicesRequest::default());
     let value: MetadataValue<_> = format!("Bearer {token}").parse().expect("a header");
     request.metadata_mut().insert("authorization", value);
     ServicesClient::new(channel).list_services(request).await.map(drop)

@@ -104,7 +104,7 @@ pub(super) async fn cluster(client: &Client) -> Result<v1::GetBackupsResponse> {
 pub(super) async fn volumes(client: &Client) -> Result<Vec<v1::Volume>> {
     Ok(client
         .volumes()
-        .list_volumes(request(v1::ListVolumesRequest {}))
+        .list_all_volumes(request(v1::ListVolumesRequest::default()))
         .await?
         .into_inner()
         .volumes)

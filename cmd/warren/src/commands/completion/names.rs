@@ -126,16 +126,26 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
         },
         Kind::Node => {
             let mut nodes = client.connect().await?.nodes();
-            let response = nodes.list_nodes(v1::ListNodesRequest {}).await?.into_inner();
+            let response =
+                nodes.list_all_nodes(v1::ListNodesRequest::default()).await?.into_inner();
             Ok(response.nodes.into_iter().map(|node| node.hostname).collect())
         }
         Kind::App => {
-            let list = client.connect().await?.apps().list_apps(v1::ListAppsRequest {}).await?;
+            let list = client
+                .connect()
+                .await?
+                .apps()
+                .list_all_apps(v1::ListAppsRequest::default())
+                .await?;
             Ok(list.into_inner().apps.into_iter().map(|app| app.name).collect())
         }
         Kind::Image => {
-            let list =
-                client.connect().await?.images().list_images(v1::ListImagesRequest {}).await?;
+            let list = client
+                .connect()
+                .await?
+                .images()
+                .list_all_images(v1::ListImagesRequest::default())
+                .await?;
             Ok(list.into_inner().images.into_iter().map(|image| image.name).collect())
         }
         Kind::Channel => {
@@ -146,7 +156,8 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
         Kind::Config => files(client, v1::FileKind::Config).await,
         Kind::Volume => {
             let mut volumes = client.connect().await?.volumes();
-            let response = volumes.list_volumes(v1::ListVolumesRequest {}).await?.into_inner();
+            let response =
+                volumes.list_all_volumes(v1::ListVolumesRequest::default()).await?.into_inner();
             Ok(response.volumes.into_iter().map(|volume| volume.name).collect())
         }
         Kind::AnalysisTemplate => {
@@ -157,8 +168,8 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
         }
         Kind::Host => {
             let mut certificates = client.connect().await?.certificates();
-            let request = v1::ListCertificatesRequest {};
-            let response = certificates.list_certificates(request).await?.into_inner();
+            let request = v1::ListCertificatesRequest::default();
+            let response = certificates.list_all_certificates(request).await?.into_inner();
             Ok(response.certificates.into_iter().map(|certificate| certificate.host).collect())
         }
         Kind::Token => {
@@ -173,7 +184,8 @@ async fn names(kind: Kind, typed: &str, client: &ClientArgs) -> Result<Vec<Strin
 
 async fn services(client: &ClientArgs, want: fn(&v1::Service) -> bool) -> Result<Vec<String>> {
     let mut services = client.connect().await?.services();
-    let response = services.list_services(v1::ListServicesRequest {}).await?.into_inner();
+    let response =
+        services.list_all_services(v1::ListServicesRequest::default()).await?.into_inner();
     let wanted = response.services.into_iter().filter(want);
     let mut names: Vec<_> = wanted.filter_map(|service| Some(service.spec?.name)).collect();
 
@@ -187,14 +199,14 @@ async fn services(client: &ClientArgs, want: fn(&v1::Service) -> bool) -> Result
 
 async fn tasks(client: &ClientArgs, service: &str) -> Result<Vec<String>> {
     let request = v1::ListTasksRequest { service_id: service.to_owned(), ..Default::default() };
-    let response = client.connect().await?.tasks().list_tasks(request).await?.into_inner();
+    let response = client.connect().await?.tasks().list_all_tasks(request).await?.into_inner();
     let wanted = response.tasks.into_iter().filter(|task| task.desired() == DesiredState::Run);
     Ok(wanted.map(|task| format!("{}.{}", task.service, task.slot)).collect())
 }
 
 async fn files(client: &ClientArgs, kind: v1::FileKind) -> Result<Vec<String>> {
-    let request = v1::ListFilesRequest { kind: kind.into() };
-    let response = client.connect().await?.files().list_files(request).await?.into_inner();
+    let request = v1::ListFilesRequest { kind: kind.into(), ..Default::default() };
+    let response = client.connect().await?.files().list_all_files(request).await?.into_inner();
     Ok(response.files.into_iter().map(|file| file.name).collect())
 }
 

@@ -118,7 +118,8 @@ async fn find_node(client: &Client, name: &str) -> Result<v1::Node> {
 }
 
 async fn volumes_on(client: &Client, node: &v1::Node) -> Result<Vec<v1::Volume>> {
-    let response = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;
+    let response =
+        client.volumes().list_all_volumes(request(v1::ListVolumesRequest::default())).await?;
     let mut volumes = response.into_inner().volumes;
     volumes.retain(|volume| volume.node_id == node.id);
     Ok(volumes)

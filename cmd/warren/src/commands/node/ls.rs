@@ -20,7 +20,8 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let response = client.nodes().list_nodes(request(v1::ListNodesRequest {})).await?;
+        let response =
+            client.nodes().list_all_nodes(request(v1::ListNodesRequest::default())).await?;
         output::print(self.output.output, &response.into_inner().nodes, |nodes| table(nodes))
     }
 }

@@ -39,7 +39,8 @@ async fn of(client: &Client, name: String) -> Result<Vec<v1::Rollout>> {
 
 /// The rollouts of every service, newest first.
 async fn all(client: &Client) -> Result<Vec<v1::Rollout>> {
-    let list = client.services().list_services(request(v1::ListServicesRequest {})).await?;
+    let list =
+        client.services().list_all_services(request(v1::ListServicesRequest::default())).await?;
     let mut rollouts = Vec::new();
     for service in list.into_inner().services {
         rollouts.extend(of(client, service.id).await?);

@@ -23,7 +23,10 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = self.stale.connect(client).await?;
-        let list = client.services().list_services(request(v1::ListServicesRequest {})).await?;
+        let list = client
+            .services()
+            .list_all_services(request(v1::ListServicesRequest::default()))
+            .await?;
         let services = list.into_inner().services;
         if self.quiet {
             return output::raw(services.iter().map(|s| name(s) + "\n").collect::<String>());

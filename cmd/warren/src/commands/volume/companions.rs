@@ -35,7 +35,8 @@ struct Storage {
 
 /// Returns the copies that `chosen` lacks to be a whole snapshot for every task that will restart.
 pub(super) async fn find(client: &Client, chosen: &[v1::VolumeCopy]) -> Result<Vec<Companion>> {
-    let listed = client.services().list_services(request(v1::ListServicesRequest {})).await?;
+    let listed =
+        client.services().list_all_services(request(v1::ListServicesRequest::default())).await?;
 
     // Use the specs rather than `Volume.tasks`, which is empty while the volume's node is down.
     let mut tasks = Vec::new();
@@ -50,7 +51,8 @@ pub(super) async fn find(client: &Client, chosen: &[v1::VolumeCopy]) -> Result<V
         }
     }
 
-    let listed = client.volumes().list_volumes(request(v1::ListVolumesRequest {})).await?;
+    let listed =
+        client.volumes().list_all_volumes(request(v1::ListVolumesRequest::default())).await?;
     let volumes = listed.into_inner().volumes;
     let homes = volumes.into_iter().map(|volume| (volume.name, volume.node_id)).collect();
 

@@ -74,8 +74,8 @@ pub(super) fn age(copy: &v1::VolumeCopy) -> String {
 
 /// The copies of a volume, oldest first, or those of all volumes if `name` is empty.
 pub(super) async fn list(client: &Client, name: &str) -> Result<Vec<v1::VolumeCopy>> {
-    let message = request(v1::ListCopiesRequest { name: name.to_owned() });
-    Ok(client.volumes().list_copies(message).await?.into_inner().copies)
+    let message = request(v1::ListCopiesRequest { name: name.to_owned(), ..Default::default() });
+    Ok(client.volumes().list_all_copies(message).await?.into_inner().copies)
 }
 
 /// The copy with this ID, or else the latest backup or snapshot that's within reach.

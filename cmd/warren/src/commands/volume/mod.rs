@@ -101,8 +101,8 @@ pub struct Ls {
 impl Run for Ls {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let request = request(v1::ListVolumesRequest {});
-        let volumes = client.volumes().list_volumes(request).await?.into_inner().volumes;
+        let request = request(v1::ListVolumesRequest::default());
+        let volumes = client.volumes().list_all_volumes(request).await?.into_inner().volumes;
         output::print(self.output.output, &volumes, |volumes| {
             let now = SystemTime::now();
             let rows = volumes.iter().map(|volume| {

@@ -70,7 +70,8 @@ async fn excess_calls_on_one_connection_are_shed() {
     let mut callers = JoinSet::new();
     for _ in 0..4 * super::super::REQUESTS_PER_CONNECTION_MAX {
         let mut services = cluster.services();
-        callers.spawn(async move { services.list_services(v1::ListServicesRequest {}).await });
+        callers
+            .spawn(async move { services.list_services(v1::ListServicesRequest::default()).await });
     }
     let mut served = 0;
     while let Some(response) = timeout(SOON, callers.join_next()).await.unwrap() {

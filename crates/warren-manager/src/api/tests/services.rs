@@ -210,7 +210,7 @@ async fn oversized_request_is_rejected_and_the_connection_survives() {
     env.insert("HUGE".to_owned(), "x".repeat(1 << 20));
     let error = refusal(services.create_service(huge).await);
     assert_eq!(error.field.as_deref(), Some("spec.env"));
-    services.list_services(v1::ListServicesRequest {}).await.unwrap();
+    services.list_services(v1::ListServicesRequest::default()).await.unwrap();
     cluster.stop().await;
 }
 

@@ -43,7 +43,8 @@ async fn a_volume_is_deleted_from_its_node_once_no_task_uses_it() {
 
     let service = database(&cluster).await;
     let task = cluster.task(&service, 1, node).await;
-    let listed = volumes.list_volumes(v1::ListVolumesRequest {}).await.unwrap().into_inner();
+    let listed =
+        volumes.list_volumes(v1::ListVolumesRequest::default()).await.unwrap().into_inner();
     assert_eq!(listed.volumes[0].tasks, ["db.1"]);
     let name = || "data".to_owned();
     let delete = || v1::DeleteVolumeRequest { name: name() };
@@ -66,7 +67,8 @@ async fn a_volume_is_deleted_from_its_node_once_no_task_uses_it() {
 /// The problem that the API reports for the only volume.
 async fn problem(cluster: &Cluster) -> String {
     let mut volumes = VolumesClient::new(cluster.channel.clone());
-    let listed = volumes.list_volumes(v1::ListVolumesRequest {}).await.unwrap().into_inner();
+    let listed =
+        volumes.list_volumes(v1::ListVolumesRequest::default()).await.unwrap().into_inner();
     listed.volumes[0].problem.clone()
 }
 

@@ -87,7 +87,7 @@ impl Page for Logs {
             include_runs: true,
             ..Default::default()
         };
-        let tasks = visit.api().tasks().list_tasks(read(request)).await?.into_inner().tasks;
+        let tasks = visit.api().tasks().list_all_tasks(read(request)).await?.into_inner().tasks;
         let count = tasks.iter().filter(|task| self.filter.matches(task)).count();
 
         let mut reader = self.reader.lock().await;
@@ -283,7 +283,9 @@ mod tests {
                     ..Default::default()
                 };
                 let tasks = vec![task("t1", 1, "one"), task("t2", 2, "two")];
-                return Ok(vec![v1::ListTasksResponse { tasks }.encode_to_vec()]);
+                return Ok(vec![
+                    v1::ListTasksResponse { tasks, ..Default::default() }.encode_to_vec(),
+                ]);
             }
             let asked = v1::LogsRequest::decode(request).unwrap();
             assert_eq!((asked.follow, asked.node_timeout_ms), (false, NODE_TIMEOUT_MS));

@@ -70,7 +70,7 @@ impl Page for RolloutPage {
         let (rollout, history, tasks) = tokio::try_join!(
             rollouts_client.get_rollout(read(rollout_request)),
             services_client.get_traffic_history(read(history_request)),
-            tasks_client.list_tasks(read(tasks_request)),
+            tasks_client.list_all_tasks(read(tasks_request)),
         )?;
 
         let rollout = rollout.into_inner().rollout.unwrap_or_default();

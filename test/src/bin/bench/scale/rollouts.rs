@@ -159,7 +159,7 @@ async fn start_canary(api: &Api, service: &str, metrics: Option<Settings>) -> an
 
 /// Simulates client requests to all tasks. All responses are successful.
 async fn send_requests(api: &Api, fleet: &Fleet) -> anyhow::Result<()> {
-    let listed = api.tasks.clone().list_tasks(ListTasksRequest::default()).await?.into_inner();
+    let listed = api.tasks.clone().list_all_tasks(ListTasksRequest::default()).await?.into_inner();
     let mut requests = Requests::new();
     for task in listed.tasks.into_iter().filter(|task| task.phase() == TaskPhase::Running) {
         let count = if task.version == 1 { TO_STABLE } else { TO_NEW };

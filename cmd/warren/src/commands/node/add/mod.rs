@@ -313,7 +313,8 @@ impl Cluster {
 }
 
 async fn list_nodes(client: &Client) -> Result<Vec<v1::Node>> {
-    let list = client.nodes().list_nodes(failover_request(v1::ListNodesRequest {})).await?;
+    let list =
+        client.nodes().list_all_nodes(failover_request(v1::ListNodesRequest::default())).await?;
     Ok(list.into_inner().nodes)
 }
 

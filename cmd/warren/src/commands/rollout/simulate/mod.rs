@@ -173,8 +173,8 @@ impl Simulate {
         let versions = response.into_inner().versions;
         let last_version = versions.iter().map(|version| version.number).max().unwrap_or(1);
 
-        let message = v1::ListNodesRequest {};
-        let nodes = client.nodes().list_nodes(request(message)).await?.into_inner().nodes;
+        let message = v1::ListNodesRequest::default();
+        let nodes = client.nodes().list_all_nodes(request(message)).await?.into_inner().nodes;
         let up_count = nodes.iter().filter(|node| node.status() == NodeStatus::Up).count();
         let node_count = u32::try_from(up_count).unwrap_or(u32::MAX).clamp(1, NODES_MAX);
 
