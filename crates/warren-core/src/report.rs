@@ -226,7 +226,7 @@ pub enum WaitReason {
         /// The name of the node.
         node: String,
     },
-    /// A new service starts no tasks, because a `pre_start` step didn't succeed.
+    /// A new service starts no tasks, because a hook or a `pre_start` step didn't succeed.
     Unprepared {
         /// How its rollout ended.
         why: String,

@@ -287,6 +287,15 @@ impl Service {
         Some((*steps_done, template.pre_start.get(*steps_done as usize)?))
     }
 
+    /// Whether it's a new service that must start no task, because a hook or a `pre_start` step has stopped its first
+    /// rollout.
+    pub(crate) fn is_held_back(&self) -> bool {
+        let ended_at_start = self
+            .latest_rollout()
+            .is_some_and(|rollout| rollout.end.is_some() && rollout.phase <= Phase::Preparing);
+        self.stable.is_none() && (ended_at_start || self.next_step(self.current).is_some())
+    }
+
     /// What one of its tasks runs. Absent if its revision is no longer kept.
     #[must_use]
     pub fn template_of(&self, task: &Task) -> Option<Cow<'_, Template>> {

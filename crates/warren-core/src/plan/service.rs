@@ -40,7 +40,7 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, service: &'a Service, tasks: &
             start_queued(planner, service);
         }
         rollout::plan(planner, service, rollout, tasks)
-    } else if service.stable.is_none() && service.next_step(service.current).is_some() {
+    } else if service.is_held_back() {
         unprepared(planner, service)
     } else {
         let mut report = steady_state(planner, service, tasks);
@@ -140,7 +140,7 @@ fn await_reports(
     report
 }
 
-/// Reports a new service whose `pre_start` step has failed. It has no earlier version, and must not start this one.
+/// Reports a new service whose hook or `pre_start` step has failed. It has no earlier version, and must not start this one.
 fn unprepared(planner: &Planner<'_>, service: &Service) -> ServiceReport {
     let desired = planner.wanted(service).count();
     let mut report = ServiceReport { desired, failed: desired.max(1), ..ServiceReport::default() };

@@ -9,8 +9,8 @@ use crate::id::{RevisionNumber, Slot, TaskId};
 use crate::objects::service::Service;
 use crate::objects::task::{StopReason, Task, TaskPhase};
 use crate::report::{ServiceReport, Wait, WaitReason};
-use crate::rollout::ReplacementLimits;
 use crate::rollout::rolling::ReplacementCounts;
+use crate::rollout::{ReplacementLimits, Trigger};
 use crate::spec::{Mode, Order, RestartCondition, UpdateSettings};
 use crate::time::ClusterTime;
 use crate::units::Weight;
@@ -341,7 +341,10 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
                     || slot.new.is_some_and(|task| self.is_available(&task)))
         });
         let works = self.report.failed == 0;
-        if settled && works && service.stable != Some(service.current) {
+        // A first version that a hook has refused keeps its tasks, but only `retry` asks that hook again.
+        let failure = service.latest_rollout().and_then(|rollout| rollout.failure);
+        let is_refused = service.stable.is_none() && failure == Some(Trigger::Hook);
+        if settled && works && !is_refused && service.stable != Some(service.current) {
             self.planner.plan.commands.push(Command::AcceptRevision {
                 service: service.id,
                 expect: service.generation,

@@ -352,10 +352,9 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return None;
         }
 
-        // No task starts without its `pre_start` steps, so there's nothing to wait for then.
-        let lacks_pre_start = service.next_step(service.current).is_some();
+        // Without any task, there's nothing to wait for.
         let since = end.at.max(self.planner.observed.since);
-        let has_failed = lacks_pre_start || self.has_passed(since.after(FIRST_START_GRACE));
+        let has_failed = service.is_held_back() || self.has_passed(since.after(FIRST_START_GRACE));
         has_failed.then(|| Transition::Fail(index, end.reason.clone()))
     }
 
