@@ -1,6 +1,6 @@
 //! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers, and freezes.
 
-use super::{Kind, MetricFacts, Migration, Pending, Rollout, Standing, Trigger, Waiver};
+use super::{Kind, MetricFacts, Migration, Objection, Pending, Rollout, Standing, Trigger, Waiver};
 use crate::id::Slot;
 use crate::objects::service::Freeze;
 use crate::spec::Advance;
@@ -60,15 +60,6 @@ pub struct RollbackResponses {
     pub old: Responses,
     /// The revision that's being rolled back.
     pub new: Responses,
-}
-
-/// A finding that only pauses a rollout, because anybody who sends a matching header could have caused it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Objection {
-    /// The reason, with its numbers.
-    pub reason: String,
-    /// What a user would waive by resuming.
-    pub waiver: Waiver,
 }
 
 /// Everything that decides the next step of a rollout, besides the rollout itself.

@@ -46,6 +46,7 @@ mod timeline;
 mod traffic_split;
 mod transition;
 mod wait;
+mod waived;
 mod waiver;
 
 pub use analysis::unanalysed;
@@ -53,7 +54,7 @@ pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_
 pub use data::{DataRisk, Migration, Mounts, Undo};
 pub use disturbance::{Disturbance, DisturbanceCause};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
-pub use facts::{Facts, Objection, PreStart, Responses, RevisionTasks, RollbackResponses};
+pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};
 pub(crate) use failure::has_failed;
 pub use gate_changes::{dropped_gates, later_gates_warning};
 pub use gate_list::{Gate, GateKind, Goal};
@@ -74,4 +75,4 @@ pub use task_goal::TaskGoal;
 pub use timeline::{Promotion, RolloutEvent, TIMELINE_KEPT, TimelineEntry};
 pub use transition::Transition;
 pub use wait::{ActionNeeded, RolloutWait, describe_pause};
-pub use waiver::Waiver;
+pub use waiver::{Objection, Waiver};

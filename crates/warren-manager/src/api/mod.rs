@@ -22,6 +22,7 @@ mod events;
 mod exec;
 mod existing_data;
 mod explain;
+mod feasibility;
 mod files;
 mod health;
 mod host;

@@ -2,6 +2,7 @@
 
 use super::actor::{actor, principal};
 use super::admission::Origin;
+use super::feasibility::{check_capabilities, check_constraints};
 use super::resolve::Lookup;
 use super::rollouts::check_reason;
 use super::update::Resolved;
@@ -24,7 +25,6 @@ use warren_core::id::Generation;
 use warren_core::objects::scaling::ScaleChange;
 use warren_core::objects::service::Service;
 use warren_core::rollout::{later_gates_warning, preview};
-use warren_core::scheduler;
 use warren_core::spec::{Mode, REPLICAS_MAX, SPAN_MAX, ServiceSpec};
 use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
@@ -531,32 +531,6 @@ fn update_response(
         | Applied::Rollout { .. } => {}
     }
     Ok(response)
-}
-
-/// Refuses a change to constraints that no node meets if the service has tasks, because it could not keep them.
-fn check_constraints(state: &State, service: &Service, spec: &ServiceSpec) -> Result<(), ApiError> {
-    if *spec == service.spec || !state.tasks_of(service.id).any(|task| task.is_live()) {
-        return Ok(());
-    }
-    let nodes: Vec<_> = state.nodes().map(AsRef::as_ref).collect();
-    scheduler::check_constraints(spec, &nodes).map_err(|error| error.within("spec").into())
-}
-
-/// Refuses a spec that this cluster can't honour, because of its timings or its nodes' runtimes. Otherwise each node
-/// would refuse it again and again.
-pub(super) fn check_capabilities(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
-    // A node takes a whole lease to give up on a silent leader, and then has to find the next one.
-    let minimum = state.timings().leases.down_after();
-    if spec.restart.on_disconnect.stop_after().is_some_and(|after| after < minimum) {
-        let problem = format!(
-            "with this cluster's timings, a change of leader could stop the tasks: write at least stop-after={}s",
-            minimum.as_secs()
-        );
-        return Err(ApiError::field("spec.restart.on_disconnect", problem));
-    }
-
-    let checked = scheduler::check_capabilities(spec, state.nodes().map(AsRef::as_ref));
-    checked.map_err(|error| error.within("spec").into())
 }
 
 fn name_taken(service: &Service) -> ApiError {

@@ -5,7 +5,7 @@ mod images;
 use self::images::{Reference, Refresh};
 use super::admission::Origin;
 use super::app_node::pin_to_node;
-use super::services::check_capabilities;
+use super::feasibility::check_capabilities;
 use super::trial::{Trial, try_despite_hazards, try_on};
 use super::update::safety_checks;
 use super::validate::in_spec;
