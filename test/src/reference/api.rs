@@ -55,7 +55,7 @@ as a message that's too large, have none.
 |---|---|
 | `ErrorInfo` | The domain is `warren`. The reason is a cause such as `NAME_TAKEN` or `FROZEN`, or else the name of \
 the code. The metadata `hint`, if present, says what to do next. |
-| `BadRequest` | the invalid field, such as `spec.resources.memory` |
+| `BadRequest` | the path of the invalid field in the request, such as `spec.resources.memory` |
 | `RetryInfo` | how long to wait after a rate limit |
 | `ResourceInfo` | the service that `ValidateServices` refuses |
 ";
@@ -68,7 +68,7 @@ If a connection breaks, or a manager fails, a client cannot know whether its cha
 changes something an id, and repeat the request with the same id until you get an answer. The cluster carries it out \
 once. `warren` does this for every command.
 
-- Send the id as metadata `warren-request-id`: 128 random bits, written as 32 lower-case hexadecimal digits. Create a \
+- Send the id as metadata `warren-request-id`: a random UUID, or 128 random bits as 32 hexadecimal digits. Create a \
 new id for each change.
 - Repeat the request after `UNAVAILABLE`, `UNKNOWN`, `DEADLINE_EXCEEDED`, `CANCELLED`, or a broken connection. Any \
 manager will do.
