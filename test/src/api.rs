@@ -4,6 +4,7 @@ use std::path::Path;
 
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
+use warren_wire::v1::events_client::EventsClient;
 use warren_wire::v1::rollouts_client::RolloutsClient;
 use warren_wire::v1::services_client::ServicesClient;
 use warren_wire::v1::tasks_client::TasksClient;
@@ -17,6 +18,8 @@ pub struct Api {
     pub services: ServicesClient<Channel>,
     /// The client for rollouts.
     pub rollouts: RolloutsClient<Channel>,
+    /// The client for events.
+    pub events: EventsClient<Channel>,
     /// The client for tasks.
     pub tasks: TasksClient<Channel>,
 }
@@ -29,6 +32,7 @@ impl Api {
         Self {
             services: ServicesClient::new(channel.clone()),
             rollouts: RolloutsClient::new(channel.clone()),
+            events: EventsClient::new(channel.clone()),
             tasks: TasksClient::new(channel),
         }
     }

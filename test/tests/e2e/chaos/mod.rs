@@ -7,6 +7,7 @@ mod histories;
 mod leaders;
 mod links;
 mod managers;
+mod pipelines;
 mod rollouts;
 mod volumes;
 mod workers;
