@@ -82,7 +82,14 @@ impl PageRequest {
 
 /// Gives a client the method `$all`, which calls `$list` for each page and joins the items.
 macro_rules! list_all {
-    ($module:ident::$client:ident, $all:ident, $list:ident, $request:ident, $response:ident, $items:ident) => {
+    (
+        $module:ident::$client:ident,
+        $all:ident,
+        $list:ident,
+        $request:ident,
+        $response:ident,
+        $items:ident
+    ) => {
         impl<T> v1::$module::$client<T>
         where
             T: GrpcService<Body>,

@@ -73,15 +73,15 @@ mod tests {
     use crate::v1::{DeleteServiceRequest, RestartServiceRequest};
 
     #[test]
-    fn ids_parse_only_in_canonical_form() {
+    fn ids_parse_as_hexadecimal_digits_or_uuids() {
         let id = RequestId::generate().unwrap();
         assert_eq!(id.to_string().parse(), Ok(id));
         assert_eq!(id.to_string().len(), 32);
         let digits = "0123456789abcdef0123456789abcdef";
         assert!(digits.parse::<RequestId>().is_ok());
-        let upper = digits.to_uppercase();
+        assert_eq!("01234567-89AB-CDEF-0123-456789ABCDEF".parse::<RequestId>(), digits.parse());
         let padded = format!(" {digits}");
-        for wrong in ["", "1", &digits[1..], &upper, &padded, "0x23456789abcdef0123456789abcdef"] {
+        for wrong in ["", "1", &digits[1..], &padded, "0x23456789abcdef0123456789abcdef"] {
             assert_eq!(wrong.parse::<RequestId>(), Err(InvalidRequestId), "{wrong}");
         }
     }

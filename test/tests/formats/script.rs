@@ -220,6 +220,8 @@ impl Log {
         let results = vec![(HookCallId(99), Some("status 500".to_owned()))];
         self.ok(SettleHookCalls { results, said: BTreeMap::new() });
         self.refused(StartQueued { service, expect: self.generation(service) });
+        let spec = self.state.service(service).unwrap().spec.clone().into();
+        self.refused(UpdateService { service, expect, spec, by: ann(), cause: String::new() });
     }
 
     fn roll_back(&mut self, service: ServiceId) {

@@ -23,8 +23,8 @@ pub struct CanaryFlags {
 }
 
 impl CanaryFlags {
-    /// Applies the given flags to `settings`. A list of percentages replaces the existing steps, and keeps their holds and
-    /// gates. A window alone applies to every existing step.
+    /// Applies the given flags to `settings`. A list of percentages replaces the existing steps, and keeps their holds
+    /// and gates. A window alone applies to every existing step.
     ///
     /// # Errors
     /// A weight is invalid, or the strategy is not canary.

@@ -9,8 +9,8 @@ use strum::IntoEnumIterator as _;
 
 /// The approvals, hooks and metrics that rollouts have under `old`, but not under `new`, in words.
 ///
-/// Only those count that the strategy uses, so a switch from canary to rolling drops the gates of the steps. Other holds,
-/// weights, thresholds or URLs drop nothing.
+/// Only those count that the strategy uses, so a switch from canary to rolling drops the gates of the steps. Other
+/// holds, weights, thresholds or URLs drop nothing.
 #[must_use]
 pub fn dropped_gates(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> {
     if old == new {

@@ -90,7 +90,7 @@ impl Rollout {
 }
 
 impl MetricFacts {
-    /// The metrics of `rollout`, without those that a user has waived. `tallies` are its measurements in the current step.
+    /// The metrics of `rollout`, without the waived ones. `tallies` are its measurements in the current step.
     pub(crate) fn of(rollout: &Rollout, spec: &ServiceSpec, tallies: Option<&Tallies>) -> Self {
         let known = tallies.map(|tallies| &tallies.metrics[..]).unwrap_or_default();
         let mut results = Vec::new();

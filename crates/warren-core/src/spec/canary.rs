@@ -80,8 +80,8 @@ impl UpdateSettings {
     }
 }
 
-/// Steps with these `weights`, and with the holds and gates of the `old` ones. Each old step joins the last new one that
-/// has no more traffic than it had, so that a gate never comes later than it did.
+/// Steps with these `weights`, and with the holds and gates of the `old` ones. Each old step joins the last new one
+/// that has no more traffic than it had, so that a gate never comes later than it did.
 fn reweighted(old: &[Step], weights: &[Weight]) -> Vec<Step> {
     let old_hold = old.iter().map(hold_of).find(|hold| !hold.is_zero());
     let default_hold = old_hold.unwrap_or(UpdateSettings::CANARY_WINDOW);

@@ -173,7 +173,7 @@ impl State {
         }
 
         self.edit_rollout(id, |rollout| {
-            // After any other failure, resuming overrules the smoke test and tolerates the slots that have failed so far.
+            // After any other failure, resuming overrules the smoke test and tolerates the failed slots.
             if rollout.is_paused_by_failure() && !has_waiver && !is_refused {
                 rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);

@@ -367,10 +367,12 @@ mod tests {
             ("update_config.failure_action: ", |c| c.failure_action = Some("explode".into())),
             ("update_config.canary_weight: 400 is out", |c| c.canary_weight = Some(400)),
             ("update.max_surge and update.max_unavailable: both", |c| c.max_surge = Some(0)),
-            ("canary.window: the window is 0", |c| c.stability_window_seconds = Some(0)),
+            ("update_config.stability_window_seconds: the window is 0", |c| {
+                c.stability_window_seconds = Some(0)
+            }),
             ("canary.steps[1].weight: 10% is not more", |c| c.canary_steps = vec![50, 10]),
-            ("canary.weight: 0% gives", |c| c.canary_weight = Some(0)),
-            ("canary.weight: is 5%, but the steps begin with 10%", |c| {
+            ("update_config.canary_weight: 0% gives", |c| c.canary_weight = Some(0)),
+            ("update_config.canary_weight: is 5%, but the steps begin with 10%", |c| {
                 (c.canary_weight, c.canary_steps) = (Some(5), vec![10, 100]);
             }),
         ];

@@ -174,3 +174,21 @@ async fn new_leader_repeats_an_unfinished_call() {
     assert_eq!((heard.len(), ids.len()), (2, 1), "the same call twice: {heard:?}");
     soon("it stops", site.stop()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn superseded_rollout_gives_up_its_hanging_call() {
+    let (_home, site, mut node, web, receiver) = start().await;
+    receiver.script.respond("/gate", [ScriptedResponse::Hang, status(200, "")]);
+    let gate = hook(&receiver, HookPoint::PreRollout, "/gate");
+    site.update(web, "web:v2", |update| update.hooks = vec![gate]).await;
+    let mut heard = receiver.script.heard();
+    let called = async { heard.wait_for(|calls| !calls.is_empty()).await.map(drop).unwrap() };
+    node.during("the hook is called", called).await;
+
+    site.update(web, "web:v3", |_| {}).await;
+    let done = site.until("v3 is accepted", |state| ended(state, web, 3).is_some());
+    let state = node.during("v3 is accepted", done).await;
+    assert_eq!(state.service(web).unwrap().stable, Some(RevisionNumber(3)));
+    assert_eq!(receiver.script.heard().borrow().len(), 2);
+    site.stop().await;
+}

@@ -3,10 +3,12 @@
 use super::site::with_node;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use warren_core::command::Command;
+use tokio::time::sleep;
+use warren_core::State;
+use warren_core::command::{Command, RolloutAction};
 use warren_core::objects::secret::NewVersion;
 use warren_core::objects::service::Actor;
-use warren_core::rollout::Trigger;
+use warren_core::rollout::{Pause, Trigger};
 use warren_core::spec::{
     Bound, FileKind, FileName, FileVersion, METRIC_SPAN_MIN, Measuring, MetricCheck, MetricName,
     Step, Strategy,
@@ -58,5 +60,52 @@ async fn webhook_metric_fails_a_version() {
     let heard = home.metric_servers.script.heard().borrow().clone();
     let key = ("authorization", "Bearer canary".to_owned());
     assert!(heard.iter().all(|(_, message)| message.headers.contains(&key)), "{heard:?}");
+    site.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn source_that_has_failed_is_measured_again() {
+    let (home, site, mut node) = with_node("a").await;
+    let script = &home.metric_servers.script;
+    script.respond("/scores", [ScriptedResponse::Status(500, String::new())]);
+    let web = site.create("web", 1).await;
+    let up = site.until("it is accepted", |state| state.service(web).unwrap().past.len() == 1);
+    node.during("it is accepted", up).await;
+
+    site.update(web, "web:v2", |update| {
+        update.strategy = Strategy::Canary;
+        let half = Weight::from_per_mille(500).unwrap();
+        update.steps = vec![Step { analyze: true.into(), ..Step::weight(half, METRIC_SPAN_MIN) }];
+        let source = "webhook=http://checks.example/scores".parse().unwrap();
+        let mut check =
+            MetricCheck::new(MetricName::parse("score").unwrap(), source, "/score".to_owned());
+        check.limits.critical.insert(Bound::Min, "0.95".parse().unwrap());
+        let (interval, window) = (METRIC_SPAN_MIN, METRIC_SPAN_MIN);
+        update.analysis.metrics.defaults = Measuring { interval, window, ..Measuring::default() };
+        update.analysis.metrics.checks = vec![check];
+    })
+    .await;
+    let is_paused = |state: &State| {
+        let rollout = state.service(web).unwrap().rollout.as_ref();
+        rollout.is_some_and(|rollout| rollout.pauses.contains_key(&Pause::Provider))
+    };
+    node.during("it measures", sleep(METRIC_SPAN_MIN * 5)).await;
+    node.during("it pauses", site.until("it pauses", is_paused)).await;
+
+    // Resuming waives nothing, so it pauses again in the same step.
+    let steer = RolloutAction::Resume { reason: String::new() };
+    let resume =
+        Command::SteerRollout { service: web, rollout: None, steer, by: Actor::named("ann") };
+    site.apply(resume).await.unwrap();
+    node.during("it measures again", sleep(METRIC_SPAN_MIN * 5)).await;
+    let state = node.during("it pauses again", site.until("it pauses again", is_paused)).await;
+    assert_eq!(state.service(web).unwrap().rollout.as_ref().unwrap().step, 0);
+
+    script.respond("/scores", [ScriptedResponse::Status(200, r#"{"score":0.99}"#.to_owned())]);
+    let next_step = site.until("it goes on by itself", |state| {
+        let rollout = state.service(web).unwrap().latest_rollout().unwrap();
+        rollout.step == 1 && rollout.abort.is_none()
+    });
+    node.during("it goes on by itself", next_step).await;
     site.stop().await;
 }

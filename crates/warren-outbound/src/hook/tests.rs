@@ -150,7 +150,7 @@ fn payload_has_every_field() {
     let said: serde_json::Value = serde_json::from_slice(&message.body).unwrap();
     let wanted = serde_json::json!({
         "id": "h9", "event": "rollback", "rollout": "r7", "attempt": 2,
-        "service": "web", "service_id": "s3", "from_version": "v1", "to_version": "v2",
+        "service": "web", "service_id": "svc_3", "from_version": "v1", "to_version": "v2",
         "image": "web:v2", "digest": "web@sha256:00",
         "strategy": "canary", "phase": "holding", "step": 1, "weight": 12.5,
         "action": "aborted",

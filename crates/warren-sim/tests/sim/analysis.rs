@@ -162,7 +162,8 @@ fn gate_without_requests_pauses_the_rollout() {
     let canary = "--strategy canary --canary-steps 25:1m,100:1m --analyze";
     let seen = roll_out(
         &format!("{canary} --fail-if \"error_rate > 1%\""),
-        "> requests 0\n> wait web paused\n> show web\n> resume web\n> wait web step 2\n",
+        "> requests 0\n> wait web paused\n> show web\n> resume web --accept skips-check\n\
+         > wait web step 2\n",
     );
     assert!(seen.contains("error_rate: there were no requests"), "{seen}");
     assert!(seen.contains("step 2: promoting"), "{seen}");
@@ -206,7 +207,7 @@ fn errors_of_sticky_users_are_a_warning() {
     cluster.advance(secs(90));
     let judgement = cluster.observed().judgements.values().next().cloned().unwrap();
     assert_eq!(judgement.finding, None);
-    let warning = judgement.warning.unwrap();
+    let warning = judgement.objection.unwrap();
     assert!(warning.contains(" requests to the new version failed"), "{warning}");
 }
 

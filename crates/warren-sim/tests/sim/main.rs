@@ -12,6 +12,7 @@ mod away;
 mod data;
 mod disturbances;
 mod events;
+mod gates;
 mod hazards;
 mod histories;
 mod history;

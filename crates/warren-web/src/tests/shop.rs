@@ -102,18 +102,17 @@ impl Shop {
             "ListJobs" => v1::ListJobsResponse { jobs: vec![self.job()], ..Default::default() }
                 .encode_to_vec(),
             "ListRuns" => v1::ListRunsResponse { runs: self.runs() }.encode_to_vec(),
-            "PlanRollback" => {
-                let release = self
-                    .app(1)
-                    .releases
-                    .pop()
-                    .map(|release| v1::Release { restores: Some(16), ..release });
-                v1::PlanRollbackResponse { last_release: 2, release, hazards: Vec::new() }.encode_to_vec()
-            }
+            "PlanRollback" => self.rollback_plan().encode_to_vec(),
             "ListAudit" => self.audit().encode_to_vec(),
             _ => return Err(Status::unimplemented(format!("the shop has no answer to {call}"))),
         };
         Ok(vec![message])
+    }
+
+    fn rollback_plan(&self) -> v1::PlanRollbackResponse {
+        let release = self.app(1).releases.pop();
+        let release = release.map(|release| v1::Release { restores: Some(16), ..release });
+        v1::PlanRollbackResponse { last_release: 17, release, hazards: Vec::new() }
     }
 
     fn problems(&self) -> Vec<v1::Problem> {

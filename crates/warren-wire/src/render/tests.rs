@@ -361,8 +361,12 @@ fn pause_for_changed_data_is_a_hold_before_the_next_plan() {
     let scene = Scene::new();
     let service = scene.state.service(scene.service).unwrap();
     let mut rollout = Rollout::clone(service.rollout.as_ref().unwrap());
-    let paused =
-        Paused { by: Actor::warren(), reason: "it crashed".to_owned(), since: ClusterTime::START, waiver: None };
+    let paused = Paused {
+        by: Actor::warren(),
+        reason: "it crashed".to_owned(),
+        since: ClusterTime::START,
+        waiver: None,
+    };
     rollout.pauses.insert(Pause::ChangedData, paused);
 
     let shown = scene.show(&Observed::default(), &Report::default(), |sources| {

@@ -103,6 +103,16 @@ async fn python_rolls_a_canary_back_and_reads_error_details() -> anyhow::Result<
     ensure!(output.ends_with("ROLLOUT_OUTCOME_ROLLED_BACK\n"), "{output}");
     reader.sees_the_rollback().await?;
 
+    reader.node.ok(&["service", "update", "web", "--env=VERSION=v3", "--detach"]).await?;
+    let edit = reader
+        .guide
+        .split("```")
+        .find_map(|part| part.strip_prefix("python\n"))
+        .context("Python")?;
+    let connect = "from canary import *\ncluster = Cluster(Path('warren-api'))";
+    std::fs::write(reader.home.join("edit.py"), format!("{connect}\n{edit}"))?;
+    ensure!(reader.run("python3 edit.py").await? == "True\n");
+
     reader.fails_with("python3 canary.py warren-api web 'no image'", "\nfield: ").await?;
 
     reader.node.ok(&["token", "rm", "ci"]).await?;

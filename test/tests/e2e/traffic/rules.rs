@@ -179,3 +179,32 @@ async fn mirror() -> anyhow::Result<()> {
     ensure!(counted.unwrap_or_default() < 1.0, "copies are in no other count");
     Ok(())
 }
+
+#[tokio::test]
+async fn matching_requests_that_fail_keep_the_gate_shut() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    create_web(&node, Runtime::Process, "web", &[&format!("--publish={PORT}:http")]).await?;
+    responds(node.published(PORT)).await?;
+    let steps = "--set=canary.steps=[{weight: 0, hold: 10m, analyze: true, match: {header: {x-employee: 'true'}}}, 100]";
+    let update =
+        ["service", "update", "web", "--strategy=canary", "--set=update.smoke=off", "--detach"];
+    node.ok(&[&update[..], &[steps, "--env=FAULT_ERROR_RATE=1"]].concat()).await?;
+    holds(&node, 0).await?;
+
+    let mut client = Client::new(node.published(PORT));
+    let rollout = wait::until("it pauses", SOON, async || {
+        for _ in 0..10 {
+            let request = Request::get("/").header("x-employee", "true");
+            http::read(client.send(request.body(http::no_body())?).await?).await?;
+        }
+        let rollout = node.json(&["rollout", "status", "web"]).await?;
+        ensure!(rollout["action_needed"] == "resume", "{rollout}");
+        Ok(rollout)
+    })
+    .await?;
+    ensure!(rollout["analysis"]["new_errors"].as_u64() > Some(0), "{rollout}");
+
+    let said = node.command(&["rollout", "resume", "web"]).await?;
+    ensure!(said.talk.contains("--accept skips-check:web"), "{said:#?}");
+    Ok(())
+}

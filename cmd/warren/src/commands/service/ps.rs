@@ -35,7 +35,8 @@ impl Run for Ps {
             service_id: self.name.unwrap_or_default(),
             node_id: self.node.unwrap_or_default(),
             include_runs: true,
-         ..Default::default() };
+            ..Default::default()
+        };
         let response =
             client.tasks().list_all_tasks(request(message)).await.map_err(service_error)?;
         let mut tasks = response.into_inner().tasks;

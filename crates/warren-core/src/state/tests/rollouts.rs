@@ -193,15 +193,18 @@ fn promotion_to_a_weight_skips_no_approval() {
         other => panic!("{other:?}"),
     };
     for percent in [11, 25, 100] {
-        expect_refusal(steer(to(percent)), ["step 1 must be approved", "more than 10%"]);
+        expect_refusal(
+            steer(to(percent)),
+            ["without the approval of step 1", &format!("{percent}%")],
+        );
     }
     steer(RolloutAction::Approve { roles: Vec::new(), comment: String::new(), step: None })
         .unwrap();
     for percent in [51, 100] {
-        expect_refusal(steer(to(percent)), ["step 3 must be approved", "more than 50%"]);
+        expect_refusal(steer(to(percent)), ["can't get", "without the approval of step 3"]);
     }
     steer(to(50)).unwrap();
-    expect_refusal(steer(to(51)), ["step 3 must be approved", "more than 50%"]);
+    expect_refusal(steer(to(51)), ["can't get", "without the approval of step 3"]);
 }
 
 #[test]

@@ -150,6 +150,7 @@ async fn update_with_a_broken_metric_is_rejected() {
     };
     services.update_service(update(other)).await.unwrap();
     let optional = v1::MetricCheck { on_error: "continue".to_owned(), ..misspelt };
-    services.update_service(update(optional)).await.unwrap();
+    let accept = vec!["drops-gate".to_owned()];
+    services.update_service(v1::UpdateServiceRequest { accept, ..update(optional) }).await.unwrap();
     cluster.stop().await;
 }

@@ -3,7 +3,9 @@
 mod analysis_templates;
 mod dashboard;
 mod events;
+mod gates;
 mod history;
+mod pipelines;
 mod reach;
 mod requests;
 mod rollouts;

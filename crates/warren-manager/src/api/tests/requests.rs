@@ -68,7 +68,7 @@ async fn request_with_an_id_is_idempotent() {
     let reused = refusal(services.scale_service(with_id(&other, scale(6))).await);
     assert_eq!(reused.code, Code::InvalidArgument);
     assert!(reused.message.contains("was used for another request"), "{reused}");
-    for wrong in ["", "1", "0123456789ABCDEF0123456789ABCDEF"] {
+    for wrong in ["", "1", "0123456789ABCDEF0123456789ABCDEG"] {
         let refused = refusal(services.scale_service(with_id(wrong, scale(6))).await);
         assert_eq!(refused.field.as_deref(), Some(REQUEST_ID), "{refused}");
     }

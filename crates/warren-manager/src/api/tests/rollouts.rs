@@ -9,17 +9,21 @@ use warren_core::units::Weight;
 use warren_wire::v1::rollouts_server::Rollouts as _;
 use warren_wire::v1::{RolloutKind, RolloutOutcome, RolloutPhase};
 
-fn update(service: &str, image: &str) -> v1::UpdateServiceRequest {
+pub(super) fn update(service: &str, image: &str) -> v1::UpdateServiceRequest {
     let (service_id, image) = (service.to_owned(), image.to_owned());
     v1::UpdateServiceRequest { service_id, image, skip_resolve: true, ..Default::default() }
 }
 
-fn canary(service: &str, image: &str, config: v1::UpdateConfig) -> v1::UpdateServiceRequest {
+pub(super) fn canary(
+    service: &str,
+    image: &str,
+    config: v1::UpdateConfig,
+) -> v1::UpdateServiceRequest {
     let strategy = Some(Canary.into());
     v1::UpdateServiceRequest { strategy, update_config: Some(config), ..update(service, image) }
 }
 
-fn settings(update: v1::UpdateSettings) -> Option<v1::ServiceSpec> {
+pub(super) fn settings(update: v1::UpdateSettings) -> Option<v1::ServiceSpec> {
     Some(v1::ServiceSpec { update: Some(update), ..Default::default() })
 }
 
@@ -27,11 +31,11 @@ fn get(service: &str) -> v1::GetRolloutRequest {
     v1::GetRolloutRequest { service_id: service.to_owned(), ..Default::default() }
 }
 
-fn back(service: &str) -> v1::RollbackServiceRequest {
+pub(super) fn back(service: &str) -> v1::RollbackServiceRequest {
     v1::RollbackServiceRequest { service_id: service.to_owned(), ..Default::default() }
 }
 
-fn promote(service: &str) -> v1::PromoteRolloutRequest {
+pub(super) fn promote(service: &str) -> v1::PromoteRolloutRequest {
     v1::PromoteRolloutRequest { service_id: service.to_owned(), ..Default::default() }
 }
 
@@ -45,21 +49,24 @@ fn pause(service: &str, reason: &str) -> v1::PauseRolloutRequest {
 
 impl Cluster {
     /// A service whose first revision is stable.
-    async fn stable(&self, name: &str) -> v1::Service {
+    pub(super) async fn stable(&self, name: &str) -> v1::Service {
         let service = self.service(name).await;
         self.accepted(&service).await;
         service
     }
 
-    async fn update(&self, request: v1::UpdateServiceRequest) -> v1::UpdateServiceResponse {
+    pub(super) async fn update(
+        &self,
+        request: v1::UpdateServiceRequest,
+    ) -> v1::UpdateServiceResponse {
         Box::pin(self.services().update_service(request)).await.unwrap().into_inner()
     }
 
-    async fn refused(&self, request: v1::UpdateServiceRequest) -> ApiError {
+    pub(super) async fn refused(&self, request: v1::UpdateServiceRequest) -> ApiError {
         refusal(Box::pin(self.services().update_service(request)).await)
     }
 
-    async fn rollout(&self, service: &str) -> v1::Rollout {
+    pub(super) async fn rollout(&self, service: &str) -> v1::Rollout {
         let response = self.rollouts().get_rollout(get(service)).await.unwrap();
         response.into_inner().rollout.unwrap()
     }
@@ -233,7 +240,12 @@ async fn an_approval_needs_the_role_that_the_rule_names() {
     assert_eq!(wanted, "the start needs 1 approval by release-captain, and has 0");
     let mut elsewhere = cluster.outside().await;
     let rollout_id = cluster.rollout("web").await.id;
-    let approve = v1::ApproveRolloutRequest { service_id: "web".into(), rollout_id, comment: "go".into(), step: Some(0) };
+    let approve = v1::ApproveRolloutRequest {
+        service_id: "web".into(),
+        rollout_id,
+        comment: "go".into(),
+        step: Some(0),
+    };
     let error = refusal(elsewhere.approve_rollout(approve.clone()).await);
     assert_eq!(error.code, Code::PermissionDenied);
     let message = "127.0.0.1 cannot approve this step: it requires the role release-captain";

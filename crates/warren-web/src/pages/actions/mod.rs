@@ -454,6 +454,7 @@ mod tests {
         }
         let expected = v1::PromoteRolloutRequest {
             service_id: "web".into(),
+            rollout_id: "r7".into(),
             reason: "quiet".into(),
             step: Some(2),
             ..Default::default()

@@ -123,3 +123,9 @@ impl Site {
         Ok(())
     }
 }
+
+#[tokio::test]
+async fn release_without_replicas_says_that_it_is_untried() -> anyhow::Result<()> {
+    let site = Site::new("    deploy: {replicas: 0}\n").await?;
+    site.deploy("v1", "", 0, "web has no replicas, so its new version is untried").await
+}

@@ -65,7 +65,9 @@ async fn rolls_back(
     let change = Change { version: "v2", faults, strategy, config, ..Change::default() };
     let rollout = web.roll_out(&change).await?;
     ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
-    ensure!(rollout.trigger() == RollbackCause::HealthCheck, "{rollout:#?}");
+    let cause =
+        if fault.0.contains("CRASH") { RollbackCause::Crashed } else { RollbackCause::HealthCheck };
+    ensure!(rollout.trigger() == cause, "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
     let seen = stage.load.all_succeeded(&web.name, &format!("{fault:?}, back in {took}ms"))?;
@@ -164,7 +166,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
 
     let rollout = web.end().await?;
     ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
-    ensure!(rollout.trigger() == RollbackCause::HealthCheck, "{rollout:#?}");
+    ensure!(rollout.trigger() == RollbackCause::Crashed, "{rollout:#?}");
     // Traffic returns in the same moment as the decision, before any task stops.
     let actions = rollout.timeline.iter().map(|moment| moment.action.as_str());
     let after: Vec<&str> = actions.skip_while(|action| *action != "monitoring").collect();

@@ -160,6 +160,6 @@ async fn update_a_global_service() -> anyhow::Result<()> {
     let said = node.command(&[&update[..], &bad].concat()).await?;
     ensure!(said.code == Some(6), "{said:#?}");
     ensure!(one("v2").await? == second, "the good task was replaced");
-    ensure!(node.metric("warren_rollbacks_total", &["reason=\"health_check\""]).await? >= 1.0);
+    ensure!(node.metric("warren_rollbacks_total", &["reason=\"crashed\""]).await? >= 1.0);
     Ok(())
 }
