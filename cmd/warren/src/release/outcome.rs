@@ -77,29 +77,31 @@ async fn conclude_success(
 
     let url = urls.iter().find(|url| !remaining.iter().any(|problem| prevents_https(problem, url)));
     let probations = release.steps.iter().filter_map(|step| step.probation.as_ref());
-    let remarks = untried_remark(client, release).await? + &rollout::explain::probation(probations);
+    let remarks = untried_remark(client, release).await + &rollout::explain::probation(probations);
     print_success(app, release, url.map(String::as_str), &remarks);
     Ok(())
 }
 
 /// Names the services whose new version hasn't run, because they have no replicas. Empty if there are none.
-async fn untried_remark(client: &Client, release: &v1::Release) -> Result<String> {
+async fn untried_remark(client: &Client, release: &v1::Release) -> String {
     let mut untried = Vec::new();
     for step in release.steps.iter().filter(|step| !step.rollout_id.is_empty()) {
-        let service = client.service(&step.service).await?.service.unwrap_or_default();
+        // The release has succeeded, even if somebody has removed the service since.
+        let Ok(response) = client.service(&step.service).await else { continue };
+        let service = response.service.unwrap_or_default();
         if service.desired == 0 && !progress::is_job(&service) {
             untried.push(step.service.as_str());
         }
     }
 
-    Ok(match untried[..] {
+    match untried[..] {
         [] => String::new(),
         [name] => format!(", but {name} has no replicas, so its new version is untried"),
         _ => format!(
             ", but {} have no replicas, so their new versions are untried",
             untried.join(", ")
         ),
-    })
+    }
 }
 
 fn superseded_error(app: &str, number: u32) -> Error {
