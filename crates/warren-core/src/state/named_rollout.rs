@@ -1,9 +1,10 @@
 //! Commands that name the rollout that their author has seen, so that they never affect another one.
 
+use super::service_edit::Effect;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{RevisionNumber, RolloutId, ServiceId};
-use crate::objects::service::{Actor, Service};
+use crate::objects::service::{Actor, Service, UnstartedUpdate};
 use crate::rollout::{Back, Kind, Outcome, Rollout};
 
 /// The fields of [`Command::RollbackService`](crate::command::Command::RollbackService) that say how to roll back.
@@ -29,51 +30,47 @@ impl State {
         if let Some(named) = named {
             if to.is_none() && service.queued.as_ref().is_some_and(|queued| queued.id == named) {
                 self.drop_queued(now, id, &by, Outcome::Cancelled, &format!("{by} withdrew it"));
-                return self.undo_result(id, named, true);
+                return Ok(undo_result(self.writable(id, None)?, named, Effect::Changed));
             }
-            if to.is_none() && service.unstarted_update(named).is_some() {
-                return self.undo_result(id, named, false);
+            if to.is_none()
+                && let Some(update) = service.unstarted_update(named)
+            {
+                check_not_in_effect(update)?;
+                return Ok(undo_result(&service, named, Effect::Unchanged));
             }
 
             let rollout = service.rollout_with_id(named);
-            match rollout.filter(|rollout| to.is_none() || to == rollout.from) {
-                Some(rollout) => match service.undoing_of(rollout) {
-                    // Asking again only hastens a gradual rollback.
-                    Some(undoing) if !(undoing.is_gradual_rollback() && undoing.end.is_none()) => {
-                        return self.undo_result(id, undoing.id, false);
-                    }
-                    Some(_) => {}
-                    None => {
-                        service.check_nothing_builds_on(rollout)?;
-                        to = rollout.from;
-                    }
-                },
+            let Some(rollout) = rollout.filter(|rollout| to.is_none() || to == rollout.from) else {
                 // Going to any other version only depends on which rollout is the latest.
-                None => service.check_latest(named)?,
+                service.check_latest(named)?;
+                return self.rollback_and_hold(now, id, RollbackRequest { to, back, by, reason });
+            };
+
+            if let Some(undoing) = service.undoing_of(rollout) {
+                let can_hasten = undoing.is_gradual_rollback() && undoing.end.is_none();
+                if !can_hasten {
+                    return Ok(undo_result(&service, undoing.id, Effect::Unchanged));
+                }
+            } else {
+                service.check_nothing_builds_on(rollout)?;
+                to = rollout.from;
             }
         }
+        self.rollback_and_hold(now, id, RollbackRequest { to, back, by, reason })
+    }
 
+    /// Rolls a service back, and keeps its source from undoing that.
+    fn rollback_and_hold(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        request: RollbackRequest,
+    ) -> Result<Applied, Rejection> {
+        let RollbackRequest { to, back, by, reason } = request;
         let why = format!("{by} asked for it");
         let applied = self.rollback_service(now, id, to, back, by, reason)?;
         self.hold_service(id, &why);
         Ok(applied)
-    }
-
-    /// The result of a rollback that starts nothing. `rollout` is the one to follow.
-    fn undo_result(
-        &self,
-        id: ServiceId,
-        rollout: RolloutId,
-        changed: bool,
-    ) -> Result<Applied, Rejection> {
-        let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        Ok(Applied::Service {
-            id,
-            generation: service.generation,
-            revision: service.current,
-            changed,
-            rollout: Some(rollout),
-        })
     }
 }
 
@@ -141,4 +138,27 @@ impl Service {
 fn is_given_up(rollout: &Rollout) -> bool {
     let has_lost = rollout.end.as_ref().is_some_and(|end| end.outcome != Outcome::Completed);
     rollout.from.is_some() && (rollout.abort.is_some() || has_lost)
+}
+
+/// Refuses to call an update undone that has only changed the settings of the stable version.
+fn check_not_in_effect(update: &UnstartedUpdate) -> Result<(), Rejection> {
+    if update.end.outcome != Outcome::Completed {
+        return Ok(());
+    }
+    Err(Rejection::NotNow(format!(
+        "{} asked for the version that was already stable, so it has replaced nothing. To leave that version, roll \
+         back without naming a rollout",
+        update.id
+    )))
+}
+
+/// The result of a rollback that starts nothing. `rollout` is the one to follow.
+fn undo_result(service: &Service, rollout: RolloutId, effect: Effect) -> Applied {
+    Applied::Service {
+        id: service.id,
+        generation: service.generation,
+        revision: service.current,
+        changed: matches!(effect, Effect::Changed),
+        rollout: Some(rollout),
+    }
 }
