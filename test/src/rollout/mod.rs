@@ -229,6 +229,7 @@ impl Web {
             spec: Some(spec),
             update_mask: paths.map(str::to_owned).into(),
             strategy: Some(change.strategy.into()),
+            accept: vec!["drops-gate".to_owned()],
             reason: format!("to {}", change.version),
             ..UpdateServiceRequest::default()
         };

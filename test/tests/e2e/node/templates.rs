@@ -47,7 +47,8 @@ async fn with_a_template() -> anyhow::Result<()> {
     let remove = [&template[..], &["rm", "jobs"]].concat();
     let kept = node.command(&remove).await?;
     ensure!(kept.code == Some(1) && kept.talk.contains("service web uses"), "{kept:#?}");
-    let apply = node.command_with_input(&["apply", "-f", "-", "--detach"], &web).await?;
+    let apply = ["apply", "-f", "-", "--detach", "--accept", "drops-gate"];
+    let apply = node.command_with_input(&apply, &web).await?;
     ensure!(apply.code == Some(0), "{apply:#?}");
     node.ok(&remove).await?;
     Ok(())

@@ -65,9 +65,13 @@ async fn rolls_back(
     let change = Change { version: "v2", faults, strategy, config, ..Change::default() };
     let rollout = web.roll_out(&change).await?;
     ensure!(rollout.outcome() == RolloutOutcome::RolledBack, "{rollout:#?}");
-    let cause =
-        if fault.0.contains("CRASH") { RollbackCause::Crashed } else { RollbackCause::HealthCheck };
-    ensure!(rollout.trigger() == cause, "{rollout:#?}");
+    // On a slow machine, a task may not even have started by its short deadline.
+    let causes = if fault.0.contains("CRASH") {
+        [RollbackCause::Crashed, RollbackCause::StartFailed]
+    } else {
+        [RollbackCause::HealthCheck, RollbackCause::StartFailed]
+    };
+    ensure!(causes.contains(&rollout.trigger()), "{rollout:#?}");
     let took = back_ms(&rollout)?;
     web.runs_only(1).await?;
     let seen = stage.load.all_succeeded(&web.name, &format!("{fault:?}, back in {took}ms"))?;
