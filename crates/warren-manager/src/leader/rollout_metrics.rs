@@ -24,8 +24,8 @@ warren_core::metrics! {
     counter warren_deployments_total(strategy, status);
     /// Seconds from the start of a rollout until it was accepted, or until it ended without that, by strategy.
     histogram warren_deployment_duration_seconds(strategy);
-    /// Rollbacks that started, by reason (health_check, deadline, hook, error_rate, latency, analysis, manual,
-    /// reverted).
+    /// Rollbacks that started, by reason (start_failed, crashed, out_of_memory, closed_port, health_check, deadline,
+    /// pre_start, smoke_test, hook, error_rate, latency, analysis, manual, reverted).
     counter warren_rollbacks_total(reason);
     /// Rollbacks that started, for any reason.
     counter warren_deployments_rolled_back_total();

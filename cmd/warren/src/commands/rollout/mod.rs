@@ -267,9 +267,9 @@ fn state_message(action: &str, rollout: &v1::Rollout) -> String {
         if let Some(gate) = rollout.gates.first() {
             hint += &format!("; it won't skip {gate}");
         }
-        // A rollout that is promoted while it is paused does not move yet.
+        // A rollout that is promoted while it is paused may not move yet.
         if !rollout.pauses.is_empty() {
-            hint += &format!("; it continues once it is resumed: `warren rollout resume {name}`");
+            hint += &format!("; if it stays paused, resume it: `warren rollout resume {name}`");
         }
     }
     format!("{name}: {action}; {brief}{hint}")
