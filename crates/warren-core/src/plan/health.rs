@@ -118,7 +118,7 @@ pub(super) fn health(
 
 /// Why a failing task has failed.
 fn trigger(service: &Service, rollout: &Rollout, task: &TaskView<'_>) -> Trigger {
-    if let Some(trigger) = failure_cause::of_exit(task, task.status) {
+    if let Some(trigger) = failure_cause::of_task(task, task.status) {
         return trigger;
     }
     let Some(status) = task.status else { return Trigger::HealthCheck };

@@ -478,7 +478,7 @@ pub(super) fn facts<'a>(
             && service.spec.update.monitor.is_none()
             && !rollout.has_user_thresholds(),
         failing: health.failing,
-        trigger_of_tasks: health.trigger,
+        last_task_failure: health.trigger,
         has_unexplained_exit: health.has_unexplained_exit,
         migration: health.migration,
         unready_until: health.until,

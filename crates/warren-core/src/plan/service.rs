@@ -140,7 +140,7 @@ fn await_reports(
     report
 }
 
-/// Reports a new service whose hook or `pre_start` step has failed. It has no earlier version, and must not start this one.
+/// Reports a new service whose hook or `pre_start` step has failed. It must not start this version.
 fn unprepared(planner: &Planner<'_>, service: &Service) -> ServiceReport {
     let desired = planner.wanted(service).count();
     let mut report = ServiceReport { desired, failed: desired.max(1), ..ServiceReport::default() };

@@ -14,7 +14,7 @@ pub(super) fn steps(settings: &UpdateSettings) -> Vec<Step> {
     let without_traffic =
         |step: &Step| Step { weight: Some(Weight::ZERO), scale: full, ..step.clone() };
     let mut steps: Vec<_> =
-        settings.steps.iter().filter(|step| step.is_gate()).map(without_traffic).collect();
+        settings.steps.iter().filter(|step| step.is_weightless()).map(without_traffic).collect();
     if steps.is_empty() {
         steps.push(without_traffic(&Step::default()));
     }

@@ -121,7 +121,7 @@ pub struct Facts<'a> {
     /// Slots of the new revision that currently fail, each with the reason.
     pub failing: Vec<(Slot, String)>,
     /// Why the last of those has failed.
-    pub trigger_of_tasks: Option<Trigger>,
+    pub last_task_failure: Option<Trigger>,
     /// Whether a new task has exited so recently that a disturbance may yet explain it.
     pub has_unexplained_exit: bool,
     /// The new task that must not be interrupted, if any.

@@ -16,7 +16,7 @@ pub(super) fn new_failures(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transiti
 impl Facts<'_> {
     /// The trigger of a rollback because of the failing slots.
     pub(super) fn trigger_of_tasks(&self) -> Trigger {
-        self.trigger_of_tasks.unwrap_or(Trigger::HealthCheck)
+        self.last_task_failure.unwrap_or(Trigger::HealthCheck)
     }
 }
 

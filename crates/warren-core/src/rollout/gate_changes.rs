@@ -48,14 +48,15 @@ pub fn later_gates_warning(service: &Service, new: &ServiceSpec) -> Option<Strin
 
     Some(format!(
         "the new steps and gates apply from the next rollout, not to {}. `warren rollout retry {}` gives it the new \
-         hooks and metrics, and any stricter approval",
+         metrics, any stricter approval, and the new hooks of the gates that are still ahead",
         rollout.id, new.name
     ))
 }
 
 impl Rollout {
     /// Takes over the hooks and metrics of `new` for another attempt, and those approvals that are stricter than its
-    /// own. Its weights and holds stay, and it never loses an approval.
+    /// own. Its weights and holds stay, and it never loses an approval. The steps' own hooks and analyses only change
+    /// if the weights are the same.
     pub(crate) fn adopt_gates(&mut self, new: &UpdateSettings) {
         if self.kind == Kind::Rollback {
             return;
@@ -74,12 +75,7 @@ impl Rollout {
         let mut weight = Weight::ZERO;
         for (index, new_step) in new_steps.into_iter().enumerate() {
             weight = new_step.weight.unwrap_or(weight);
-            let is_reached = |step: &Step| step.weight.is_some_and(|own| own <= weight);
-            let own_index = if has_same_weights {
-                index
-            } else {
-                self.steps.iter().rposition(is_reached).unwrap_or(0)
-            };
+            let own_index = if has_same_weights { index } else { self.last_step_within(weight) };
 
             // A new approval of a step that's already over holds the current one.
             let own_rule = self.steps[own_index].approve.as_ref();

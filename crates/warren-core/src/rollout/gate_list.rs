@@ -108,11 +108,15 @@ impl Rollout {
         }
     }
 
-    /// The index of the step that a promotion to `weight` ends in: the last one that doesn't ask for more.
+    /// The index of the step that a promotion to `weight` ends in. It never goes back.
     pub(crate) fn step_at(&self, weight: Weight) -> u32 {
+        u32::try_from(self.last_step_within(weight)).unwrap_or(0).max(self.step)
+    }
+
+    /// The index of the last step with at most `weight`, or else of the first.
+    pub(super) fn last_step_within(&self, weight: Weight) -> usize {
         let is_reached = |step: &Step| step.weight.is_some_and(|own| own <= weight);
-        let index = self.steps.iter().rposition(is_reached).unwrap_or(0);
-        u32::try_from(index).unwrap_or(0).max(self.step)
+        self.steps.iter().rposition(is_reached).unwrap_or(0)
     }
 
     /// The missing approval that can be given now: its step (0 for the start of the rollout) and its rule.
@@ -179,8 +183,10 @@ impl Rollout {
                 kinds.push(GateKind::Hooks(HookPoint::PerStep));
             }
 
-            let wants_all = matches!(goal, Goal::Acceptance | Goal::Weight(Weight::FULL));
-            if wants_all && next.is_some_and(|next| next.weight == Some(Weight::FULL)) {
+            // Blue/green promises no traffic before the switch, so any weight is a promotion there.
+            let is_promotion = self.strategy == Strategy::BlueGreen
+                || matches!(goal, Goal::Acceptance | Goal::Weight(Weight::FULL));
+            if is_promotion && next.is_some_and(|next| next.weight == Some(Weight::FULL)) {
                 kinds.extend(self.hooks_at(HookPoint::PrePromote));
             }
         }

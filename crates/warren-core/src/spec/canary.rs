@@ -19,7 +19,7 @@ impl UpdateSettings {
     pub fn uses_its_steps(&self) -> bool {
         match self.strategy {
             Strategy::Canary => true,
-            Strategy::BlueGreen => self.steps.iter().all(Step::is_gate),
+            Strategy::BlueGreen => self.steps.iter().all(Step::is_weightless),
             Strategy::Rolling | Strategy::Recreate => self.steps.is_empty(),
         }
     }
@@ -58,7 +58,7 @@ impl UpdateSettings {
 
         if !weights.is_empty() {
             self.steps = reweighted(&self.steps, weights);
-        } else if self.steps.iter().all(Step::is_gate) {
+        } else if self.steps.iter().all(Step::is_weightless) {
             // Use the default steps if there are none, or only the gates that blue-green left behind.
             self.steps = Self::default_steps(Self::CANARY_WINDOW);
         }
@@ -86,10 +86,31 @@ fn reweighted(old: &[Step], weights: &[Weight]) -> Vec<Step> {
     let old_hold = old.iter().map(hold_of).find(|hold| !hold.is_zero());
     let default_hold = old_hold.unwrap_or(UpdateSettings::CANARY_WINDOW);
 
-    // The old steps by the weight that they get.
+    let mut joined = group_by_new_weight(old, weights);
+
+    // `weights` keep their order, so that validation still sees a wrong one.
+    let is_before_all = |own: &Weight| weights.iter().all(|new| own < new);
+    let mut order: Vec<Weight> = joined.keys().copied().filter(is_before_all).collect();
+    order.extend(weights);
+    if joined.contains_key(&Weight::FULL) && !order.contains(&Weight::FULL) {
+        order.push(Weight::FULL);
+    }
+
+    let mut steps = Vec::new();
+    for weight in order {
+        match joined.remove(&weight) {
+            Some(old_steps) => steps.extend(merged(weight, old_steps)),
+            None => steps.push(Step::weight(weight, default_hold)),
+        }
+    }
+    steps
+}
+
+/// The `old` steps by the weight that they get.
+fn group_by_new_weight(old: &[Step], weights: &[Weight]) -> BTreeMap<Weight, Vec<Step>> {
     let mut joined: BTreeMap<Weight, Vec<Step>> = BTreeMap::new();
     let mut reached = Weight::ZERO;
-    let expanded = if old.iter().all(Step::is_gate) { old.to_vec() } else { expand(old) };
+    let expanded = if old.iter().all(Step::is_weightless) { old.to_vec() } else { expand(old) };
     for step in expanded {
         reached = step.weight.unwrap_or(reached);
         let is_checkpoint = step.has_gate() || !step.match_rules.is_empty();
@@ -104,21 +125,7 @@ fn reweighted(old: &[Step], weights: &[Weight]) -> Vec<Step> {
             Some(_) | None => {}
         }
     }
-
-    let mut steps = Vec::new();
-    let mut add = |weight: Weight, joined: &mut BTreeMap<_, _>| match joined.remove(&weight) {
-        Some(old_steps) => steps.extend(merged(weight, old_steps)),
-        None => steps.push(Step::weight(weight, default_hold)),
-    };
-    // `weights` keep their order, so that validation still sees a wrong one.
-    let kept_before = joined.keys().copied().filter(|own| weights.iter().all(|new| own < new));
-    for weight in kept_before.collect::<Vec<_>>().iter().chain(weights) {
-        add(*weight, &mut joined);
-    }
-    if joined.contains_key(&Weight::FULL) {
-        add(Weight::FULL, &mut joined);
-    }
-    steps
+    joined
 }
 
 /// One step with `weight` and the longest hold of the `old` ones. Each further gate follows as a step without a weight.

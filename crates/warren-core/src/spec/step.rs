@@ -147,7 +147,7 @@ impl Step {
 
     /// Whether the step asks for no traffic, so that it is only a gate.
     #[must_use]
-    pub fn is_gate(&self) -> bool {
+    pub fn is_weightless(&self) -> bool {
         self.ramp.is_none() && self.weight.is_none_or(|weight| weight == Weight::ZERO)
     }
 }

@@ -158,13 +158,15 @@ impl State {
         }
 
         // The command's consent to these was checked as the hazard `skips-check`.
-        let mut has_waiver = false;
-        for (pause, paused) in &rollout.pauses {
+        for paused in rollout.pauses.values() {
             if let Some(waiver) = &paused.waiver {
                 self.waive(now, id, waiver.clone(), paused.reason.clone(), by);
-                has_waiver |= matches!(pause, Pause::FailureAction | Pause::ChangedData);
             }
         }
+        let is_failure_waived = [Pause::FailureAction, Pause::ChangedData]
+            .iter()
+            .filter_map(|pause| rollout.pauses.get(pause))
+            .any(|paused| paused.waiver.is_some());
 
         // A hook that has refused is asked again.
         let is_refused = rollout.failure == Some(Trigger::Hook);
@@ -174,7 +176,7 @@ impl State {
 
         self.edit_rollout(id, |rollout| {
             // After any other failure, resuming overrules the smoke test and tolerates the failed slots.
-            if rollout.is_paused_by_failure() && !has_waiver && !is_refused {
+            if rollout.is_paused_by_failure() && !is_failure_waived && !is_refused {
                 rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);
             }

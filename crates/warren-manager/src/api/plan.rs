@@ -36,11 +36,11 @@ impl Api {
         }
 
         let consent = principal.consent(&request.accept)?;
-        let overrides_freeze = consent.covers(HazardKind::IgnoresFreeze, spec.name.as_str());
+        let ignores_freeze = consent.covers(HazardKind::IgnoresFreeze, spec.name.as_str());
         let rollout_spec = update::as_rolled_out(&spec);
         spec.update.once = None;
         let per_second = self.per_second(&state, &service, &rollout_spec).await;
-        let mut preview = preview(&state, &service, &rollout_spec, overrides_freeze, per_second)?;
+        let mut preview = preview(&state, &service, &rollout_spec, ignores_freeze, per_second)?;
 
         if needs_resolution && !request.skip_resolve {
             let image = &spec.template.image;

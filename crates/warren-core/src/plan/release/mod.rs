@@ -144,12 +144,12 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return Some(transfer.to_string());
         }
 
-        let changing =
-            self.release.steps.iter().filter(|step| step.progress != Progress::Unchanged);
+        let changing: Vec<&Step> =
+            self.release.steps.iter().filter(|step| step.progress != Progress::Unchanged).collect();
         let heeds_freezes = |step: &Step| {
             !self.release.consent.covers(HazardKind::IgnoresFreeze, step.member.spec.name.as_str())
         };
-        for step in changing.clone() {
+        for &step in &changing {
             let Some(service) = self.service(step) else { continue };
             let name = &service.spec.name;
 
@@ -166,7 +166,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
         }
 
         let freeze = self.planner.state.freeze()?;
-        let is_waived = changing.clone().next().is_some() && !changing.clone().any(heeds_freezes);
+        let is_waived = !changing.is_empty() && !changing.into_iter().any(heeds_freezes);
         (!is_waived).then(|| format!("rollouts are frozen: {}", freeze.reason))
     }
 

@@ -66,7 +66,7 @@ impl Preview {
     }
 }
 
-/// Previews the update of `service` to `spec`. With `overrides_freeze`, freezes are ignored. `per_second` is the
+/// Previews the update of `service` to `spec`. With `ignores_freeze`, freezes are ignored. `per_second` is the
 /// service's request rate, if it was measured.
 ///
 /// # Errors
@@ -75,7 +75,7 @@ pub fn preview(
     state: &State,
     service: &Service,
     spec: &ServiceSpec,
-    overrides_freeze: bool,
+    ignores_freeze: bool,
     per_second: Option<f64>,
 ) -> Result<Preview, Rejection> {
     if service.deleting {
@@ -118,7 +118,7 @@ pub fn preview(
         return Ok(reverted(rollout, preview));
     }
 
-    if !overrides_freeze && let Some(freeze) = state.freeze_of(service.id) {
+    if !ignores_freeze && let Some(freeze) = state.freeze_of(service.id) {
         preview.notes.push(format!(
             "rollouts are frozen by {}: {}. This update will wait until the freeze ends",
             freeze.by, freeze.reason

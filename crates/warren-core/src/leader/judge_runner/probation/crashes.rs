@@ -65,7 +65,7 @@ impl Crashes {
             // Wait before blaming the task, because a dependency's failure may be reported after the exit it caused.
             let is_own_fault =
                 task.changed >= counts_from && view.now.since(task.changed) >= timings.recovery();
-            let trigger = failure_cause::of_exit(task, view.observed.tasks.get(&task.id));
+            let trigger = failure_cause::of_task(task, view.observed.tasks.get(&task.id));
             return standing(old_worked && is_own_fault, trigger, why);
         }
 
@@ -105,7 +105,7 @@ impl Crashes {
                     .get_or_insert_with(|| Streak { first: view.now, ..Streak::default() });
                 streak.count = streak.count.saturating_add(new);
                 streak.last = view.now;
-                streak.trigger = failure_cause::of_exit(task, Some(heard));
+                streak.trigger = failure_cause::of_task(task, Some(heard));
                 streak.detail.clone_from(&heard.last_exit);
             }
         }
