@@ -109,6 +109,7 @@ impl State {
         if let Some(by) = &author {
             for name in after.updated_services(&change, &applied) {
                 has_effect |= after.waive_freezes(now, &name, consent, by);
+                after.check_split_rules(self, &name)?;
             }
         }
         if let Applied::Service { changed, .. } | Applied::Release { changed, .. } = &mut applied {

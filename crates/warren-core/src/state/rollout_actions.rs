@@ -214,17 +214,7 @@ impl State {
         by: &Actor,
         reason: String,
     ) -> Result<(), Rejection> {
-        if let Some(service) = self.service(id)
-            && let Some(freeze) = self.freeze_holding(service, rollout)
-        {
-            let is_own = service.frozen.as_ref() == Some(freeze);
-            let service = is_own.then(|| service.spec.name.clone());
-            return Err(Rejection::Frozen {
-                service,
-                by: freeze.by.clone(),
-                reason: freeze.reason.clone(),
-            });
-        }
+        self.check_not_frozen(self.service(id).ok_or(Rejection::NoService(id))?)?;
         check_promotable(rollout)?;
 
         let advance = self.service(id).map(|service| service.spec.advance).unwrap_or_default();

@@ -1,11 +1,13 @@
 //! The hazards of taking a gate away, and what a user's consent to them does.
 
 use super::{Now, State};
+use crate::command::Rejection;
 use crate::hazard::{Consent, Hazard, HazardKind};
 use crate::id::ServiceId;
-use crate::objects::service::Actor;
+use crate::objects::service::{Actor, Service};
 use crate::rollout::{Pause, RolloutEvent, Trigger, Waiver, dropped_gates};
 use crate::spec::{ServiceName, ServiceSpec};
+use crate::traffic::split_rules;
 
 impl State {
     /// Lets the rollout of a service go on during the freezes that hold it now, if `consent` allows that. Returns
@@ -32,6 +34,39 @@ impl State {
             self.waive(now, service.id, Waiver::Freeze(freeze.since), freeze.reason.clone(), by);
         }
         !holding.is_empty()
+    }
+
+    /// Refuses to move a rollout that a freeze holds.
+    pub(super) fn check_not_frozen(&self, service: &Service) -> Result<(), Rejection> {
+        let rollout = service.rollout.as_ref();
+        let Some(freeze) = rollout.and_then(|rollout| self.freeze_holding(service, rollout)) else {
+            return Ok(());
+        };
+
+        let is_own = service.frozen.as_ref() == Some(freeze);
+        Err(Rejection::Frozen {
+            service: is_own.then(|| service.spec.name.clone()),
+            by: freeze.by.clone(),
+            reason: freeze.reason.clone(),
+        })
+    }
+
+    /// Refuses a change from `before` that sends more requests to the new revision during a freeze. Match rules and
+    /// mirroring apply at once, whatever its weight.
+    pub(super) fn check_split_rules(
+        &self,
+        before: &Self,
+        name: &ServiceName,
+    ) -> Result<(), Rejection> {
+        let Some(service) = self.service_named(name) else { return Ok(()) };
+        let new = split_rules(service).unwrap_or_default();
+        let old = before.service(service.id).and_then(|old| split_rules(old)).unwrap_or_default();
+
+        let has_new_rule = new.match_rules.iter().any(|rule| !old.match_rules.contains(rule));
+        if has_new_rule || new.mirror > old.mirror {
+            self.check_not_frozen(service)?;
+        }
+        Ok(())
     }
 
     /// Records what has just paused the rollout, so that resuming it overrules nothing else.
