@@ -1,6 +1,6 @@
 //! What a change of the update settings does to the gates of later rollouts, and of one that's tried again.
 
-use super::{Kind, Rollout, steps_of};
+use super::{GateKind, Goal, Kind, Rollout, steps_of};
 use crate::objects::service::Service;
 use crate::spec::{Analysis, ApprovalRule, HookPoint, ServiceSpec, Step, Strategy, UpdateSettings};
 use crate::units::Weight;
@@ -24,8 +24,7 @@ pub fn dropped_gates(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> 
         }
     }
 
-    let run_count = |settings| steps_of(settings).iter().filter(|step| step.run.is_some()).count();
-    if run_count(new) < run_count(old) {
+    if run_count(&steps_of(new)) < run_count(&steps_of(old)) {
         dropped.push("the hook of a step".to_owned());
     }
 
@@ -61,16 +60,22 @@ impl Rollout {
         if self.kind == Kind::Rollback {
             return;
         }
+        let has_new_approval = !dropped_approvals(new, &self.settings).is_empty();
         self.settings.hooks.clone_from(&new.hooks);
         self.settings.analysis.metrics = new.analysis.metrics.clone();
         tighten(&mut self.settings.approve, new.approve.as_ref());
 
-        if new.strategy != self.strategy || self.steps.is_empty() {
+        let new_steps = steps_of(new);
+        if !self.has_own_steps() {
+            // Only the approval of the start can hold a rollout without steps. A first version never had to pass them.
+            if has_new_approval && self.from.is_some() {
+                for step in &new_steps {
+                    tighten(&mut self.settings.approve, step.approve.as_ref());
+                }
+            }
             return;
         }
-        let new_steps = steps_of(new);
-        let has_same_weights =
-            self.steps.iter().map(|step| step.weight).eq(new_steps.iter().map(|step| step.weight));
+        let has_same_weights = self.has_weights_of(&new_steps);
 
         let mut weight = Weight::ZERO;
         for (index, new_step) in new_steps.into_iter().enumerate() {
@@ -91,6 +96,30 @@ impl Rollout {
                 self.steps[index].analyze = new_step.analyze;
             }
         }
+    }
+
+    /// A hook that `new` adds, but that another attempt has no place left to call, in words.
+    pub(crate) fn missed_hook(&self, new: &UpdateSettings) -> Option<String> {
+        if self.kind != Kind::Update || self.from.is_none() {
+            return None;
+        }
+
+        let mut attempt = self.clone();
+        attempt.adopt_gates(new);
+        let ahead = attempt.gates(Goal::Acceptance);
+        for point in HookPoint::iter().filter(|point| point.is_gate()) {
+            let is_added = hook_count(new, point) > hook_count(&self.settings, point);
+            if is_added && !ahead.iter().any(|gate| gate.kind == GateKind::Hooks(point)) {
+                return Some(format!("the hook at {point}"));
+            }
+        }
+
+        let known = run_count(&steps_of(&self.settings)).max(run_count(&attempt.steps));
+        (run_count(&steps_of(new)) > known).then(|| "the hook of a step".to_owned())
+    }
+
+    fn has_weights_of(&self, steps: &[Step]) -> bool {
+        self.steps.iter().map(|step| step.weight).eq(steps.iter().map(|step| step.weight))
     }
 }
 
@@ -150,6 +179,10 @@ fn dropped_approvals(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> 
         });
     }
     dropped
+}
+
+fn run_count(steps: &[Step]) -> usize {
+    steps.iter().filter(|step| step.run.is_some()).count()
 }
 
 fn hook_count(settings: &UpdateSettings, point: HookPoint) -> usize {

@@ -197,7 +197,7 @@ impl Rollout {
     }
 
     /// Whether its steps are the user's. Those of a rolling update only exist for the analysis.
-    fn has_own_steps(&self) -> bool {
+    pub(super) fn has_own_steps(&self) -> bool {
         !self.steps.is_empty() && self.strategy != Strategy::Rolling
     }
 

@@ -69,7 +69,7 @@ impl State {
                     let why = "when it has ended, `warren service update` starts another attempt";
                     return Err(not_now(&rollout, why));
                 }
-                self.retry(now, id, &by, reason);
+                self.retry(now, id, &rollout, &by, reason)?;
             }
             RolloutAction::Approve { roles, step, comment } => {
                 expect_step(&rollout, step)?;
@@ -299,13 +299,27 @@ impl State {
         self.enter_phase(now, id, if is_full { Phase::Promoting } else { Phase::Scaling });
     }
 
-    fn retry(&mut self, now: Now, id: ServiceId, by: &Actor, reason: String) {
-        let Ok(service) = self.service_mut(id) else { return };
+    fn retry(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        rollout: &Rollout,
+        by: &Actor,
+        reason: String,
+    ) -> Result<(), Rejection> {
+        let service = self.service_mut(id)?;
         let to = service.current;
         service.failures.retain(|(revision, _), _| *revision != to);
 
         let mut settings = service.spec.update.clone();
         self.expand_templates(&mut settings);
+        if let Some(hook) = rollout.missed_hook(&settings) {
+            let why = format!(
+                "it would never call {hook}, which its service has now: roll it back with `warren service rollback`, \
+                 then retry, so that it starts again"
+            );
+            return Err(not_now(rollout, &why));
+        }
 
         self.drop_gate_calls(id);
         let mut attempt = 0;
@@ -333,6 +347,7 @@ impl State {
 
         let what = RolloutEvent::Retried { attempt, reason };
         self.record_rollout(now, id, by.clone(), what);
+        Ok(())
     }
 
     fn approve(
