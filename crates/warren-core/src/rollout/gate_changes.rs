@@ -153,13 +153,14 @@ impl Needed {
     }
 
     /// Whether it can take the place of `old`. It may move to another weight, but must still come before the start, the
-    /// first request or the last switch if `old` did.
+    /// first request, most of the traffic or the last switch if `old` did.
     fn replaces(&self, old: &Self) -> bool {
         let stage = |weight: Option<Weight>| match weight {
             None => 0,
             Some(Weight::ZERO) => 1,
-            Some(Weight::FULL) => 3,
-            Some(_) => 2,
+            Some(weight) if weight.per_mille() <= 500 => 2,
+            Some(Weight::FULL) => 4,
+            Some(_) => 3,
         };
         self.rule.is_as_strict_as(&old.rule) && stage(self.weight) <= stage(old.weight)
     }

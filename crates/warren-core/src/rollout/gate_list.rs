@@ -90,7 +90,7 @@ impl Rollout {
             }
 
             let step = u32::try_from(index + 1).unwrap_or(u32::MAX);
-            gates.extend(self.gates_after(step, goal).into_iter().map(|kind| Gate { step, kind }));
+            gates.extend(self.gates_after(step).into_iter().map(|kind| Gate { step, kind }));
         }
         gates
     }
@@ -168,7 +168,7 @@ impl Rollout {
     }
 
     /// The gates at the end of a step, from 1.
-    fn gates_after(&self, step: u32, goal: Goal) -> Vec<GateKind> {
+    fn gates_after(&self, step: u32) -> Vec<GateKind> {
         let own = self.steps.get(step as usize - 1);
         let next = self.steps.get(step as usize);
 
@@ -183,10 +183,8 @@ impl Rollout {
                 kinds.push(GateKind::Hooks(HookPoint::PerStep));
             }
 
-            // Blue/green promises no traffic before the switch, so any weight is a promotion there.
-            let is_promotion = self.strategy == Strategy::BlueGreen
-                || matches!(goal, Goal::Acceptance | Goal::Weight(Weight::FULL));
-            if is_promotion && next.is_some_and(|next| next.weight == Some(Weight::FULL)) {
+            // Any weight beyond this step's is behind these hooks, or 99% would get around them.
+            if next.is_some_and(|next| next.weight == Some(Weight::FULL)) {
                 kinds.extend(self.hooks_at(HookPoint::PrePromote));
             }
         }

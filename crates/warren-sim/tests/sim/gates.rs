@@ -62,7 +62,7 @@ fn closed_gates() -> Vec<ClosedGate> {
 
     let mut gates = Vec::new();
     for strategy in [CANARY, BLUE_GREEN, ROLLING] {
-        let before_all = if strategy == CANARY { 99 } else { 0 };
+        let before_all = if strategy == CANARY { 50 } else { 0 };
         gates.extend([
             gate("approval of the start", strategy, "--approve 9", 0),
             gate("pre_rollout", strategy, "--hook pre_rollout=http://refuses", 0),
