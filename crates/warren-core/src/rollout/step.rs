@@ -259,6 +259,7 @@ fn wait_for_resume(rollout: &Rollout) -> Next {
             pause: *pause,
             by: paused.by.clone(),
             reason: paused.reason.clone(),
+            is_refusal: *pause == Pause::FailureAction && rollout.failure == Some(Trigger::Hook),
         });
     }
     next

@@ -29,6 +29,8 @@ pub enum RolloutWait {
         by: Actor,
         /// The reason, as text.
         reason: String,
+        /// Whether a hook's refusal has caused it.
+        is_refusal: bool,
     },
     /// The rollout has reached its declared position.
     Declared(Advance),
@@ -185,8 +187,9 @@ impl fmt::Display for RolloutWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Frozen { by, reason } => write!(f, "rollouts are frozen by {by}: {reason}"),
-            Self::Paused { pause, by, reason } => {
-                write!(f, "paused {}; {}", describe_pause(*pause, by, reason), remedy(*pause))
+            Self::Paused { pause, by, reason, is_refusal } => {
+                let remedy = if *is_refusal { REFUSAL_REMEDY } else { remedy(*pause) };
+                write!(f, "paused {}; {remedy}", describe_pause(*pause, by, reason))
             }
             Self::Declared(advance) => {
                 write!(f, "it has reached `advance: {advance}`; raise that to continue")
@@ -398,6 +401,10 @@ fn verdict(revision: RevisionNumber, why: &Pending) -> String {
     };
     format!("{why}; skip this with `warren rollout promote`")
 }
+
+/// Resuming would only ask the same hook again.
+const REFUSAL_REMEDY: &str = "fix what it objects to, or change the hook, then run `warren rollout retry`. To give up, \
+    run `warren service rollback`";
 
 /// What a user can do about a pause.
 const fn remedy(pause: Pause) -> &'static str {

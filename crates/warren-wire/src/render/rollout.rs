@@ -208,8 +208,12 @@ impl Sources<'_> {
         }
         let pause = Pause::ChangedData;
         let paused = rollout.pauses.get(&pause)?;
-        let wait =
-            RolloutWait::Paused { pause, by: paused.by.clone(), reason: paused.reason.clone() };
+        let wait = RolloutWait::Paused {
+            pause,
+            by: paused.by.clone(),
+            reason: paused.reason.clone(),
+            is_refusal: false,
+        };
         Some(self.describe_wait(service, &wait))
     }
 

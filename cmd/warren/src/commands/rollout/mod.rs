@@ -285,7 +285,7 @@ mod tests {
             v1::Rollout { pauses: vec!["by ann: lunch".into()], ..rollout::tests::canary() };
         let text = state_message("promoted", &rollout);
         assert!(text.contains("paused by ann: lunch"), "{text}");
-        assert!(text.ends_with("once it is resumed: `warren rollout resume web`"), "{text}");
+        assert!(text.ends_with("resume it: `warren rollout resume web`"), "{text}");
         assert!(!state_message("promoted", &rollout::tests::canary()).contains("resume"));
     }
 }
