@@ -171,7 +171,7 @@ pub struct TaskObserved {
     pub oom_kills: u32,
     /// Whether its health check passes. Absent without a check, or before its first result.
     pub healthy: Option<bool>,
-    /// Whether that check has ever failed, as far as this leader knows. Its node then restarts it.
+    /// See [`TaskStatus::was_unhealthy`](crate::converge::TaskStatus::was_unhealthy).
     pub was_unhealthy: bool,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,

@@ -41,6 +41,9 @@ pub struct TaskStatus {
     pub is_suspect: bool,
     /// Whether the last health probe succeeded. Absent without a health check, or before its first result.
     pub healthy: Option<bool>,
+    /// Whether its node is stopping it because that check has failed, or last stopped it for that. A probe that only
+    /// fails because the task is crashing doesn't count.
+    pub was_unhealthy: bool,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
     /// Whether its watched mounts have changed, or its node can't tell.
@@ -97,6 +100,8 @@ pub struct TaskState {
     mounts: MountWatch,
     /// Whether the current run is being stopped because it is unhealthy.
     unhealthy: bool,
+    /// Whether the previous run was.
+    was_unhealthy: bool,
     /// When the task has to stop, if it belongs to a run with a timeout.
     deadline: Option<Tick>,
     /// Whether it was still running then.
@@ -503,6 +508,7 @@ impl TaskState {
         }
 
         let policy = &assignment.restart;
+        self.was_unhealthy = self.unhealthy;
         self.unhealthy = false;
         self.forget_restarts(policy.window, now);
         let wants_restart = match policy.condition {
@@ -624,6 +630,7 @@ impl TaskState {
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),
             interruptions: u32::try_from(self.interruptions.len()).unwrap_or(u32::MAX),
             detail,
+            was_unhealthy: self.unhealthy || self.was_unhealthy,
             crashes: self.crashes,
             last_exit: self.last_end.clone(),
             has_changed_mounts: self.mounts.has_changed(),

@@ -513,6 +513,7 @@ fn an_unhealthy_task_is_stopped_and_started_again() {
     assert!(matches!(round.jobs[&TaskId(1)][..], [RuntimeStep::Stop(..)]));
     let status = node.status(1);
     assert_eq!(status.detail, "unhealthy: connection refused: restart 1 of 3 after 1s");
+    assert!(status.was_unhealthy);
     node.settle();
     assert!(node.is_running(1));
     // A result from the previous run is ignored.
@@ -537,6 +538,7 @@ fn first_failed_probe_stops_traffic_without_restart() {
     let status = node.status(1);
     assert_eq!((status.ready, status.healthy), (false, Some(false)));
     assert_eq!(status.detail, "connection refused");
+    assert!(!status.was_unhealthy, "the task may be crashing");
     assert!(node.converge().jobs.is_empty(), "the failure may be transient");
     pass(&mut node);
     assert_eq!((node.status(1).ready, node.status(1).detail), (true, String::new()));

@@ -394,8 +394,7 @@ impl Observer {
             is_suspect: status.is_suspect,
             oom_kills: status.oom_kills,
             healthy: status.healthy,
-            was_unhealthy: status.healthy == Some(false)
-                || old.is_some_and(|old| old.was_unhealthy),
+            was_unhealthy: status.was_unhealthy,
             smoke: status.smoke.clone(),
             smoke_since: old
                 .filter(|old| old.smoke.is_equivalent(&status.smoke))

@@ -39,6 +39,7 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
         unseen: status.unseen,
         is_suspect: status.is_suspect,
         oom_kills: status.oom_kills,
+        was_unhealthy: status.was_unhealthy,
         has_changed_mounts: status.has_changed_mounts,
         detail: sanitize(&status.detail, DETAIL_BYTES_MAX),
         // A task in a final phase always gets an end, even if its node reported none.
@@ -76,6 +77,7 @@ pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
         unseen: status.unseen,
         is_suspect: status.is_suspect,
         oom_kills: status.oom_kills,
+        was_unhealthy: status.was_unhealthy,
         has_changed_mounts: status.has_changed_mounts,
         detail: sanitize(&status.detail, DETAIL_BYTES_MAX),
         end: status.end.as_ref().map(render_end),

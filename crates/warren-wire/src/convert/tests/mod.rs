@@ -126,6 +126,7 @@ proptest! {
         let status = TaskStatus {
             phase, ready, healthy, restarts, waiting, unseen, is_suspect, oom_kills, detail, end,
             interruptions: restarts / 2,
+            was_unhealthy: waiting,
             ..TaskStatus::default()
         };
         prop_assert_eq!(task::parse(task::render(task, &status)), Ok((task, status)));
