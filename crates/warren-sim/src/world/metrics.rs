@@ -11,6 +11,10 @@ use warren_core::spec::{Bound, MetricCheck, MetricName, MetricSource, ScrapeTarg
 
 /// Replaces the sources of the metrics in a command by those that a model has.
 pub(crate) fn let_tasks_report(command: &mut Command) {
+    if let Command::Accepting { command, .. } = command {
+        return let_tasks_report(command);
+    }
+
     let checks = if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } =
         command
     {
