@@ -13,12 +13,14 @@ mod mounts;
 mod shared_network;
 mod smoke;
 mod task_state;
+mod task_status;
 mod writers;
 
 pub use checks::Check;
 pub use failure::{Failure, FailureKind};
 pub use mounts::Fingerprint;
-pub use task_state::{TaskState, TaskStatus};
+pub use task_state::TaskState;
+pub use task_status::TaskStatus;
 
 use crate::assignment::{Assignment, Assignments, Want};
 use crate::id::{RevisionNumber, ServiceId, TaskId};
