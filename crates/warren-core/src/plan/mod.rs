@@ -23,6 +23,7 @@ mod service;
 mod slots;
 mod smoke;
 mod start;
+mod task_counts;
 mod task_view;
 mod transfers;
 mod transitions;
