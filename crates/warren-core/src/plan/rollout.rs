@@ -21,7 +21,7 @@ use crate::rollout::{
     Transition,
 };
 use crate::rollout::{Kind, ReplacementLimits};
-use crate::spec::{Baseline, METRIC_SPAN_MIN, Strategy};
+use crate::spec::{Baseline, METRIC_SPAN_MIN, Order, Strategy};
 use crate::time::ClusterTime;
 use crate::traffic;
 use crate::units::Weight;
@@ -238,6 +238,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let is_beside = |task: &TaskView<'_>| {
             task.revision == to && old_slots.binary_search(&task.slot).is_ok()
         };
+        let template = &self.service.spec.template;
+        let limits = ReplacementLimits::new(&self.rollout.settings, template, self.wanted.count());
         let mut spare =
             count(self.tasks, |task| task.is_serving()).saturating_sub(self.wanted.count());
         for task in self.tasks.iter().filter(|task| is_beside(task) && task.is_wanted()) {
@@ -246,8 +248,12 @@ impl<'a> RolloutPlanner<'_, 'a> {
             if must_leave && (!task.is_serving() || spare > 0) {
                 spare -= u32::from(task.is_serving());
                 self.planner.drain(self.service, vec![task.id], StopReason::Moved);
+            } else if limits.order == Order::StopFirst && !task.is_serving() {
+                // It has the only room that the slot's old task could take.
+                self.planner.drain(self.service, vec![task.id], StopReason::Replaced);
             }
         }
+        let beside = count(self.tasks, |task| is_beside(task) && task.is_live());
 
         let (new_tasks, old_tasks): (Vec<_>, Vec<_>) = (self.tasks.iter().copied())
             .filter(|task| !is_beside(task))
@@ -256,9 +262,7 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let new = Part { revision: to, slots: new_slots, tasks: new_tasks };
 
         // The revisions are planned one after the other, but the limits are for the whole service.
-        let template = &self.service.spec.template;
-        let limits = ReplacementLimits::new(&self.rollout.settings, template, self.wanted.count());
-        let room = paused::room(&limits, &old, &new);
+        let room = paused::room(&limits, &old, &new).saturating_sub(beside);
         for (part, other) in [(&old, &new), (&new, &old)] {
             if part.slots.is_empty() && part.tasks.is_empty() {
                 continue;

@@ -20,7 +20,6 @@ impl World {
         match command {
             // A replayed command must keep the state valid, but its plan is outdated, so these checks do not apply.
             _ if self.outdated => Ok(()),
-            Command::PlaceTasks { .. } if self.is_last_plan_unknown => Ok(()),
             Command::PlaceTasks { service, .. } => self.check_surge(*service),
             Command::DrainTasks { service, tasks, reason, .. } => {
                 self.check_drain(before, *service, tasks, *reason)
@@ -109,6 +108,10 @@ impl World {
     /// a pause and in a rollback, the wanted number counts twice. Tasks that have left traffic only count if the old
     /// task has to stop first.
     fn check_surge(&self, id: ServiceId) -> Checked {
+        if self.is_last_plan_unknown {
+            return Ok(());
+        }
+
         let Some(service) = self.state.service(id) else { return Ok(()) };
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
         let limits = limits_of(service, replicas);
