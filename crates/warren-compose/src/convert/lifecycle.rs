@@ -8,6 +8,8 @@ use warren_core::spec::{
 
 const START_FIRST: &str =
     "if two copies may run at once, add `deploy: {update_config: {order: start-first}}`";
+const ONE_WRITER: &str = "only one task may write to its volume";
+const SHARE_VOLUMES: &str = "if two may, add `x-warren: {update: {share_volumes: true}}`";
 
 impl ServiceReader<'_, '_> {
     pub(super) fn mode(&self, replicas: Option<u32>) -> Mode {
@@ -110,8 +112,18 @@ impl ServiceReader<'_, '_> {
         let order = self
             .value("x-warren.update.order")
             .or_else(|| self.value("deploy.update_config.order"));
+        let shares_volumes = self.value("x-warren.update.share_volumes") == Some(true);
         match order {
-            Some(Order::StartFirst) => return,
+            Some(Order::StartFirst) | None if shares_volumes => return,
+            Some(Order::StartFirst) => {
+                if has_exclusive_volume(spec) {
+                    let why = format!(
+                        "stops first in spite of `order: start-first`, because {ONE_WRITER}: {SHARE_VOLUMES}"
+                    );
+                    self.note(self.node, "", why);
+                }
+                return;
+            }
             Some(Order::StopFirst) => {}
             None => {
                 let Some(why) = self.reason_to_stop_first(spec) else { return };
@@ -125,8 +137,8 @@ impl ServiceReader<'_, '_> {
     }
 
     fn reason_to_stop_first(&self, spec: &ServiceSpec) -> Option<String> {
-        if spec.template.exclusive_volume(spec.mode.replicas().unwrap_or(1)).is_some() {
-            return Some("only one task may write to its volume".to_owned());
+        if has_exclusive_volume(spec) {
+            return Some(ONE_WRITER.to_owned());
         }
         if spec.template.container.network_mode == Some(NetworkMode::Host) {
             return Some("only one task can have its ports in the node's network".to_owned());
@@ -142,4 +154,8 @@ impl ServiceReader<'_, '_> {
         let is_called = has_ports || self.has_routes() || self.dependents().next().is_some();
         (!is_called).then(|| format!("nothing calls it, so it may be a scheduler: {START_FIRST}"))
     }
+}
+
+fn has_exclusive_volume(spec: &ServiceSpec) -> bool {
+    spec.template.exclusive_volume(spec.mode.replicas().unwrap_or(1)).is_some()
 }

@@ -92,7 +92,9 @@ impl SlotPlanner<'_, '_> {
     fn slots_with_writer(&self) -> BTreeSet<Slot> {
         let revision = self.service.revisions.get(&self.goal.revision);
         let replicas = self.service.spec.mode.replicas().unwrap_or(self.counts.replicas);
-        if revision.and_then(|revision| revision.template.exclusive_volume(replicas)).is_none() {
+        let template = revision.map(|revision| &revision.template);
+        let settings = self.goal.settings;
+        if template.and_then(|template| settings.exclusive_volume(template, replicas)).is_none() {
             return BTreeSet::new();
         }
 

@@ -1,6 +1,6 @@
 //! How many tasks a rollout may replace at once.
 
-use crate::spec::{Order, Template, UpdateSettings};
+use crate::spec::{Order, Template, UpdateSettings, VolumeName};
 use std::time::Duration;
 
 /// How long a rollout waits for an unready task of the old revision to recover. This is about the time that a node
@@ -27,7 +27,7 @@ impl ReplacementLimits {
     pub fn new(settings: &UpdateSettings, template: &Template, replicas: u32) -> Self {
         let surge = settings.max_surge.ceil_of(replicas);
         let exclusive = template.ports.iter().any(|port| port.host.is_some())
-            || template.exclusive_volume(replicas).is_some();
+            || settings.exclusive_volume(template, replicas).is_some();
         let order = if exclusive || surge == 0 { Order::StopFirst } else { settings.order };
         let unavailable = settings.max_unavailable.floor_of(replicas);
         Self {
@@ -36,5 +36,18 @@ impl ReplacementLimits {
             unavailable: if order == Order::StopFirst { unavailable.max(1) } else { unavailable },
             order,
         }
+    }
+}
+
+impl UpdateSettings {
+    /// A volume that an old task has to leave before its replacement may mount it.
+    #[must_use]
+    pub fn exclusive_volume<'t>(
+        &self,
+        template: &'t Template,
+        replicas: u32,
+    ) -> Option<&'t VolumeName> {
+        // Old and new tasks then share volumes just as several replicas do.
+        template.exclusive_volume(if self.share_volumes { replicas.max(2) } else { replicas })
     }
 }

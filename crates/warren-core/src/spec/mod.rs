@@ -419,11 +419,11 @@ impl ServiceSpec {
     pub fn check_writers(&self) -> Result<(), FieldError> {
         let Mode::Replicated { replicas } = self.mode else { return Ok(()) };
         let strategy = self.update.strategy;
-        match (strategy, self.template.exclusive_volume(replicas)) {
+        match (strategy, self.update.exclusive_volume(&self.template, replicas)) {
             (Strategy::Canary | Strategy::BlueGreen, Some(volume)) => {
                 let problem = format!(
                     "{strategy} runs two versions side by side, and both would write to volume {volume}: use rolling, \
-                     which stops the old task first, or mount the volume read-only"
+                     which stops the old task first, mount the volume read-only, or allow it with `update.share_volumes`"
                 );
                 Err(FieldError::new("update.strategy", problem))
             }

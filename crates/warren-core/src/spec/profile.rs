@@ -78,11 +78,12 @@ pub fn profile(name: ProfileName) -> UpdateSettings {
 
 impl UpdateSettings {
     /// The settings of a profile, with those of these settings that no profile sets: the hooks, the approval, the match
-    /// rules, sticky users, mirroring, the smoke test and `on_changed_data`.
+    /// rules, sticky users, mirroring, the smoke test, `share_volumes` and `on_changed_data`.
     #[must_use]
     pub fn with_profile(self, name: ProfileName) -> Self {
         let Self { hooks, approve, match_rules, sticky, mirror, smoke, on_changed_data, .. } = self;
         Self {
+            share_volumes: self.share_volumes,
             hooks,
             approve,
             match_rules,

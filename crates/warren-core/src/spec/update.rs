@@ -84,6 +84,10 @@ pub struct UpdateSettings {
     pub delay: Duration,
     /// `start-first` starts a new task before the old one stops; `stop-first` doesn't.
     pub order: Order,
+    /// Whether an old and a new task may write to the same volume at once. Without this, a single replica with a volume
+    /// stops first, whatever `order` says. Most databases don't survive it.
+    #[serde(skip_serializing_if = "is_unset")]
+    pub share_volumes: bool,
     /// How many extra tasks may run during a rollout, such as `1` or `25%`, rounded up.
     pub max_surge: Quantity,
     /// How many tasks may be missing during a rollout, rounded down.
@@ -178,6 +182,7 @@ impl Default for UpdateSettings {
             parallelism: 1,
             delay: Duration::ZERO,
             order: Order::StartFirst,
+            share_volumes: false,
             max_surge: Quantity::Count(1),
             max_unavailable: Quantity::Count(0),
             min_ready: Duration::from_secs(10),

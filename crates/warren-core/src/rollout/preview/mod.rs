@@ -404,11 +404,11 @@ impl Describer<'_> {
         let at_least = settings.min_ready.saturating_mul(batches).saturating_add(delays);
         preview.steps.push(Planned { text, at_least });
 
-        if let Some(volume) = self.spec.template.exclusive_volume(self.replicas)
+        if let Some(volume) = settings.exclusive_volume(&self.spec.template, self.replicas)
             && settings.order == Order::StartFirst
         {
             preview.notes.push(format!(
-                "stop-first: each old task stops before its successor starts, because only one may write to volume {volume}"
+                "stop-first: each old task stops before its successor starts, because only one may write to volume {volume} without `update.share_volumes`"
             ));
         }
     }

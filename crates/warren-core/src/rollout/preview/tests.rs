@@ -199,7 +199,7 @@ fn an_update_says_that_the_only_writer_of_a_volume_stops_first() {
         notes.retain(|note| !note.starts_with("the number of tasks falls"));
         notes
     };
-    let note = "stop-first: each old task stops before its successor starts, because only one may write to volume data";
+    let note = "stop-first: each old task stops before its successor starts, because only one may write to volume data without `update.share_volumes`";
     assert_eq!(notes(false), [note]);
     assert!(notes(true).is_empty());
 }
