@@ -3,8 +3,11 @@
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
 use crate::rollout::{Kind, Rollout};
-use crate::smoke::{Outcome, Page, PortRule, SmokeTest, Trial, pages, served_ports};
-use crate::spec::Strategy;
+use crate::smoke::{
+    Outcome, Page, PortRule, SmokeTest, Trial, known_pages, pages, ports_to_explore,
+    served_ports,
+};
+use crate::spec::{Strategy};
 use crate::timings::Timings;
 use std::collections::BTreeSet;
 
@@ -43,6 +46,7 @@ impl Service {
             test.rollout = Some(rollout.id);
             if rollout.heeds_smoke_test() {
                 test.pages = pages(&self.spec, &revision.template);
+                test.explored_ports = ports_to_explore(&self.spec, &revision.template);
             }
         }
         test
@@ -67,6 +71,24 @@ impl Service {
         if web.is_empty() { open } else { web }
     }
 
+    fn pages_of(&self, revision: &Revision) -> Vec<Page> {
+        known_pages(&self.spec, &revision.template, revision.smoke.as_deref())
+    }
+
+    /// Whether the smoke test has seen a page of this revision work.
+    pub(crate) fn has_served_pages(&self, number: RevisionNumber) -> bool {
+        let report = self.revisions.get(&number).and_then(|revision| revision.smoke.as_ref());
+        report.is_some_and(|report| report.pages.values().any(Outcome::is_success))
+    }
+
+    /// Whether it's meant to run, and has pages that worked before its app was changed.
+    pub(crate) fn has_working_baseline(&self) -> bool {
+        let report = self.baseline.as_ref().and_then(|baseline| baseline.pages.as_ref());
+        let has_worked =
+            report.is_some_and(|report| report.pages.values().any(Outcome::is_success));
+        has_worked && !self.stopped && !self.deleting
+    }
+
     /// The pages of the stable revision that the baseline needs now: first all of them, and for the recheck those that
     /// worked.
     pub(crate) fn baseline_pages(&self) -> Vec<Page> {
@@ -74,7 +96,7 @@ impl Service {
         let Some(revision) = stable else { return Vec::new() };
         let Some(baseline) = &self.baseline else { return Vec::new() };
 
-        let mut pages = pages(&self.spec, &revision.template);
+        let mut pages = self.pages_of(revision);
         pages.retain(|page| match (&baseline.pages, baseline.recheck) {
             (None, None) => {
                 let last = revision.smoke.as_ref().and_then(|report| report.pages.get(&page.id()));
@@ -132,7 +154,7 @@ impl Service {
 
         let report = old.and_then(|old| old.smoke.as_ref());
         let mut baseline = report.map(|report| report.pages.clone()).unwrap_or_default();
-        let mut pages = pages(&self.spec, &revision.template);
+        let mut pages = known_pages(&self.spec, &revision.template, report.map(AsRef::as_ref));
         pages.retain(|page| !page.is_guess || baseline.get(&page.id()) != Some(&Outcome::NotHttp));
         // Drop `Closed` from the baseline of expected ports, or it would excuse leaving a newly published one closed.
         for page in pages.iter().filter(|page| expected_ports.contains(&page.port)) {

@@ -51,6 +51,7 @@ pub(super) fn smoke_target(
         asked_at: None,
         repeats: false,
         pages: Vec::new(),
+        explored_ports: Vec::new(),
         is_port_check: true,
     };
     if !needs_smoke_test {
@@ -62,6 +63,7 @@ pub(super) fn smoke_target(
         asked_at: assignment.smoke.asked_at,
         repeats: assignment.smoke.repeats,
         pages: assignment.smoke.pages.clone(),
+        explored_ports: assignment.smoke.explored_ports.clone(),
         is_port_check: false,
         ..port_check
     })

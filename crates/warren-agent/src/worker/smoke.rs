@@ -36,6 +36,7 @@ pub(super) struct Target {
     pub(super) asked_at: Option<ClusterTime>,
     pub(super) repeats: bool,
     pub(super) pages: Vec<Page>,
+    pub(super) explored_ports: Vec<u16>,
     /// Whether the task has passed, and the node only checks that it still listens.
     pub(super) is_port_check: bool,
 }
@@ -145,8 +146,11 @@ impl SmokeTester {
 async fn attempt(target: &Target, runtime: &dyn ContainerRuntime) -> Option<Report> {
     let sockets = runtime.sockets(&target.container).await.ok()?;
 
+    let mut pages = target.pages.clone();
+    pages.extend(Page::explore(&target.explored_ports, sockets.as_ref()));
+
     let mut loads = Vec::new();
-    for page in &target.pages {
+    for page in &pages {
         let is_closed = sockets.as_ref().is_some_and(|sockets| !sockets.open.contains(&page.port));
         loads.push(async move {
             if is_closed {

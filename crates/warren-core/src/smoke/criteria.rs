@@ -1,8 +1,8 @@
 //! What a task has to do to pass. Kinds of outcomes are compared, so a page's text may change freely.
 
-use super::report::{Loaded, Outcome, Placeholder, Report, Sockets, Speed, port_list};
-use super::targets::{Page, PageId};
-use crate::id::RolloutId;
+use super::report::{Loaded, Outcome, PageId, Placeholder, Report, Sockets, Speed, port_list};
+use super::targets::Page;
+use crate::id::{RevisionNumber, RolloutId};
 use crate::time::ClusterTime;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,9 @@ pub struct SmokeTest {
     pub watches_ports: bool,
     /// The pages to request.
     pub pages: Vec<Page>,
-    /// How they're judged. Absent if they're only reported.
+    /// Further ports whose front pages are requested if they're open. See [`Page::explore`].
+    pub explored_ports: Vec<u16>,
+    /// How the pages are judged. Absent if they're only reported.
     pub trial: Option<Trial>,
 }
 
@@ -185,9 +187,11 @@ impl Trial {
                 .is_some_and(|sockets| sockets.loopback.contains(&page.port));
             return match old {
                 _ if page.is_required => Finding::NotListening(why),
-                None if is_loopback_only => Finding::NotListening(only_local(page.port)),
-                None => Finding::WebPortClosed(why),
                 Some(Outcome::Closed) => Finding::Passed,
+                _ if is_loopback_only => Finding::NotListening(only_local(page.port)),
+                // Its clients may move to the new port in the same release.
+                _ if page.is_internal => Finding::WebPortClosed(why),
+                None => Finding::WebPortClosed(why),
                 Some(_) => Finding::NotListening(why),
             };
         }
@@ -229,14 +233,20 @@ pub(crate) fn is_worse(
                 // A new site may well begin with its installer, but never with its source code.
                 return new.placeholder == Some(Placeholder::SourceCode);
             };
-            loses_site(old, new) || loses_scripts(old, new)
+            loses_site(old, new)
+                || (new.is_cut_off && !old.is_cut_off)
+                || (loses_scripts(old, new) && !page.is_internal)
         }
         Outcome::Empty => matches!(old, Some(Outcome::Loaded(_))),
         // Both are how a site behaves once it requires a login.
         Outcome::Elsewhere | Outcome::Status(401) => false,
+        // It may reject `localhost` now, or have left its front page to the web server.
+        Outcome::Status(400..=499) if page.is_internal => false,
         // The page may have been removed on purpose.
         Outcome::Status(404 | 410) if is_healthy => false,
-        Outcome::Status(_) | Outcome::RedirectLoop => old.is_some_and(Outcome::is_success),
+        Outcome::Status(_) | Outcome::RedirectLoop | Outcome::Localhost => {
+            old.is_some_and(Outcome::is_success)
+        }
         Outcome::Closed => true,
         Outcome::Timeout | Outcome::NotHttp => match old {
             Some(old) => old.is_response(),

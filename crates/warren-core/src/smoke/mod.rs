@@ -12,12 +12,13 @@ pub(crate) use criteria::{Finding, is_worse, slowdown};
 pub use criteria::{PortRule, SmokeTest, Trial};
 pub(crate) use report::port_list;
 pub use report::{
-    BrokenScript, Loaded, Outcome, Placeholder, Report, SmokeStatus, Sockets, Speed, Verdict,
+    BrokenScript, Loaded, Outcome, PageId, Placeholder, Report, SmokeStatus, Sockets, Speed,
+    Verdict,
 };
 pub(crate) use summary::NO_PORT;
 pub use summary::summary;
-pub use targets::{Page, PageId};
-pub(crate) use targets::{pages, served_ports};
+pub use targets::Page;
+pub(crate) use targets::{is_web_port, known_pages, pages, ports_to_explore, served_ports};
 
 /// What every explanation of a task that hasn't passed begins with.
 pub(crate) const PREFIX: &str = "smoke test: ";

@@ -1,7 +1,7 @@
 //! What a node has seen of a task: its sockets, and the outcomes of its pages.
 
-use super::targets::{PAGES_MAX, PageId};
 use crate::id::RolloutId;
+use crate::spec::Smoke;
 use crate::time::ClusterTime;
 use crate::units::counted;
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The maximum number of front pages per task. Further routes usually reach the same application.
+pub(super) const FRONT_PAGES_MAX: usize = 4;
+/// The maximum number of pages per task, including the user's own.
+const PAGES_MAX: usize = FRONT_PAGES_MAX + Smoke::PATHS_MAX;
 /// The maximum number of ports of each kind in a stored report.
 const PORTS_MAX: usize = 32;
 /// The maximum length of a script's path in a stored report. It's only for display.
@@ -55,6 +59,10 @@ pub struct Report {
     pub pages: BTreeMap<PageId, Outcome>,
 }
 
+/// A hash of a page's port and URL, which keeps reports small.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct PageId(pub(super) u32);
+
 /// The TCP ports that a task listens on.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -72,8 +80,10 @@ pub enum Outcome {
     Loaded(Loaded),
     /// A 2xx without content.
     Empty,
-    /// A redirect to another scheme, host or port, which isn't followed.
+    /// A redirect to another scheme or host, which isn't followed.
     Elsewhere,
+    /// A redirect from a public hostname to `localhost`, the task's own address or another port.
+    Localhost,
     /// Redirects without end.
     RedirectLoop,
     /// Any other status.
@@ -102,6 +112,8 @@ pub struct Loaded {
     pub broken: Option<BrokenScript>,
     /// Whether a style sheet doesn't load.
     pub lacks_style: bool,
+    /// Whether it ends in the middle of its markup, as after a fatal error that PHP doesn't display.
+    pub is_cut_off: bool,
     /// What it shows instead of a site, if that's recognisable.
     pub placeholder: Option<Placeholder>,
     /// Its time to first byte, including redirects.
@@ -230,8 +242,13 @@ impl Outcome {
         matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere)
     }
 
+    /// Whether it's a 5xx or a fatal error. 501 is left out, because it only means that a server has no `GET`.
+    pub(crate) const fn is_server_error(&self) -> bool {
+        matches!(self, Self::Status(500 | 502..) | Self::PhpError)
+    }
+
     /// Whether there was an HTTP response.
-    pub(super) const fn is_response(&self) -> bool {
+    pub(crate) const fn is_response(&self) -> bool {
         !matches!(self, Self::Closed | Self::Timeout | Self::NotHttp)
     }
 }
@@ -243,6 +260,9 @@ impl fmt::Display for Outcome {
             Self::Loaded(loaded) => write!(f, "{loaded}"),
             Self::Empty => f.write_str("returns an empty page"),
             Self::Elsewhere => f.write_str("redirects to another site"),
+            Self::Localhost => {
+                f.write_str("redirects visitors to localhost or to an internal port")
+            }
             Self::RedirectLoop => f.write_str("redirects in a loop"),
             Self::PhpError => f.write_str("shows a fatal PHP error"),
             Self::Status(status) => write!(f, "returns {status}"),
@@ -258,6 +278,8 @@ impl fmt::Display for Loaded {
         write!(f, "{}", self.status)?;
         if let Some(placeholder) = self.placeholder {
             write!(f, ", but it shows {placeholder}")?;
+        } else if self.is_cut_off {
+            f.write_str(", but the page is cut off")?;
         } else if self.scripts > 0 {
             let verb = if self.scripts == 1 { "loads" } else { "load" };
             write!(f, ", {} {verb}", counted(self.scripts, "script"))?;

@@ -1,7 +1,7 @@
 //! Tells users what the smoke test of an accepted revision has seen, and what it couldn't check.
 
 use super::report::{Outcome, Report, port_list};
-use super::targets::{pages, served_ports};
+use super::targets::{known_pages, served_ports};
 use crate::spec::{ServiceSpec, Template};
 
 /// The summary for a task that nobody connects to.
@@ -19,7 +19,7 @@ pub fn summary(spec: &ServiceSpec, template: &Template, report: &Report, is_firs
     }
 
     let mut responses = Vec::new();
-    for page in pages(spec, template) {
+    for page in known_pages(spec, template, Some(report)) {
         let outcome = report.pages.get(&page.id()).filter(|outcome| outcome.is_response());
         let Some(outcome) = outcome else { continue };
         let response = format!("GET {} {outcome}", page.path);

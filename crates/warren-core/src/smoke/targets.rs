@@ -1,16 +1,26 @@
 //! Which ports of a task have clients, and which pages the smoke test requests from them.
 
+use super::report::{FRONT_PAGES_MAX, Outcome, PageId, Report, Sockets};
 use crate::spec::{
     AppProtocol, IngressRoute, Protocol, ProxyProtocol, PublishedPort, ServiceSpec, Smoke, Template,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
-/// The maximum number of front pages per task. Further routes usually reach the same application.
-const FRONT_PAGES_MAX: usize = 4;
-/// The maximum number of pages per task, including the user's own.
-pub(super) const PAGES_MAX: usize = FRONT_PAGES_MAX + Smoke::PATHS_MAX;
+/// The default ports of web servers and frameworks.
+const WEB_PORTS: [RangeInclusive<u16>; 9] = [
+    80..=80,
+    3000..=3001,
+    4000..=4000,
+    4200..=4200,
+    5000..=5000,
+    5173..=5173,
+    8000..=8008,
+    8080..=8090,
+    8888..=8888,
+];
 
 /// A page that the smoke test requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -26,15 +36,27 @@ pub struct Page {
     pub is_guess: bool,
     /// Whether the user listed it in `update.smoke`, so that it must work even if it didn't before.
     pub is_required: bool,
+    /// Whether only other services use its port. Warren then knows neither the visitors' hostname nor who serves the
+    /// scripts, so only clear faults count.
+    pub is_internal: bool,
 }
-
-/// A hash of a page's port and URL, which keeps reports small.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct PageId(u32);
 
 impl Page {
     fn front(port: u16, origin: String) -> Self {
-        Self { port, origin, path: "/".to_owned(), is_guess: false, is_required: false }
+        let path = "/".to_owned();
+        Self { port, origin, path, is_guess: false, is_required: false, is_internal: false }
+    }
+
+    /// The front pages of those `ports` that are open. `ports` are those that [`ports_to_explore`] has returned.
+    #[must_use]
+    pub fn explore(ports: &[u16], sockets: Option<&Sockets>) -> Vec<Self> {
+        let is_open = |port: &&u16| sockets.is_some_and(|sockets| sockets.open.contains(port));
+        let page = |port: &u16| Self {
+            is_guess: true,
+            is_internal: true,
+            ..Self::front(*port, localhost(*port))
+        };
+        ports.iter().filter(is_open).take(FRONT_PAGES_MAX).map(page).collect()
     }
 
     /// Its key in a [`Report`](super::Report).
@@ -91,6 +113,35 @@ pub(crate) fn pages(spec: &ServiceSpec, template: &Template) -> Vec<Page> {
         }
     }
     pages
+}
+
+/// The undeclared ports on which a task may serve pages, as a backend does for the project's own nginx. Empty if it has
+/// [`pages`].
+pub(crate) fn ports_to_explore(spec: &ServiceSpec, template: &Template) -> Vec<u16> {
+    let is_on = matches!(spec.update.smoke, Smoke::On { .. });
+    if !is_on || spec.is_one_off() || !pages(spec, template).is_empty() {
+        return Vec::new();
+    }
+
+    let served = served_ports(spec, template);
+    let web_ports = WEB_PORTS.into_iter().flatten();
+    web_ports.filter(|port| !served.contains(port)).collect()
+}
+
+/// The [`pages`] of a task or, without any, the internal ones that have responded in its `report`.
+pub(crate) fn known_pages(
+    spec: &ServiceSpec,
+    template: &Template,
+    report: Option<&Report>,
+) -> Vec<Page> {
+    let mut known = pages(spec, template);
+    if known.is_empty()
+        && let Some(report) = report
+    {
+        known = Page::explore(&ports_to_explore(spec, template), report.sockets.as_ref());
+        known.retain(|page| report.pages.get(&page.id()).is_some_and(Outcome::is_response));
+    }
+    known
 }
 
 /// One page for each route, and one for each other port that seems to speak HTTP.
@@ -161,9 +212,9 @@ fn takes_plain_http(published: &PublishedPort, template: &Template) -> bool {
         && published.app_in(template) != AppProtocol::Http2
 }
 
-/// The default ports of web servers and frameworks.
-const fn is_web_port(port: u16) -> bool {
-    matches!(port, 80 | 3000 | 3001 | 4000 | 4200 | 5000 | 5173 | 8000..=8008 | 8080..=8090 | 8888)
+/// Whether web servers or frameworks use a port by default.
+pub(crate) fn is_web_port(port: u16) -> bool {
+    WEB_PORTS.iter().any(|range| range.contains(&port))
 }
 
 /// Ports whose servers may log an HTTP request as an attack, or ban its sender.

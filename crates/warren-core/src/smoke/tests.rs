@@ -27,7 +27,13 @@ fn judge(old: Option<&Outcome>, new: &Outcome, is_healthy: bool) -> Finding {
 
 fn faults() -> Vec<Outcome> {
     let statuses = [400, 403, 404, 500, 502].map(Outcome::Status);
-    let others = [Outcome::Empty, Outcome::RedirectLoop, Outcome::Timeout, Outcome::NotHttp];
+    let others = [
+        Outcome::Empty,
+        Outcome::RedirectLoop,
+        Outcome::Localhost,
+        Outcome::Timeout,
+        Outcome::NotHttp,
+    ];
     let installer = Loaded { placeholder: Some(Placeholder::Installer), ..Loaded::default() };
     let with_good_status = [loaded(1, true), Outcome::Loaded(installer), Outcome::PhpError];
     statuses.into_iter().chain(others).chain(with_good_status).collect()

@@ -4,6 +4,7 @@ use super::{Now, State};
 use crate::analysis::checks::{Measurements, Tallies, Tally, Verdict};
 use crate::command::Rejection;
 use crate::id::{RevisionNumber, ServiceId};
+use crate::objects::baseline::Baseline;
 use crate::objects::service::Actor;
 use crate::rollout::{Back, Evidence, MetricFacts, Phase, Rollout, RolloutEvent};
 use crate::smoke::{self, Report};
@@ -15,6 +16,7 @@ impl State {
     /// Stores the smoke test's report about the old or the new revision of a rollout.
     pub(super) fn store_report(
         &mut self,
+        now: Now,
         id: ServiceId,
         rollout: &Rollout,
         number: RevisionNumber,
@@ -26,6 +28,11 @@ impl State {
         };
         revision.smoke = Some(Arc::clone(&report));
         if number != rollout.to {
+            // Its pages may only have been found now.
+            if service.baseline.is_none() && service.has_served_pages(number) {
+                let pages = Some(report);
+                service.baseline = Some(Baseline { since: now.at, pages, ..Baseline::default() });
+            }
             return Ok(());
         }
 

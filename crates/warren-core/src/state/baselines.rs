@@ -96,7 +96,9 @@ impl State {
 impl Service {
     fn begin_baseline(&mut self, since: ClusterTime) {
         let has_host_port = self.spec.template.ports.iter().any(|port| port.host.is_some());
-        let has_clients = self.stable.is_some() && (self.spec.is_proxied() || has_host_port);
+        let has_clients = self.stable.is_some_and(|stable| {
+            self.spec.is_proxied() || has_host_port || self.has_served_pages(stable)
+        });
         self.baseline = has_clients.then(|| Baseline { since, ..Baseline::default() });
     }
 }

@@ -254,7 +254,7 @@ impl State {
             Transition::ResumeRollback => self.resume_rollback(now, id),
             Transition::Measure(measured) => self.store_measurements(now, id, rollout, *measured),
             Transition::SmokeTested { revision, report } => {
-                self.store_report(id, rollout, revision, report)?
+                self.store_report(now, id, rollout, revision, report)?
             }
             Transition::Finish => self.finish(now, id, rollout)?,
             Transition::Suspect { reason } => self.record_suspicion(now, id, rollout, reason),

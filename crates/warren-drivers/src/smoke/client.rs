@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use url::{Position, Url};
 
 /// How much of an HTML page is read.
-const BODY_BYTES_MAX: usize = 512 * 1024;
+pub(super) const BODY_BYTES_MAX: usize = 512 * 1024;
 /// How much is read from a connection. This also ends endless `100 Continue` responses and chunk extensions.
 const CONNECTION_BYTES_MAX: u64 = 1024 * 1024;
 

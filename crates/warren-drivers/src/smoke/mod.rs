@@ -12,7 +12,7 @@ use html::Document;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-use url::Url;
+use url::{Host, Url};
 use warren_core::smoke::{BrokenScript, Loaded, Outcome, Page};
 
 /// How long a page may take with its redirects. The first request often fills caches or compiles templates.
@@ -49,6 +49,7 @@ pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
         status: response.status.as_u16(),
         redirects: response.redirects,
         placeholder: placeholder::recognise(&page.path, &response, &document),
+        is_cut_off: placeholder::is_cut_off(&response),
         speed,
         ..Loaded::default()
     };
@@ -112,12 +113,30 @@ async fn follow(task: SocketAddr, mut url: Url) -> Result<Response, Outcome> {
             Some(next) if response.status.is_redirection() => next,
             Some(_) | None => return Err(Outcome::Status(response.status.as_u16())),
         };
+        // WordPress keeps the visitor's hostname, but takes the port of a base URL such as `http://localhost:8080`.
+        let is_other_port =
+            next.host() == url.host() && next.scheme() == url.scheme() && next.port() != url.port();
+        if (is_local(&next, task) || is_other_port) && !is_local(&url, task) {
+            return Err(Outcome::Localhost);
+        }
         if next.origin() != url.origin() {
             return Err(Outcome::Elsewhere);
         }
         url = next;
     }
     Err(Outcome::RedirectLoop)
+}
+
+/// Whether only the task itself could open `url`.
+fn is_local(url: &Url, task: SocketAddr) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(address)) => {
+            address.is_loopback() || address.is_unspecified() || task.ip() == address
+        }
+        Some(Host::Ipv6(address)) => address.is_loopback() || address.is_unspecified(),
+        None => false,
+    }
 }
 
 #[cfg(test)]

@@ -56,6 +56,18 @@ pub(super) fn is_php_error(body: &[u8]) -> bool {
     })
 }
 
+/// Whether a page ends in the middle. Minifiers may drop `</html>`, but never the end of a `<div>`.
+pub(super) fn is_cut_off(response: &Response) -> bool {
+    if !response.is_html || response.body.len() >= super::client::BODY_BYTES_MAX {
+        return false;
+    }
+
+    let body = String::from_utf8_lossy(&response.body).to_ascii_lowercase();
+    body.contains("<html")
+        && !body.contains("</html>")
+        && body.matches("<div").count() > body.matches("</div").count()
+}
+
 /// Whether a path looks like `/setup/account` or `/wp-admin/install.php`, but not like `/docs/install`.
 fn is_setup_path(path: &str) -> bool {
     let directory = path.split('/').nth(1);

@@ -15,6 +15,7 @@ async fn load_from(respond: impl Fn(&str) -> String, filler: &str) -> Outcome {
         path: "/".to_owned(),
         is_guess: false,
         is_required: false,
+        is_internal: false,
     };
 
     let serve = async {
@@ -67,11 +68,27 @@ async fn scripts_at_the_public_address_are_requested_from_the_task() {
 #[tokio::test]
 async fn redirects_never_leave_the_task() {
     for to in
-        ["http://169.254.169.254/", "//shop.example:22/", "http://shop.example/", "file:///etc"]
+        ["http://169.254.169.254/", "//other.example:22/", "http://shop.example/", "file:///etc"]
     {
         assert_eq!(load_from(|_| redirect(to), "").await, Outcome::Elsewhere, "{to}");
     }
     assert_eq!(load_from(|path| redirect(&format!("{path}a")), "").await, Outcome::RedirectLoop);
+}
+
+#[tokio::test]
+async fn redirect_to_localhost_is_not_a_login() {
+    for to in
+        ["http://localhost:3000/", "https://127.0.0.1/", "http://0.0.0.0/", "//shop.example:8080/"]
+    {
+        assert_eq!(load_from(|_| redirect(to), "").await, Outcome::Localhost, "{to}");
+    }
+}
+
+#[tokio::test]
+async fn page_that_ends_in_the_middle_is_cut_off() {
+    let load = async |page: &str| load_from(|_| format!("{HTML}{page}"), "").await.to_string();
+    assert_eq!(load("<html><body><div><p>Hello").await, "200, but the page is cut off");
+    assert_eq!(load("<html><div><p>Hello</div>").await, "200");
 }
 
 #[tokio::test]
