@@ -88,7 +88,10 @@ impl Tasks {
         last_named: impl Fn(&ServiceName) -> u64,
     ) -> Vec<TaskId> {
         let is_drained = |departed: &&DepartedTask| {
-            departed.appeared > last_named(&departed.service)
+            // Waiting for DNS caches is pointless if no other task could take their clients.
+            let service = self.view.as_ref().and_then(|view| view.services.get(&departed.service));
+            let is_held = service.is_some_and(|service| service.is_held);
+            (is_held || departed.appeared > last_named(&departed.service))
                 && !is_busy(&departed.service, departed.task)
         };
         // Prefer the newest: the oldest have already been reported.

@@ -1,10 +1,12 @@
 //! The routes of published ports, which all threads share.
 
 use arc_swap::ArcSwap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use tokio::sync::watch;
+use warren_core::spec::ServiceName;
 use warren_core::time::millis;
 use warren_core::traffic::route::Routes;
 
@@ -26,6 +28,8 @@ pub(crate) struct Tables {
     pub(crate) normal: Arc<Routes>,
     /// After it expires, when only stable versions get traffic.
     pub(crate) cut_off: Arc<Routes>,
+    /// When this process first heard of the hold of each service that has one.
+    pub(crate) held_since: Arc<BTreeMap<ServiceName, Instant>>,
 }
 
 impl Default for Routing {
@@ -44,7 +48,18 @@ impl Default for Routing {
 impl Routing {
     /// Replaces both routing tables.
     pub(crate) fn store(&self, normal: Routes, cut_off: Routes) {
-        let tables = Tables { normal: Arc::new(normal), cut_off: Arc::new(cut_off) };
+        let known = Arc::clone(&self.tables.load().held_since);
+        let mut held_since = BTreeMap::new();
+        for service in normal.held() {
+            let since = known.get(service).copied().unwrap_or_else(Instant::now);
+            held_since.insert(service.clone(), since);
+        }
+
+        let tables = Tables {
+            normal: Arc::new(normal),
+            cut_off: Arc::new(cut_off),
+            held_since: Arc::new(held_since),
+        };
         self.tables.store(Arc::new(tables));
         let version = self.version.fetch_add(1, Ordering::Release) + 1;
         self.changes.send_replace(version);
@@ -70,6 +85,11 @@ impl Routing {
     /// A counter that increments whenever the routes change.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
+    }
+
+    /// Since when a service has been held, if it is.
+    pub(crate) fn held_since(&self, service: &ServiceName) -> Option<Instant> {
+        self.tables.load().held_since.get(service).copied()
     }
 
     /// The latest routing tables.

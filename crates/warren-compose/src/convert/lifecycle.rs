@@ -127,7 +127,11 @@ impl ServiceReader<'_, '_> {
             Some(Order::StopFirst) => {}
             None => {
                 let Some(why) = self.reason_to_stop_first(spec) else { return };
-                self.note(self.node, "", format!("is down during its updates, because {why}"));
+                self.note(
+                    self.node,
+                    "",
+                    format!("stops before its replacement starts, because {why}"),
+                );
             }
         }
 

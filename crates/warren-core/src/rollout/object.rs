@@ -194,6 +194,8 @@ pub struct Rollout {
     pub must_run: bool,
     /// Whether it has placed a task of the new revision, even if that's gone.
     pub has_placed_task: bool,
+    /// When it took the last serving task out of traffic, to make way for a new one.
+    pub stopped_at: Option<ClusterTime>,
     /// The data that its new image may convert.
     pub data: DataRisk,
     /// The approvals so far.

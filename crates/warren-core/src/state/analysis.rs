@@ -9,6 +9,7 @@ use crate::objects::service::Actor;
 use crate::rollout::{Back, Evidence, MetricFacts, Phase, Rollout, RolloutEvent};
 use crate::smoke::{self, Report};
 use crate::spec::METRIC_SPAN_MIN;
+use crate::traffic::describe_gap;
 use crate::units::span;
 use std::sync::Arc;
 
@@ -40,8 +41,12 @@ impl State {
             revision.unused_ports =
                 &smoke::served_ports(&service.spec, &revision.template) - &sockets.open;
         }
-        let summary =
+        let mut summary =
             smoke::summary(&service.spec, &revision.template, &report, rollout.from.is_none());
+        let listens = report.sockets.as_ref().is_some_and(|sockets| !sockets.open.is_empty());
+        if listens && let Some(stopped_at) = rollout.stopped_at {
+            summary += &format!("; {}", describe_gap(now.at.since(stopped_at)));
+        }
         self.edit_rollout(id, |rollout| rollout.smoke_summary = Some(summary));
         Ok(())
     }

@@ -7,7 +7,7 @@ use crate::objects::app::Release;
 use crate::objects::baseline::{Baseline, BaselineChange};
 use crate::objects::service::Service;
 use crate::rollout::Kind;
-use crate::spec::{Analysis, AppName};
+use crate::spec::{Analysis, AppName, ServiceName, Template};
 use crate::time::ClusterTime;
 use std::sync::Arc;
 
@@ -21,6 +21,16 @@ impl State {
     /// The newest release of a service's app.
     pub(crate) fn last_release_of(&self, service: &Service) -> Option<&Arc<Release>> {
         self.app(service.app.as_ref()?).ok()?.releases.last()
+    }
+
+    /// The services that form a replicated store with this one.
+    pub(crate) fn peers_of(&self, service: &Service) -> Vec<ServiceName> {
+        let Some(release) = self.last_release_of(service) else { return Vec::new() };
+        let Some((_, own)) = release.step(&service.spec.name) else { return Vec::new() };
+
+        let members = release.steps.iter().map(|step| &step.member);
+        let peers = members.filter(|member| member.is_peer_of(&own.member));
+        peers.map(|member| member.spec.name.clone()).collect()
     }
 
     /// Whether the service's app has a release in progress.

@@ -51,6 +51,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         awaits_pre_start: false,
         must_run: false,
         has_placed_task: false,
+        stopped_at: None,
         data: DataRisk::default(),
         approvals: Vec::new(),
         called: None,

@@ -193,6 +193,13 @@ impl State {
             self.record_task(now, &task, TaskChange::Draining(reason));
         }
 
+        let is_gap = !self.tasks_of(service).any(|task| task.is_wanted());
+        let rollout = self.service(service).and_then(|service| service.active_rollout());
+        if is_gap && rollout.is_some_and(|live| !live.has_placed_task && live.stopped_at.is_none())
+        {
+            self.edit_rollout(service, |rollout| rollout.stopped_at = Some(now.at));
+        }
+
         self.settle_moves(service);
         Ok(Applied::Done)
     }

@@ -1,6 +1,7 @@
 //! Builds the traffic view on the leader.
 
 use super::expiry::TTL_LIVE;
+use super::hold::is_held;
 use super::host::Host;
 use super::last_resort::keep_last_resort;
 use super::ports::Ports;
@@ -89,9 +90,16 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
         is_set_here: false,
         app: service.app.clone(),
         scope: Scope::of(state, service),
+        is_held: false,
+        peers: Vec::new(),
         endpoints,
     };
     keep_last_resort(&mut traffic, observed);
+
+    if is_held(state, observed, service, &traffic) {
+        traffic.is_held = true;
+        traffic.peers = state.peers_of(service);
+    }
     traffic
 }
 

@@ -9,6 +9,7 @@ mod detour;
 pub mod dns;
 mod expiry;
 mod forwarding;
+mod hold;
 mod host;
 mod last_resort;
 mod ports;
@@ -24,6 +25,8 @@ pub use expiry::{
     TRAFFIC_LATE, TRAFFIC_LEASE, TTL, TTL_LIVE, TTL_SLACK, forgotten_within, traffic_lease,
 };
 pub use forwarding::{Forwarded, forwarded};
+pub(crate) use hold::describe_gap;
+pub use hold::{HELD_WAIT_MAX, HOLD_MAX};
 pub use host::Host;
 pub use last_resort::local_readiness;
 pub use scope::Isolation;

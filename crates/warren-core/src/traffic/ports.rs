@@ -4,7 +4,8 @@
 use super::traffic_view::{Endpoint, PublishedTraffic, RouteTraffic};
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
-use crate::spec::{AddressMode, NodePorts, Port, PublishedPort, ServiceSpec, Template};
+use crate::smoke::is_web_port;
+use crate::spec::{AddressMode, NodePorts, Port, Protocol, PublishedPort, ServiceSpec, Template};
 use ipnet::Ipv4Net;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -17,13 +18,20 @@ const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 pub(super) struct Ports<'s> {
     spec: &'s ServiceSpec,
     serving: Vec<&'s Revision>,
+    /// The usual web ports on which any revision has listened, whether or not they're declared.
+    web_ports: BTreeSet<u16>,
 }
 
 impl<'s> Ports<'s> {
     pub(super) fn new(service: &'s Service, endpoints: &[Endpoint]) -> Self {
         let serving: BTreeSet<_> = endpoints.iter().map(|endpoint| endpoint.revision).collect();
         let revisions = serving.iter().filter_map(|number| service.revisions.get(number));
-        Self { spec: &service.spec, serving: revisions.map(Arc::as_ref).collect() }
+
+        let reports = service.revisions.values().filter_map(|revision| revision.smoke.as_ref());
+        let open = reports.flat_map(|report| &report.sockets).flat_map(|sockets| &sockets.open);
+        let web_ports = open.copied().filter(|port| is_web_port(*port)).collect();
+
+        Self { spec: &service.spec, serving: revisions.map(Arc::as_ref).collect(), web_ports }
     }
 
     /// The published ports, and those of the virtual address. After a rollback, tasks may need a published port for
@@ -54,18 +62,26 @@ impl<'s> Ports<'s> {
         let serving_templates = self.serving.iter().map(|revision| &revision.template);
         let templates = [&self.spec.template].into_iter().chain(serving_templates);
 
+        let declared = templates.flat_map(|template| &template.ports).cloned();
+        let found = self.web_ports.iter().map(|&container| Port {
+            name: None,
+            container,
+            protocol: Protocol::Tcp,
+            host: None,
+        });
+
         let mut seen = BTreeSet::new();
         let mut ports = Vec::new();
-        for port in templates.flat_map(|template| &template.ports) {
+        for port in declared.chain(found) {
             if !seen.insert((port.container, port.protocol)) {
                 continue;
             }
 
-            // In `auto` mode, skip ports that don't speak HTTP. Those are only proxied on request, and only by nodes
+            // In `auto` mode, skip ports that aren't the web's. Those are only proxied on request, and only by nodes
             // whose tasks are processes.
-            let mut published = PublishedPort::of_task(port, address.into());
+            let mut published = PublishedPort::of_task(&port, address.into());
             let app = published.app_in(&self.spec.template);
-            if is_auto && !app.has_requests() {
+            if is_auto && !app.has_requests() && !self.web_ports.contains(&port.container) {
                 continue;
             }
 
@@ -73,7 +89,7 @@ impl<'s> Ports<'s> {
             published.options.trusted_proxies = vec![pool.into(), LOOPBACK.into()];
             ports.push(PublishedTraffic {
                 app,
-                targets: self.targets(|template| Some(same_port(port, template))),
+                targets: self.targets(|template| Some(same_port(&port, template))),
                 port: Arc::new(published),
             });
         }

@@ -71,11 +71,16 @@ impl TrafficView {
                 is_set_here,
                 scope,
                 app,
+                is_held,
+                peers,
             } = &**service;
             let of_service = (split_epoch, weights, stable, incoming, outgoing, ttl, ports);
             let of_service = (of_service, published, drain, routes, virtual_address, split);
             let of_service = (of_service, incoming_was_public, address_mode, is_set_here, scope);
-            hash_json(&mut hash, &(name, app, stand_ins, of_service, endpoints.len()));
+            hash_json(
+                &mut hash,
+                &(name, app, stand_ins, is_held, peers, of_service, endpoints.len()),
+            );
 
             // There are many endpoints, so they're hashed as raw numbers rather than as JSON.
             for Endpoint { task, revision, node, address, ready } in endpoints {
@@ -162,6 +167,10 @@ pub struct ServiceTraffic {
     pub scope: Option<Arc<Scope>>,
     /// Its app, which owns the hostnames of its routes.
     pub app: Option<AppName>,
+    /// Whether Warren has stopped its last task in order to start another, so that clients should wait for that.
+    pub is_held: bool,
+    /// Its peers, while it's held. Empty otherwise.
+    pub peers: Vec<ServiceName>,
 }
 
 /// Who gets the new revision during a rollout, regardless of its traffic weight.

@@ -20,9 +20,9 @@ use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::spec::Protocol;
 use warren_core::traffic::{
-    Endpoint, Isolation, ServiceTraffic, TRAFFIC_LEASE, TrafficView, forwarded,
+    Endpoint, Isolation, PublishedTraffic, ServiceTraffic, TRAFFIC_LEASE, TrafficView, forwarded,
 };
-use warren_drivers::network::kernel::nat::{Nat, VirtualService, VirtualServices};
+use warren_drivers::network::kernel::nat::{Hold, Nat, VirtualService, VirtualServices};
 use warren_drivers::network::kernel::{SourceFilter, conntrack};
 use warren_drivers::network::{Backend, NetworkError, Owner};
 use warren_proxy::control::SocketName;
@@ -42,6 +42,10 @@ const FAILURES_MAX: u32 = 7;
 
 /// How much longer than its drain time a task's connections are watched. The leader has stopped it by then.
 const WATCH_MARGIN: Duration = Duration::from_secs(60);
+
+/// How long the connections to the last task of a held service delay its stop. That's enough for a short request, and a
+/// pooled connection would never close.
+const HELD_DRAIN: Duration = Duration::from_secs(1);
 
 /// The inputs and outputs of the loop.
 pub(super) struct Forwarder {
@@ -281,11 +285,14 @@ impl KernelState {
         let before = std::mem::replace(&mut self.view, view);
         let now = Instant::now();
         for (name, old) in &before.services {
-            let new = self.view.services.get(name).map_or(&[][..], |new| &new.endpoints);
+            let service = self.view.services.get(name);
+            let is_held = service.is_some_and(|service| service.is_held);
+            let until = now + if is_held { HELD_DRAIN } else { old.drain + WATCH_MARGIN };
+
+            let new = service.map_or(&[][..], |new| &new.endpoints);
             for endpoint in &old.endpoints {
                 // A view keeps its endpoints sorted by task.
                 if new.binary_search_by_key(&endpoint.task, |current| current.task).is_err() {
-                    let until = now + old.drain + WATCH_MARGIN;
                     self.leaving
                         .insert(endpoint.task, LeavingTask { address: endpoint.address, until });
                 }
@@ -345,19 +352,28 @@ fn services(
         let endpoints =
             service.endpoints.iter().filter(|endpoint| reachable.contains(&endpoint.node));
         let tasks = forwarded(service, &endpoints.collect::<Vec<_>>(), is_ready);
-        Some((address, VirtualService { proxied: proxied(service, open), tasks }))
+        let hold = service.is_held.then(|| Hold {
+            exempt: view.exempt_from_hold(service),
+            proxied: proxied(service, open, PublishedTraffic::is_held_by_proxy),
+        });
+        let proxied = proxied(service, open, |port| port.app.has_requests());
+        Some((address, VirtualService { proxied, tasks, hold }))
     });
     services.collect()
 }
 
-/// The HTTP ports that the proxy has a socket for. The kernel forwards any that it couldn't open.
-fn proxied(service: &ServiceTraffic, open: &OpenSockets) -> Vec<(u16, u16)> {
+/// The selected ports that the proxy has a socket for. The kernel forwards any that it couldn't open.
+fn proxied(
+    service: &ServiceTraffic,
+    open: &OpenSockets,
+    is_selected: fn(&PublishedTraffic) -> bool,
+) -> Vec<(u16, u16)> {
     let ports = service.published.iter().filter_map(|published| {
         let address = published.virtual_address()?;
         let port = published.port.port;
         let socket = open.get(&SocketName::published((address, port).into(), Protocol::Tcp))?;
         let listens_on = SockRef::from(socket).local_addr().ok()?.as_socket()?.port();
-        published.app.has_requests().then_some((port, listens_on))
+        is_selected(published).then_some((port, listens_on))
     });
     ports.collect()
 }

@@ -58,12 +58,16 @@ fn is_proxied(port: &PublishedTraffic, service: &ServiceTraffic, me: &Host) -> b
     match me.virtual_share {
         // Tasks are processes, so there are no kernel rules, and the proxy serves every protocol.
         Some(_) => service.address_mode == AddressMode::Virtual,
-        None => service.address_mode != AddressMode::Tasks && port.app.has_requests(),
+        None => {
+            service.address_mode != AddressMode::Tasks
+                && (port.app.has_requests() || port.is_held_by_proxy())
+        }
     }
 }
 
 /// Whether a node opens a published port, if it reaches the tasks of the nodes in `reached`. While a service has no
-/// task at all, HTTP clients get status 503 with the reason. Other protocols can only refuse connections.
+/// task at all, HTTP clients get status 503 with the reason. Other protocols can only refuse connections, unless
+/// those are to wait.
 fn is_served(
     port: &PublishedTraffic,
     service: &ServiceTraffic,
@@ -72,7 +76,7 @@ fn is_served(
     let mut nodes = port.nodes(service).peekable();
     match nodes.peek() {
         Some(_) => nodes.any(|node| reached.contains(&node)),
-        None => port.app.has_requests(),
+        None => port.app.has_requests() || service.is_held,
     }
 }
 

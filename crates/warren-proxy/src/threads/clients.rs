@@ -246,7 +246,7 @@ impl Drop for ConnectionSlot {
 }
 
 /// What counts as one client: an IPv4 address, or an IPv6 /64, since anyone can have a whole one.
-fn network(address: IpAddr) -> IpAddr {
+pub(super) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from(address.to_bits() >> 64 << 64).into(),
         address @ IpAddr::V4(_) => address,

@@ -1,11 +1,13 @@
-//! Upstream connection setup.
+//! TCP connection setup and state.
 
+use futures::FutureExt as _;
 use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::AsFd;
 use std::time::Duration;
+use tokio::io::Interest;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
@@ -59,4 +61,10 @@ pub(super) fn tune(socket: SockRef<'_>) -> io::Result<()> {
     let alive = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
     socket.set_tcp_keepalive(&alive.with_retries(KEEPALIVE_PROBES))?;
     socket.set_tcp_nodelay(true)
+}
+
+/// Whether the peer has closed or reset the connection, even if some of what it sent is still unread.
+pub(super) fn has_hung_up(stream: &TcpStream) -> bool {
+    let readiness = tokio::task::unconstrained(stream.ready(Interest::READABLE)).now_or_never();
+    readiness.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
 }

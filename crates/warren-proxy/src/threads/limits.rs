@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 use warren_core::analysis::request_counts::STALL;
+use warren_core::traffic::{HELD_WAIT_MAX, HOLD_MAX};
 
 /// Per-thread timeouts and limits. Tests use shorter timeouts.
 #[derive(Clone, Debug)]
@@ -11,8 +12,15 @@ pub(super) struct Limits {
     /// The same if there's no other task to fail over to. TCP resends a lost SYN after 1s and 3s (RFC 6298), so with
     /// `connect`, a single lost packet would fail the request.
     pub(super) connect_only_task: Duration,
-    /// How long to wait for a ready task if there is none. This masks the restart of a service's only task.
+    /// How long to wait for a ready task if there is none. This masks a quick restart after a crash.
     pub(super) ready_task: Duration,
+    /// The same while Warren itself has stopped the service.
+    pub(super) held_wait: Duration,
+    /// How long such a hold lasts at most.
+    pub(super) hold: Duration,
+    /// Maximum number of requests and connections that wait for one service. It's half of `requests`, so that other
+    /// services keep theirs.
+    pub(super) waiters: usize,
     /// Timeout for the whole request head, measured from its first byte. Also applies to the TLS handshake.
     pub(super) request_head: Duration,
     /// Timeout for the response head, measured from the last byte of the request, and for each chunk of the request
@@ -59,6 +67,9 @@ impl Default for Limits {
             connect: Duration::from_secs(1),
             connect_only_task: Duration::from_secs(4),
             ready_task: Duration::from_secs(5),
+            held_wait: HELD_WAIT_MAX,
+            hold: HOLD_MAX,
+            waiters: 1_024,
             request_head: Duration::from_secs(10),
             response: Duration::from_secs(60),
             idle: Duration::from_secs(3600),

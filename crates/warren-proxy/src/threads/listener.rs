@@ -110,15 +110,7 @@ fn reject(
 /// Tells an HTTP client that there are too many connections, and closes this one. It doesn't wait for the request, so
 /// the client may miss the response.
 fn respond_overloaded(mut stream: std::net::TcpStream) {
-    let reason = Reason::Overload;
-    let status = reason.status();
-    let code = reason.code();
-    let text = reason.text();
-    let length = text.len();
-    let response = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\
-         x-warren-reason: {code}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{text}"
-    );
+    let response = Reason::Overload.raw_response("text/plain", Reason::Overload.text());
     // This never blocks, and a new connection's send buffer has room for it.
     let _ = stream.write_all(response.as_bytes());
 }

@@ -11,6 +11,7 @@
 //! | `worker` | per-thread state and load balancing |
 //! | `port`, `task` | the state of a published address and of a task, with retries and counts |
 //! | `clients` | shares connections and requests fairly between client addresses |
+//! | `waiting_room` | bounds and paces the clients that wait for a ready task |
 //! | `outlier` | ejects tasks that refuse connections or stop responding |
 //! | `limits`, `reason` | all timeouts and limits, and the errors that clients get |
 
@@ -33,6 +34,7 @@ mod tap;
 mod task;
 mod tcp;
 mod udp;
+mod waiting_room;
 mod worker;
 
 pub(crate) use self::endpoints::Endpoints;

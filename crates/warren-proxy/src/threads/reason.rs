@@ -3,6 +3,18 @@
 use hyper::StatusCode;
 use warren_core::analysis::request_counts::RequestOutcome;
 
+/// What a browser shows while no task is ready. Visitors don't know what a task is, or that Warren exists.
+pub(super) const UNAVAILABLE_PAGE: &str = "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
+    <meta name=\"viewport\" content=\"width=device-width\">\n<meta name=\"color-scheme\" content=\"light dark\">\n\
+    <meta http-equiv=\"refresh\" content=\"5\">\n<title>Temporarily unavailable</title>\n\
+    <body style=\"font-family: system-ui; text-align: center; margin-top: 20vh\">\n\
+    <h1>Temporarily unavailable</h1>\n<p>This page will reload by itself.</p>\n";
+
+/// Whether a request with this `Accept` header comes from a browser that's loading a page.
+pub(super) fn accepts_page(accept: &[u8]) -> bool {
+    accept.starts_with(b"text/html")
+}
+
 /// Why Warren responds to a request itself, or closes a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reason {
@@ -138,6 +150,17 @@ impl Reason {
                 "This hostname redirects to itself, because it has no route of its own.\n"
             }
         }
+    }
+
+    /// A whole HTTP/1 response, for a connection that hyper doesn't serve.
+    pub(super) fn raw_response(self, content_type: &str, body: &str) -> String {
+        format!(
+            "HTTP/1.1 {}\r\ncontent-type: {content_type}\r\ncontent-length: {}\r\n\
+             x-warren-reason: {}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{body}",
+            self.status(),
+            body.len(),
+            self.code()
+        )
     }
 
     /// The outcome recorded for the attempt.

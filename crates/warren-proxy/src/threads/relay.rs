@@ -2,16 +2,32 @@
 
 use super::idle_timer::IdleTimer;
 use super::limits::Limits;
-use super::tap::Side;
+use super::tap::{Activity, Side};
 use super::task::Attempt;
+use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 /// Buffer size per direction, the same as nginx's.
 const BUFFER: usize = 16 * 1024;
+
+/// How often a connection that blocks other clients is checked for a good moment to close it.
+const BLOCKING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// After how much silence such a connection with an unknown protocol counts as idle, unless the client spoke last.
+const UNKNOWN_IDLE_AFTER: Duration = Duration::from_secs(1);
+/// How long it may go on otherwise. That's how long Docker waits for a task to stop.
+const UNKNOWN_MAX: Duration = Duration::from_secs(10);
+
+/// The latest bytes that either side has sent.
+#[derive(Clone, Copy)]
+struct LastRead {
+    side: Side,
+    at: Instant,
+}
 
 /// Copies bytes in both directions until both sides have finished, one connection is reset, the connection is idle for
 /// too long, or the task is about to stop. `inspect` gets the result of each read, which is empty at the end.
@@ -21,19 +37,48 @@ pub(super) async fn relay(
     attempt: &Attempt,
     limits: &Limits,
     inspect: impl Fn(Side, &[u8]),
+    activity: impl Fn() -> Activity,
 ) {
     let timer = Rc::new(IdleTimer::new());
+    let last_read = Cell::new(LastRead { side: Side::Task, at: timer.last() });
     let on_read = |side: Side, bytes: &[u8]| {
         match side {
             Side::Client => attempt.record_bytes(bytes.len() as u64, 0),
             Side::Task => attempt.record_bytes(0, bytes.len() as u64),
         }
+        if !bytes.is_empty() {
+            last_read.set(LastRead { side, at: Instant::now() });
+        }
         inspect(side, bytes);
+    };
+
+    let gives_way = async {
+        attempt.blocks_others().await;
+        let since = Instant::now();
+        while !may_close(activity(), last_read.get(), &timer, since) {
+            sleep(BLOCKING_CHECK_INTERVAL).await;
+        }
     };
 
     tokio::select! {
         () = copy(client, task, &timer, limits.half_closed, on_read) => {}
         () = attempt.end_of_stream(Rc::clone(&timer), limits.idle) => {}
+        () = gives_way => {}
+    }
+}
+
+/// Whether to close a connection that has kept other clients waiting `since` then.
+fn may_close(activity: Activity, last_read: LastRead, timer: &IdleTimer, since: Instant) -> bool {
+    // The timer is reset after each write, so the end of a response isn't lost on its way to a slow client.
+    let is_flushed = timer.last() >= last_read.at;
+    match activity {
+        Activity::Stream => true,
+        Activity::Idle => is_flushed,
+        Activity::Request => false,
+        Activity::Unknown => {
+            let is_silent = is_flushed && timer.last().elapsed() >= UNKNOWN_IDLE_AFTER;
+            (is_silent && last_read.side == Side::Task) || since.elapsed() >= UNKNOWN_MAX
+        }
     }
 }
 

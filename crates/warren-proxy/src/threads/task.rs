@@ -45,9 +45,15 @@ pub(super) struct Task {
 struct Departure {
     at: Instant,
     drain: Duration,
+    /// Whether no other task can start before this one has stopped, so that other clients are waiting for that.
+    blocks_others: bool,
 }
 
 impl Departure {
+    fn now(drain: Duration) -> Self {
+        Self { at: Instant::now(), drain, blocks_others: false }
+    }
+
     /// When to close a stream: at a random point in the last third of the drain, to avoid a thundering herd of
     /// reconnects.
     fn end_of_stream(self, random: u64) -> Instant {
@@ -91,14 +97,22 @@ impl Task {
     /// Records whether the traffic view lists the task.
     pub(super) fn set_listed(&self, is_listed: bool) {
         if self.has_left() == is_listed {
-            let departure = Departure { at: Instant::now(), drain: self.drain.get() };
+            let departure = Departure::now(self.drain.get());
             self.departure.send_replace((!is_listed).then_some(departure));
         }
     }
 
+    /// Records that the task's service is held. If the task has left, clients are waiting for it to stop.
+    pub(super) fn note_hold(&self) {
+        self.departure.send_if_modified(|departure| match departure {
+            Some(departure) => !std::mem::replace(&mut departure.blocks_others, true),
+            None => false,
+        });
+    }
+
     /// Closes all streams within `drain`, because the process is about to exit.
     pub(super) fn leave(&self, drain: Duration) {
-        self.departure.send_replace(Some(Departure { at: Instant::now(), drain }));
+        self.departure.send_replace(Some(Departure::now(drain)));
     }
 
     /// Whether the task has left the traffic view, and so is about to stop.
@@ -158,8 +172,19 @@ pub(super) struct Attempt {
     latency: Cell<Option<usize>>,
     /// Whether the client's connection or cookie has chosen the version, rather than the traffic split.
     pub(super) is_pinned: bool,
+    wait: Cell<Wait>,
     role: Cell<Role>,
     random: u64,
+}
+
+/// How long a client has waited for a ready task.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Wait {
+    #[default]
+    None,
+    Brief,
+    /// It was held. It's part of the burst that a new task gets first, which the judges shouldn't see.
+    Held,
 }
 
 /// Which counters an attempt changes.
@@ -194,6 +219,7 @@ impl Attempt {
             hangs: Cell::default(),
             latency: Cell::default(),
             is_pinned: false,
+            wait: Cell::default(),
             role: Cell::new(Role::Whole),
             random,
         };
@@ -204,6 +230,15 @@ impl Attempt {
     /// How long its task may take to accept a connection.
     pub(super) const fn connect_timeout(&self, limits: &Limits) -> Duration {
         if self.is_only_task { limits.connect_only_task } else { limits.connect }
+    }
+
+    pub(super) fn set_wait(&self, wait: Wait) {
+        self.wait.set(wait);
+    }
+
+    /// Whether the client has had to wait for a ready task, and so may be gone.
+    pub(super) fn has_waited(&self) -> bool {
+        self.wait.get() != Wait::None
     }
 
     /// Begins a request within this connection, which then isn't counted itself.
@@ -217,6 +252,8 @@ impl Attempt {
             hangs: Cell::default(),
             latency: Cell::default(),
             is_pinned: true,
+            // Only the first request of a connection has waited.
+            wait: Cell::new(self.wait.take()),
             role: Cell::new(Role::Carried),
             ..*self
         }
@@ -252,7 +289,7 @@ impl Attempt {
 
     /// Records that the task has taken far too long to respond. From now on, the attempt counts as slow.
     pub(super) fn note_hanging(&self) {
-        if !self.hangs.replace(true) {
+        if self.wait.get() != Wait::Held && !self.hangs.replace(true) {
             self.update_usage(|usage| usage.hanging += 1);
         }
     }
@@ -395,6 +432,17 @@ impl Attempt {
         });
     }
 
+    /// Completes once other clients are waiting for the task to stop.
+    pub(super) fn blocks_others(&self) -> impl Future<Output = ()> + use<> {
+        let mut departure = self.task.departure.subscribe();
+        async move {
+            let blocks = |known: &Option<Departure>| known.is_some_and(|left| left.blocks_others);
+            if departure.wait_for(blocks).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Completes when a stream has to be closed: after `idle` without traffic, or because its task is about to stop.
     pub(super) fn end_of_stream(
         &self,
@@ -455,7 +503,7 @@ mod tests {
     proptest! {
         #[test]
         fn streams_end_in_the_last_third_of_the_drain(seconds in 0_u64..100_000, random: u64) {
-            let departure = Departure { at: Instant::now(), drain: Duration::from_secs(seconds) };
+            let departure = Departure::now(Duration::from_secs(seconds));
             let after = (departure.end_of_stream(random) - departure.at).as_secs_f64();
             prop_assert!(after >= seconds as f64 / 1.5 - 1e-6 && after <= seconds as f64 + 1e-6);
         }
@@ -484,7 +532,7 @@ mod tests {
     async fn a_task_that_returns_keeps_its_streams() {
         let (sender, mut receiver) = watch::channel(None);
         let started = Instant::now();
-        let departure = || Some(Departure { at: Instant::now(), drain: Duration::from_secs(30) });
+        let departure = || Some(Departure::now(Duration::from_secs(30)));
         let story = async {
             sender.send_replace(departure());
             tokio::time::sleep(Duration::from_secs(10)).await;

@@ -1,22 +1,30 @@
 //! Forwards TCP connections.
 
 use super::access_log::Entry;
-use super::connect::{connect, connect_from};
+use super::connect::{connect, connect_from, has_hung_up};
 use super::port::Port;
 use super::proxy_protocol;
-use super::reason::Reason;
+use super::reason::{Reason, UNAVAILABLE_PAGE};
 use super::relay::relay;
-use super::tap::{Side, Tap, watch_for_stalls};
+use super::tap::{Opening, Side, Tap, watch_for_stalls};
 use super::task::Attempt;
 use super::worker::Worker;
+use futures::FutureExt as _;
 use std::cell::RefCell;
+use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use warren_core::analysis::request_counts::RequestOutcome;
 use warren_core::traffic::route::{Backend, Caller};
+
+/// How often a connection that waits for a task is checked for a client that has gone.
+const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How much of a waiting connection is inspected. A browser's `Accept` header comes before its cookies.
+const PEEK_BYTES: usize = 4096;
 
 /// Forwards a connection to a task. `sends_header` says whether the task expects a PROXY protocol header.
 pub(super) async fn serve(
@@ -28,8 +36,7 @@ pub(super) async fn serve(
 ) {
     let started = Instant::now();
     let mut failed_backends: Vec<Backend> = Vec::new();
-    let choice = worker.choose(port, &Caller::at(client.ip())).await;
-    let mut next_attempt = choice.map(|choice| choice.attempt);
+    let Ok(mut next_attempt) = choose(worker, port, client, &stream).await else { return };
 
     while let Some(mut attempt) = next_attempt {
         let address = attempt.backend.address;
@@ -55,6 +62,13 @@ pub(super) async fn serve(
         worker.record_connection_failure(port, &attempt, is_connect);
         failed_backends.push(attempt.backend);
         next_attempt = worker.choose_again(port, &failed_backends);
+
+        // The task has stopped since it was chosen, and its successor may be on its way.
+        if next_attempt.is_none() && failed_backends.len() == 1 && attempt.task.has_left() {
+            drop(attempt);
+            let Ok(successor) = choose(worker, port, client, &stream).await else { return };
+            next_attempt = successor;
+        }
     }
 
     let reason = if failed_backends.is_empty() { Reason::NoReadyTask } else { Reason::Connect };
@@ -68,6 +82,69 @@ pub(super) async fn serve(
         ..Entry::closed(client, reason)
     };
     worker.log(port, &entry);
+
+    if reason == Reason::NoReadyTask {
+        let _ = timeout(worker.limits.last_request, respond_unavailable(stream)).await;
+    }
+}
+
+/// A client has sent an HTTP request, and has given up while it waited.
+struct Abandoned;
+
+/// Chooses a task, and waits for one if need be. `None` if there's none in time.
+///
+/// # Errors
+/// The client is gone. It may have repeated its request by now, so the task must not get this one as well.
+async fn choose(
+    worker: &Worker,
+    port: &Port,
+    client: SocketAddr,
+    stream: &TcpStream,
+) -> Result<Option<Attempt>, Abandoned> {
+    let caller = Caller::at(client.ip());
+    let abandonment = async {
+        sleep(HANGUP_CHECK_INTERVAL).await;
+        while !is_abandoned(stream) {
+            sleep(HANGUP_CHECK_INTERVAL).await;
+        }
+    };
+    let attempt = tokio::select! {
+        biased;
+        choice = worker.choose(port, &caller) => choice.map(|choice| choice.attempt),
+        () = abandonment => return Err(Abandoned),
+    };
+
+    if attempt.as_ref().is_some_and(Attempt::has_waited) && is_abandoned(stream) {
+        return Err(Abandoned);
+    }
+    Ok(attempt)
+}
+
+/// Other protocols may send a message and close without expecting a response, so those are still delivered.
+fn is_abandoned(stream: &TcpStream) -> bool {
+    has_hung_up(stream) && peek_opening(stream) != Opening::Other
+}
+
+fn peek_opening(stream: &TcpStream) -> Opening {
+    let mut bytes = [0; PEEK_BYTES];
+    let length = stream.peek(&mut bytes).now_or_never().and_then(Result::ok).unwrap_or_default();
+    Opening::of(&bytes[..length])
+}
+
+/// Responds with a 503 if the client speaks HTTP. Other clients only see the connection close.
+async fn respond_unavailable(mut stream: TcpStream) -> io::Result<()> {
+    let reason = Reason::NoReadyTask;
+    let response = match peek_opening(&stream) {
+        Opening::PageLoad => reason.raw_response("text/html", UNAVAILABLE_PAGE),
+        Opening::Request => reason.raw_response("text/plain", reason.text()),
+        Opening::Other => return Ok(()),
+    };
+    stream.write_all(response.as_bytes()).await?;
+    stream.shutdown().await?;
+
+    // Lingering close: with the request unread, closing would reset the connection, and the response could be lost.
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    Ok(())
 }
 
 async fn relay_with_tap(
@@ -88,7 +165,7 @@ async fn relay_with_tap(
 
     tokio::select! {
         biased;
-        () = relay(stream, task, attempt, &worker.limits, inspect) => {}
+        () = relay(stream, task, attempt, &worker.limits, inspect, || tap.borrow().activity()) => {}
         () = watch_for_stalls(&tap, &requests) => {}
     }
 }

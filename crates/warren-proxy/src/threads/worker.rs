@@ -9,7 +9,8 @@ use super::outlier::{self, Health};
 use super::port::Port;
 use super::reason::Reason;
 use super::report::{Refusals, Report, RouteUsage};
-use super::task::{Attempt, Task};
+use super::task::{Attempt, Task, Wait};
+use super::waiting_room::WaitingRoom;
 use crate::certificates::{Certificates, Connectors};
 use crate::routing::Routing;
 use std::cell::{Cell, RefCell};
@@ -22,7 +23,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
-use tokio::time::{Instant, interval, timeout};
+use tokio::time::{Instant, interval, sleep_until, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -92,6 +93,7 @@ pub(super) struct Worker {
     pub(super) clients: Rc<Clients>,
     /// The requests per endpoint since the last report.
     pub(super) endpoints: RefCell<Endpoints>,
+    waiting_room: WaitingRoom,
     version: Cell<u64>,
     routes: RefCell<LocalRoutes>,
     ports: RefCell<BTreeMap<(SocketAddr, Protocol), Rc<Port>>>,
@@ -143,6 +145,7 @@ impl Worker {
             limits,
             clients: Rc::default(),
             endpoints: RefCell::default(),
+            waiting_room: WaitingRoom::default(),
             version: Cell::new(0),
             routes: RefCell::default(),
             ports: RefCell::default(),
@@ -197,6 +200,9 @@ impl Worker {
             let tasks = self.tasks.borrow();
             for task in tasks.values() {
                 task.set_listed(tables.normal.lists(task.backend.task));
+                if tables.normal.held().contains(&task.service) {
+                    task.note_hold();
+                }
             }
         }
 
@@ -249,26 +255,43 @@ impl Worker {
         Rc::clone(port)
     }
 
-    /// Chooses the task for a new request or connection, waiting briefly if none is ready.
+    /// Chooses the task for a new request or connection, and waits for one if none is ready.
     pub(super) async fn choose(&self, port: &Port, caller: &Caller<'_>) -> Option<Choice> {
-        let chosen = self.choose_now(port, caller);
-        if chosen.is_some() {
-            return chosen;
+        match self.choose_now(port, caller) {
+            Some(choice) => Some(choice),
+            // Boxed, because few requests need this large future.
+            None => Box::pin(self.wait_for_task(port, caller)).await,
         }
+    }
 
+    /// Waits briefly, or for longer while the service is held. `None` at the deadline, or if too many are waiting.
+    async fn wait_for_task(&self, port: &Port, caller: &Caller<'_>) -> Option<Choice> {
+        let limits = &self.limits;
+        let service = port.route(&self.routes())?.service.clone();
+        let ticket = self.waiting_room.enter(&service, caller.address, limits.waiters)?;
+
+        let began = Instant::now();
+        let mut deadline = began + limits.ready_task;
+        let mut was_held = false;
         let mut changes = self.shared.routing.changes();
-        let chosen = async {
-            loop {
+        loop {
+            if port.route(&self.routes())?.backends().next().is_some() {
+                sleep_until(ticket.release_at()).await;
                 if let Some(choice) = self.choose_now(port, caller) {
-                    return choice;
-                }
-                if changes.changed().await.is_err() {
-                    // The process is exiting.
-                    std::future::pending::<()>().await;
+                    choice.attempt.set_wait(if was_held { Wait::Held } else { Wait::Brief });
+                    return Some(choice);
                 }
             }
-        };
-        timeout(self.limits.ready_task, chosen).await.ok()
+
+            if let Some(since) = self.shared.routing.held_since(&service) {
+                let hold_end = Instant::from_std(since) + limits.hold;
+                deadline = deadline.max(hold_end.min(began + limits.held_wait));
+                was_held |= hold_end > began;
+            } else {
+                deadline = deadline.min(Instant::now() + limits.ready_task);
+            }
+            timeout_at(deadline, changes.changed()).await.ok()?.ok()?;
+        }
     }
 
     /// Chooses the task for a new request or connection, if one is ready.

@@ -47,6 +47,8 @@ pub struct Routes {
     hosts: BTreeMap<String, Vec<Arc<Route>>>,
     /// All tasks in the view, with or without traffic.
     tasks: Arc<BTreeSet<TaskId>>,
+    /// The services whose clients should wait for a task.
+    held: Arc<BTreeSet<ServiceName>>,
     /// The subnet of this node's containers, if they can see their clients' addresses.
     transparent: Option<Ipv4Net>,
     /// The proxies in front of the cluster. Each route's options include their networks.
@@ -174,6 +176,8 @@ impl Routes {
 
         let endpoints = view.services.values().flat_map(|service| &service.endpoints);
         routes.tasks = Arc::new(endpoints.map(|endpoint| endpoint.task).collect());
+        let held = view.services.iter().filter(|(_, service)| service.is_held);
+        routes.held = Arc::new(held.map(|(name, _)| name.clone()).collect());
         routes
     }
 
@@ -223,6 +227,12 @@ impl Routes {
     #[must_use]
     pub fn lists(&self, task: TaskId) -> bool {
         self.tasks.contains(&task)
+    }
+
+    /// The services that Warren has stopped in order to start them again.
+    #[must_use]
+    pub fn held(&self) -> &BTreeSet<ServiceName> {
+        &self.held
     }
 
     /// The route for the local address that a client connected to. `None` if no service publishes that port.

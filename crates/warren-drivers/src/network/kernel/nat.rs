@@ -15,7 +15,7 @@ use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 use warren_core::id::NodeId;
 use warren_core::objects::node::VIRTUAL_POOL;
-use warren_core::traffic::{Forwarded, Isolation};
+use warren_core::traffic::{Forwarded, HOLD_MAX, Isolation};
 
 /// What happens to new connections to one virtual address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,6 +24,18 @@ pub struct VirtualService {
     pub proxied: Vec<(u16, u16)>,
     /// The tasks for all other ports. Without any, connections are refused.
     pub tasks: Vec<Forwarded>,
+    /// Set while new TCP connections to those ports should wait for a task.
+    pub hold: Option<Hold>,
+}
+
+/// Drops the first packet of each TCP connection, so that the client's kernel retries. The kernel ends this by itself
+/// after [`HOLD_MAX`], even if Warren is gone.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Hold {
+    /// The clients that aren't held.
+    pub exempt: BTreeSet<Ipv4Addr>,
+    /// The ports whose connections the proxy accepts and holds instead, as in [`VirtualService::proxied`].
+    pub proxied: Vec<(u16, u16)>,
 }
 
 /// Services by their virtual address.
@@ -195,6 +207,7 @@ impl Nat {
         format!(
             "{delete_script}table {table} {{
                 map services {{ type ipv4_addr : verdict; elements = {{ {unused} : continue }}; }}
+                set held {{ type ipv4_addr; flags timeout; }}
                 chain virtual {{
                     ip daddr vmap @services
                     ip saddr {probe} dnat to {probe}
@@ -244,10 +257,6 @@ impl Nat {
     /// retries until a late view has arrived.
     fn policy(&self) -> String {
         let Isolation { networks, closed, internal, gateways } = &self.wanted;
-        let nft_set = |addresses: &BTreeSet<Ipv4Addr>| {
-            let elements: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-            (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
-        };
         let pool = self.pool;
         let to = "ct original ip daddr";
         let cluster = format!("{{ {pool}, {VIRTUAL_POOL} }}");
@@ -310,8 +319,28 @@ impl Nat {
             }
         }
 
+        script += &self.hold_changes(before, after);
         if !added.is_empty() {
             let _ = writeln!(script, "add element {table} services {{ {} }}", added.join(", "));
+        }
+        script
+    }
+
+    /// The script that starts the timer of each hold that begins.
+    fn hold_changes(&self, before: &VirtualServices, after: &VirtualServices) -> String {
+        let table = &self.table;
+        let seconds = HOLD_MAX.as_secs();
+
+        let mut script = String::new();
+        for (address, service) in after {
+            let was_held = before.get(address).is_some_and(|old| old.hold.is_some());
+            if service.hold.is_some() && !was_held {
+                // The element of an earlier hold may still be there, and adding it again wouldn't reset its timer.
+                let _ = writeln!(script, "add element {table} held {{ {address} }}");
+                let _ = writeln!(script, "delete element {table} held {{ {address} }}");
+                let _ =
+                    writeln!(script, "add element {table} held {{ {address} timeout {seconds}s }}");
+            }
         }
         script
     }
@@ -338,6 +367,16 @@ impl VirtualService {
             rules.push(format!("tcp dport {port} dnat to {address}:{proxy_port}"));
         }
 
+        if let Some(Hold { exempt, proxied }) = &self.hold {
+            let clients =
+                nft_set(exempt).map(|set| format!("ip saddr != {set}")).unwrap_or_default();
+            let held = format!("meta l4proto tcp ip daddr @held {clients}");
+            for (port, proxy_port) in proxied {
+                rules.push(format!("{held} tcp dport {port} dnat to {address}:{proxy_port}"));
+            }
+            rules.push(format!("{held} drop"));
+        }
+
         let mut left: u32 = self.tasks.iter().map(|task| task.weight).sum();
         for Forwarded { address, weight } in &self.tasks {
             if *weight < left {
@@ -350,6 +389,12 @@ impl VirtualService {
         }
         rules
     }
+}
+
+/// An anonymous set. `None` without addresses, because nft rejects an empty one.
+fn nft_set(addresses: &BTreeSet<Ipv4Addr>) -> Option<String> {
+    let elements: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
 /// A virtual address that no service gets.

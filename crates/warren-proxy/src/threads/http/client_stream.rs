@@ -1,5 +1,6 @@
 //! A client connection, with timeouts that protect against slow clients.
 
+use crate::threads::connect::has_hung_up;
 use crate::threads::limits::Limits;
 use crate::threads::reason::Reason;
 use std::io::{self, IoSlice};
@@ -30,12 +31,23 @@ pub(super) struct Signals {
     is_banned: AtomicBool,
     /// Whether a request has arrived whose response may not be flushed yet.
     owes_response: AtomicBool,
+    /// Whether a request wants to know that its client is still there.
+    checks_peer: AtomicBool,
 }
 
 impl Signals {
     /// Records that hyper has accepted a request.
     pub(super) fn record_request(&self) {
         self.owes_response.store(true, Ordering::Relaxed);
+    }
+
+    /// Never completes if the client has hung up, because the connection then ends and drops its requests.
+    ///
+    /// hyper notices that by itself, except while an HTTP/1 request's body is waiting to be read. It flushes the stream
+    /// each time it has polled the request, so the check happens there.
+    pub(super) async fn ensure_peer(&self) {
+        self.checks_peer.store(true, Ordering::Relaxed);
+        tokio::task::yield_now().await;
     }
 
     /// Closes the connection as soon as the client sends more.
@@ -250,6 +262,17 @@ impl AsyncWrite for ClientStream {
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if this.signals.checks_peer.load(Ordering::Relaxed) {
+            this.signals.checks_peer.store(false, Ordering::Relaxed);
+            let socket = match &this.stream {
+                Either::Left(plain) => plain,
+                Either::Right(tls) => tls.get_ref().0,
+            };
+            if has_hung_up(socket) {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+            }
+        }
+
         let flushed = Pin::new(&mut this.stream).poll_flush(context);
         if flushed.is_pending() {
             // TLS has its own write buffer.

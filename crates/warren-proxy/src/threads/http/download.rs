@@ -32,6 +32,7 @@ pub(super) struct Download {
     cutoff: Option<Cutoff>,
     /// Whether the task owes data now. A stream of unknown length may fall silent once it has sent something.
     owes_data: bool,
+    is_event_stream: bool,
     stall: Option<Stall>,
 }
 
@@ -71,6 +72,7 @@ impl Download {
             connection,
             cutoff: None,
             owes_data: !awaits_status && !is_event_stream,
+            is_event_stream,
             stall: None,
         }
     }
@@ -106,7 +108,15 @@ impl Download {
 
         let cutoff = self.cutoff.get_or_insert_with(|| {
             let idle_timer = Rc::new(IdleTimer::new());
-            let reached = Box::pin(attempt.end_of_stream(Rc::clone(&idle_timer), limits.idle));
+            let end = attempt.end_of_stream(Rc::clone(&idle_timer), limits.idle);
+            let blocks_others = attempt.blocks_others();
+            let is_endless = self.is_event_stream;
+            let reached = Box::pin(async move {
+                tokio::select! {
+                    () = end => {}
+                    () = blocks_others, if is_endless => {}
+                }
+            });
             Cutoff { idle_timer, reached }
         });
         ready!(cutoff.reached.as_mut().poll(context));

@@ -8,7 +8,7 @@ use super::upload::Progress;
 use crate::threads::access_log::Entry;
 use crate::threads::clients::ConnectionSlot;
 use crate::threads::port::Port;
-use crate::threads::reason::Reason;
+use crate::threads::reason::{Reason, UNAVAILABLE_PAGE};
 use crate::threads::task::Attempt;
 use crate::threads::worker::Worker;
 use http_body_util::Full;
@@ -128,6 +128,8 @@ pub(super) struct Exchange {
     pub(super) is_surplus: bool,
     /// What the route's options do to the response, if anything.
     pub(super) response_options: Option<Box<super::options::ResponseOptions>>,
+    /// Whether a browser that was loading a page has found no ready task.
+    pub(super) wants_page: bool,
     attempts: u32,
     method: Method,
     uri: Uri,
@@ -156,6 +158,7 @@ impl Exchange {
             attempt: None,
             is_surplus: !client.admit(),
             response_options: None,
+            wants_page: false,
             attempts: 0,
             method: request.method().clone(),
             uri: request.uri().clone(),
@@ -194,8 +197,12 @@ impl Exchange {
             self.client.worker.count_refusal(&self.port, reason);
         }
 
-        let mut response = self.respond(reason.status(), reason.text());
+        let body = if self.wants_page { UNAVAILABLE_PAGE } else { reason.text() };
+        let mut response = self.respond(reason.status(), body);
         let headers = response.headers_mut();
+        if self.wants_page {
+            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html"));
+        }
         headers.insert(&REASON, HeaderValue::from_static(reason.code()));
         if reason.status() == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));

@@ -15,8 +15,9 @@ use super::upload::{Progress, Upload, await_continue};
 use super::upstream::{self, Target, TaskBody, UpstreamResponse};
 use crate::threads::port::Port;
 use crate::threads::proxy_protocol;
-use crate::threads::reason::Reason;
+use crate::threads::reason::{Reason, accepts_page};
 use crate::threads::relay::relay;
+use crate::threads::tap::Activity;
 use crate::threads::task::Attempt;
 use crate::threads::worker::{Choice, Cookies, Worker};
 use http_body_util::{Either, Full};
@@ -257,7 +258,7 @@ async fn forward(
 
     let (choice, mut login) = match resume_login(exchange).await {
         Some((choice, login)) => (choice, Some(login)),
-        None => (choose(exchange, request.headers()).await?, None),
+        None => (choose(exchange, &request).await?, None),
     };
     if plan.is_safe && !wants_upgrade {
         send_to_mirror(&worker, &choice, &plan, &request);
@@ -312,7 +313,7 @@ async fn forward(
             _ => return Err(reason),
         };
         is_fresh = false;
-        let next = worker.choose_again(&port, &failed_backends).ok_or(reason)?;
+        let next = Box::pin(choose_again(exchange, &request, &failed_backends, reason)).await?;
         attempt = exchange.begin_attempt(next);
     }
 }
@@ -394,8 +395,9 @@ async fn resume_login(exchange: &Exchange) -> Option<(Choice, Exclusive)> {
 }
 
 /// Chooses the first task to try. During a rollout, the client's address or headers may determine the revision.
-async fn choose(exchange: &Exchange, headers: &HeaderMap) -> Result<Choice, Reason> {
+async fn choose(exchange: &mut Exchange, request: &Request<Upload>) -> Result<Choice, Reason> {
     let worker = &exchange.client.worker;
+    let headers = request.headers();
     let values = |name: &str| -> Vec<_> {
         // One cookie in another encoding must not hide the others, so each is decoded on its own.
         let is_separator = |byte: &u8| name == "cookie" && *byte == b';';
@@ -406,7 +408,39 @@ async fn choose(exchange: &Exchange, headers: &HeaderMap) -> Result<Choice, Reas
 
     let caller =
         Caller { address: exchange.address, headers: &values, new_id: Some(worker.random()) };
-    worker.choose(&exchange.port, &caller).await.ok_or(Reason::NoReadyTask)
+    let Some(choice) = worker.choose(&exchange.port, &caller).await else {
+        let accept = headers.get(header::ACCEPT);
+        exchange.wants_page = request.method() == Method::GET
+            && accept.is_some_and(|accept| accepts_page(accept.as_bytes()));
+        return Err(Reason::NoReadyTask);
+    };
+
+    // A client that has given up may have repeated its request, so the task must not get this one as well.
+    if choice.attempt.has_waited() {
+        exchange.client.signals.ensure_peer().await;
+    }
+    Ok(choice)
+}
+
+/// Chooses another task after those in `failed`, or else fails for the same `reason`.
+async fn choose_again(
+    exchange: &mut Exchange,
+    request: &Request<Upload>,
+    failed: &[Backend],
+    reason: Reason,
+) -> Result<Attempt, Reason> {
+    if let Some(attempt) = exchange.client.worker.choose_again(&exchange.port, failed) {
+        return Ok(attempt);
+    }
+
+    let has_left = exchange.attempt.as_ref().is_some_and(|attempt| attempt.task.has_left());
+    if failed.len() > 1 || !has_left {
+        return Err(reason);
+    }
+
+    // The only task is stopping, and its successor may be on its way. An open attempt would delay that.
+    exchange.attempt = None;
+    Ok(choose(exchange, request).await?.attempt)
 }
 
 /// Clones a bodyless request.
@@ -482,6 +516,14 @@ async fn tunnel(exchange: Box<Exchange>, client: OnUpgrade, task: OnUpgrade) {
     if let Some(attempt) = &exchange.attempt
         && let Ok((client, task)) = tokio::try_join!(client, task)
     {
-        relay(TokioIo::new(client), TokioIo::new(task), attempt, limits, |_, _| {}).await;
+        relay(
+            TokioIo::new(client),
+            TokioIo::new(task),
+            attempt,
+            limits,
+            |_, _| {},
+            || Activity::Stream,
+        )
+        .await;
     }
 }

@@ -6,6 +6,7 @@
 mod parser;
 
 use super::http::of_status;
+use super::reason::accepts_page;
 use super::task::Attempt;
 use super::worker::Worker;
 use hyper::StatusCode;
@@ -45,6 +46,8 @@ struct Pipeline<'c> {
     /// The status of the response that's arriving.
     status: StatusCode,
     is_reused: bool,
+    /// Whether that response has no end in sight.
+    is_stream: bool,
 }
 
 struct Exchange {
@@ -68,6 +71,7 @@ impl<'c> Tap<'c> {
             open: VecDeque::new(),
             status: StatusCode::OK,
             is_reused: false,
+            is_stream: false,
         };
         Self {
             requests: Parser::default(),
@@ -101,6 +105,57 @@ impl<'c> Tap<'c> {
         if self.has_stopped {
             pipeline.finish();
             pipeline.open.clear();
+        }
+    }
+
+    /// What the connection is being used for now.
+    pub(super) fn activity(&self) -> Activity {
+        if self.pipeline.is_stream {
+            Activity::Stream
+        } else if !self.pipeline.open.is_empty() {
+            Activity::Request
+        } else if self.pipeline.is_reused && !self.has_stopped {
+            Activity::Idle
+        } else {
+            Activity::Unknown
+        }
+    }
+}
+
+/// What a connection is being used for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Activity {
+    /// Nothing: it's between two HTTP requests.
+    Idle,
+    /// A request that will end by itself.
+    Request,
+    /// A WebSocket or an event stream, which won't.
+    Stream,
+    /// There's no telling, as with TLS.
+    Unknown,
+}
+
+/// What the first bytes from a client are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Opening {
+    /// A browser's request for a page.
+    PageLoad,
+    /// Any other HTTP/1 request.
+    Request,
+    /// Nothing yet, or another protocol.
+    Other,
+}
+
+impl Opening {
+    pub(super) fn of(bytes: &[u8]) -> Self {
+        let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
+        let Some(Ok(request)) = lines.next().map(parser::request_line) else { return Self::Other };
+
+        let accept = lines.find_map(|line| parser::header_value(line, b"accept:"));
+        if request.starts_with("GET ") && accept.is_some_and(accepts_page) {
+            Self::PageLoad
+        } else {
+            Self::Request
         }
     }
 }
@@ -228,7 +283,13 @@ struct Responses<'p, 'c>(&'p mut Pipeline<'c>);
 impl Visitor for Responses<'_, '_> {
     fn start_line(&mut self, line: &[u8]) -> Result<(), NotHttp> {
         self.0.status = parser::status_line(line)?;
+        self.0.is_stream = self.0.status == StatusCode::SWITCHING_PROTOCOLS;
         Ok(())
+    }
+
+    fn header(&mut self, line: &[u8]) {
+        let content_type = parser::header_value(line, b"content-type:");
+        self.0.is_stream |= content_type.is_some_and(|kind| kind.starts_with(b"text/event-stream"));
     }
 
     fn head(&mut self, declared: Option<Framing>) -> Result<Framing, NotHttp> {

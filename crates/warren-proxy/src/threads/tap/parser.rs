@@ -18,6 +18,9 @@ pub(super) trait Visitor {
     /// The first [`LINE_MAX`] bytes of the request line or status line.
     fn start_line(&mut self, line: &[u8]) -> Result<(), NotHttp>;
 
+    /// The first [`LINE_MAX`] bytes of a header line.
+    fn header(&mut self, _line: &[u8]) {}
+
     /// The end of the head. Returns how the body is delimited, given what the headers have `declared`.
     fn head(&mut self, declared: Option<Framing>) -> Result<Framing, NotHttp>;
 
@@ -105,6 +108,10 @@ impl Parser {
 }
 
 fn after_line(state: State, line: &[u8], visitor: &mut impl Visitor) -> Result<State, NotHttp> {
+    if matches!(state, State::Header(_)) {
+        visitor.header(line);
+    }
+
     Ok(match state {
         State::StartLine if !line.is_empty() => {
             visitor.start_line(line)?;
@@ -153,19 +160,20 @@ fn skip(bytes: &mut &[u8], count: u64) -> u64 {
 
 /// What a header line says about the body, if anything.
 fn framing(line: &[u8]) -> Result<Option<Framing>, NotHttp> {
-    let value_of = |name: &[u8]| {
-        let (start, value) = line.split_at_checked(name.len())?;
-        start.eq_ignore_ascii_case(name).then_some(value.trim_ascii())
-    };
-
-    if let Some(length) = value_of(b"content-length:") {
+    if let Some(length) = header_value(line, b"content-length:") {
         return Ok(Some(Framing::Length(number(length, 10)?)));
     }
-    match value_of(b"transfer-encoding:") {
+    match header_value(line, b"transfer-encoding:") {
         Some(coding) if coding.eq_ignore_ascii_case(b"chunked") => Ok(Some(Framing::Chunked)),
         Some(_) => Err(NotHttp),
         None => Ok(None),
     }
+}
+
+/// The value in a header line, if it has this `name`, which includes the colon.
+pub(super) fn header_value<'l>(line: &'l [u8], name: &[u8]) -> Option<&'l [u8]> {
+    let (start, value) = line.split_at_checked(name.len())?;
+    start.eq_ignore_ascii_case(name).then_some(value.trim_ascii())
 }
 
 fn number(digits: &[u8], radix: u32) -> Result<u64, NotHttp> {

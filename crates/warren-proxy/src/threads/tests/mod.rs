@@ -3,6 +3,7 @@
 mod attacks;
 mod ejection;
 mod faults;
+mod holding;
 mod http2;
 mod https;
 mod known_bugs;
@@ -52,6 +53,8 @@ struct Engine {
     /// The address that clients connect to.
     address: SocketAddr,
     drain: Duration,
+    /// Whether the service is held while it has no task.
+    is_held: bool,
     proxies: Arc<warren_core::spec::ClusterProxies>,
     _serving: Serving,
 }
@@ -93,6 +96,7 @@ impl Engine {
             rules: None,
             address,
             drain,
+            is_held: false,
             proxies: Arc::default(),
             _serving: serving,
         };
@@ -142,6 +146,7 @@ impl Engine {
             incoming: self.rules.is_some().then_some(RevisionNumber(2)),
             split: self.rules.clone(),
             routes,
+            is_held: self.is_held && endpoints.is_empty(),
             endpoints,
             published: vec![published],
             drain: self.drain,
@@ -223,6 +228,8 @@ fn patient_limits() -> Limits {
         connect: NEVER,
         connect_only_task: NEVER,
         ready_task: NEVER,
+        held_wait: NEVER,
+        hold: NEVER,
         request_head: NEVER,
         response: NEVER,
         unread: NEVER,

@@ -202,6 +202,8 @@ fn view() -> impl Strategy<Value = TrafficView> {
                     .unwrap(),
                 split: split.map(Arc::new),
                 is_set_here: live,
+                is_held: live,
+                peers: Vec::from_iter(live.then(|| "peer".parse().unwrap())),
                 stand_ins: vec![RevisionNumber(1)],
                 incoming_was_public: !live,
             })

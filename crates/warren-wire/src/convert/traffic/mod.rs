@@ -302,6 +302,8 @@ fn parse(
         scope: service.scope.map(|scope| super::decode("scope", &scope)).transpose()?,
         is_set_here: service.is_set_here,
         incoming_was_public: service.incoming_was_public,
+        is_held: service.is_held,
+        peers: each("peers", &service.peers, |name| text("", name))?,
     })
 }
 
@@ -367,6 +369,8 @@ fn render_without_endpoints(name: &str, service: &ServiceTraffic) -> internal::S
         scope: service.scope.as_ref().map(super::encode),
         is_set_here: service.is_set_here,
         incoming_was_public: service.incoming_was_public,
+        is_held: service.is_held,
+        peers: service.peers.iter().map(ToString::to_string).collect(),
         ..internal::ServiceTraffic::default()
     }
 }
