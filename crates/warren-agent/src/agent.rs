@@ -259,7 +259,7 @@ impl EventLoop {
         match event {
             // The next turn picks up the acknowledgment.
             AgentEvent::Shutdown | AgentEvent::Time | AgentEvent::Acked => {}
-            AgentEvent::Connection(event) => self.session.handle(event, &self.worker, now),
+            AgentEvent::Connection(event) => self.session.handle(event, &mut self.worker, now),
             AgentEvent::Progress(progress) => self.worker.handle_progress(progress),
             AgentEvent::ProbeResult(result) => self.worker.handle_probe_result(result),
             AgentEvent::Work(work) => self.worker.handle_work(work, now),

@@ -6,20 +6,27 @@ use crate::pauses::Pauses;
 use crate::runtime::{failure, logged_in, with_timeout};
 use crate::task_files::TaskFiles;
 use futures::TryFutureExt as _;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
-use warren_core::converge::{ContainerKey, Failure, FailureKind, Fingerprint, RuntimeStep};
+use warren_core::converge::{ContainerKey, Failure, FailureKind, RuntimeStep, Scan};
 use warren_core::id::TaskId;
 use warren_core::spec::{PULL_TIMEOUT, PinnedImage, PullPolicy, Template};
+use warren_drivers::network::kernel::conntrack;
 use warren_drivers::runtime::{
     Container, ContainerRuntime, ContainerSpec, Dns, Labels, PullProgress, RuntimeError,
 };
 
 use crate::cache::Membership;
+
+/// How often a stopping task's connections are checked, and how long that may take. Together, they stay well below the
+/// 10s for which the kernel remembers one.
+const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const ISOLATION_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout for one runtime call. A loaded engine takes seconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,7 +69,9 @@ pub(crate) struct Done {
     /// The digest of the image, if the task runner had to resolve it.
     pub(crate) image: Option<PinnedImage>,
     /// The result of each scan of the task's mounts.
-    pub(crate) scans: Vec<Option<Fingerprint>>,
+    pub(crate) scans: Vec<Scan>,
+    /// Whether the task had no connection while it was being stopped, if that was watched.
+    pub(crate) was_isolated: Option<bool>,
     pub(crate) result: Result<(), (RuntimeStep, Failure)>,
 }
 
@@ -71,7 +80,8 @@ pub(crate) struct Done {
 struct StepResults {
     image: Option<PinnedImage>,
     created: Option<ContainerKey>,
-    scans: Vec<Option<Fingerprint>>,
+    scans: Vec<Scan>,
+    was_isolated: Option<bool>,
 }
 
 impl TaskRunner {
@@ -100,7 +110,8 @@ impl TaskRunner {
             tracing::debug!(task = %self.task, step = step.name(), "step done");
         }
 
-        Done { task: self.task, image: results.image, scans: results.scans, result }
+        let StepResults { image, scans, was_isolated, .. } = results;
+        Done { task: self.task, image, scans, was_isolated, result }
     }
 
     async fn step(&self, step: &RuntimeStep, results: &mut StepResults) -> Result<(), Failure> {
@@ -151,7 +162,10 @@ impl TaskRunner {
             RuntimeStep::Stop(key, stop) => {
                 let limit = stop.timeout + STOP_SLACK;
                 let work = runtime.stop(key, stop.signal, stop.timeout);
-                call_with_timeout("stopping the container", limit, work).await
+                tokio::select! {
+                    stopped = call_with_timeout("stopping the container", limit, work) => stopped,
+                    never = self.watch_isolation(&mut results.was_isolated) => match never {},
+                }
             }
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
             RuntimeStep::Remove(key) => {
@@ -176,13 +190,43 @@ impl TaskRunner {
     }
 
     /// A scan that fails doesn't stop the task. Its mounts then count as changed.
-    async fn scan(&self, container: Option<&ContainerKey>) -> Option<Fingerprint> {
-        match call("scanning the mounts", self.runtime.scan_mounts(container?)).await {
+    async fn scan(&self, container: Option<&ContainerKey>) -> Scan {
+        let Some(container) = container else { return Scan::default() };
+        let files = match call("scanning the mounts", self.runtime.scan_mounts(container)).await {
             Ok(fingerprint) => Some(fingerprint),
             Err(failure) => {
                 tracing::warn!(task = %self.task, error = %failure.message, "cannot tell whether mounts have changed");
-                None
+                return Scan::default();
             }
+        };
+
+        // The rest only matters until the task's version is accepted.
+        let on_trial = self.assignment.as_ref().filter(|assigned| assigned.smoke.trial.is_some());
+        let Some(assignment) = on_trial else { return Scan { files, ..Scan::default() } };
+
+        let stats = call("reading the CPU time", self.runtime.stats(container)).await;
+        let isolation = conntrack::is_isolated(assignment.address, self.membership.gateway()).await;
+        Scan {
+            files,
+            cpu: stats.ok().map(|stats| stats.cpu),
+            is_isolated: isolation.unwrap_or(false),
+        }
+    }
+
+    /// Keeps checking that a task on trial has no connections. Its stop may take longer than the kernel remembers them.
+    async fn watch_isolation(&self, was_isolated: &mut Option<bool>) -> Infallible {
+        let is_watched =
+            |assigned: &&Assignment| assigned.watches_mounts && assigned.smoke.trial.is_some();
+        let Some(assignment) = self.assignment.as_ref().filter(is_watched) else {
+            return std::future::pending().await;
+        };
+
+        loop {
+            let check = conntrack::is_isolated(assignment.address, self.membership.gateway());
+            let is_isolated = timeout(ISOLATION_CHECK_TIMEOUT, check).await;
+            let is_isolated = matches!(is_isolated, Ok(Ok(true)));
+            *was_isolated = Some(is_isolated && *was_isolated != Some(false));
+            sleep(ISOLATION_CHECK_INTERVAL).await;
         }
     }
 

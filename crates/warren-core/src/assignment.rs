@@ -118,7 +118,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         Some(run) => {
             matches!(run.cause, Cause::Person(_)) && service.app.is_some() && template.writes_data()
         }
-        None => !task.slot.is_run() && service.watches_mounts(task.revision),
+        None => !task.slot.is_run() && service.needs_scans(task.revision),
     };
 
     Some(Assignment {

@@ -179,6 +179,8 @@ pub struct TaskObserved {
     pub smoke_since: ClusterTime,
     /// Whether its watched mounts have changed, or its node can't tell.
     pub has_changed_mounts: bool,
+    /// See [`TaskStatus::is_exposed`](crate::converge::TaskStatus::is_exposed).
+    pub is_exposed: bool,
     /// Restarts in place within the policy's window, after exits of its own.
     pub restarts: u32,
     /// Those exits, whatever their code. One from before this leader is dated at the task's creation.

@@ -26,9 +26,7 @@ impl Service {
             };
         }
 
-        // Require only one port, because replicas may differ in which ones they open, and an accepted version must not
-        // stay down for that.
-        let ports = one_of(self.main_ports(revision));
+        let ports = self.ports_of_accepted(revision, timings);
         let mut test = SmokeTest { ports, watches_ports, ..SmokeTest::default() };
         if let Some(baseline) = &self.baseline
             && self.stable == Some(number)
@@ -50,6 +48,24 @@ impl Service {
             }
         }
         test
+    }
+
+    /// Where a task of a revision that has proved itself must listen. One port is enough, because replicas may differ
+    /// in which ones they open, and an accepted version must not stay down for that.
+    fn ports_of_accepted(&self, revision: &Revision, timings: Timings) -> PortRule {
+        let has_served_ports = !served_ports(&self.spec, &revision.template).is_empty();
+        if has_served_ports || self.spec.is_one_off() {
+            return one_of(self.main_ports(revision));
+        }
+
+        // A database declares no port, but its clients are only held until it's ready.
+        if !open_ports(revision).is_empty() {
+            PortRule::AnyWithin(timings.smoke)
+        } else if revision.template.writes_data() {
+            PortRule::AnyWithin(timings.recovery())
+        } else {
+            PortRule::None
+        }
     }
 
     /// The ports with clients that a revision had open. If it has served pages, only theirs count: a site isn't up just
@@ -167,7 +183,12 @@ impl Service {
         let replaces_all =
             self.spec.mode.replicas() == Some(1) || rollout.strategy == Strategy::Recreate;
         let is_only_choice = old.is_none() || (replaces_all && rollout.data.forbids_rollback());
+
+        // Warren can't see whether a task is migrating a database elsewhere.
+        let hurries = replaces_all && self.spec.stops_first() && !rollout.data.is_elsewhere;
+        let old_start = old.map(|old| old.start_time);
         let trial = Trial {
+            hurries_after: if hurries { old_start.map(|time| time * 2) } else { None },
             baseline,
             timeout: timings.smoke,
             withholds: !is_only_choice,

@@ -16,6 +16,7 @@ pub mod network;
 pub mod priority;
 pub mod private;
 pub mod probe;
+mod probe_socket;
 pub mod remove;
 pub mod runtime;
 pub mod scrape;

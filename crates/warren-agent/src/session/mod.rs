@@ -176,7 +176,7 @@ impl LeaderSession {
         }
     }
 
-    pub(super) fn handle(&mut self, event: ConnectionEvent, worker: &Worker, now: Tick) {
+    pub(super) fn handle(&mut self, event: ConnectionEvent, worker: &mut Worker, now: Tick) {
         match event {
             ConnectionEvent::Connected { leader, welcome, outbound } => {
                 self.relays.set_leader(self.options.dialer.clone(), leader);
@@ -289,7 +289,7 @@ impl LeaderSession {
         self.publish.connected.send_replace(false);
     }
 
-    fn handle_message(&mut self, message: Message, worker: &Worker, now: Tick) {
+    fn handle_message(&mut self, message: Message, worker: &mut Worker, now: Tick) {
         match message {
             Message::Welcome(_) => {}
             Message::AssignmentSnapshot(snapshot) => {
@@ -320,6 +320,11 @@ impl LeaderSession {
                 self.publish.certificates.send_replace(Arc::new(certificates));
             }
             Message::Relay(relay) => {
+                if let Some(internal::relay::Request::Exec(exec)) = &relay.request
+                    && let Ok(task) = exec.task_id.parse()
+                {
+                    worker.note_exec(task, now);
+                }
                 self.relays.respond(
                     relay,
                     worker.runtime(),

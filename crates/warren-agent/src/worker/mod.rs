@@ -215,6 +215,13 @@ impl Worker {
         }
     }
 
+    /// Records that a user runs a command in a task. A restore could discard what it writes.
+    pub(super) fn note_exec(&mut self, task: TaskId, now: Tick) {
+        if let Some(state) = self.task_states.get_mut(&task) {
+            state.record_isolation(false, now);
+        }
+    }
+
     pub(super) const fn pauses(&self) -> &Pauses {
         &self.pauses
     }
@@ -286,7 +293,7 @@ impl Worker {
     }
 
     fn handle_done(&mut self, done: Done, now: Tick) {
-        let Done { task, image, scans, result } = done;
+        let Done { task, image, scans, was_isolated, result } = done;
         self.busy.remove(&task);
         self.stale.insert(task);
         self.list_soon(now);
@@ -295,6 +302,9 @@ impl Worker {
         }
 
         let state = self.task_states.entry(task).or_default();
+        if let Some(was_isolated) = was_isolated {
+            state.record_isolation(was_isolated, now);
+        }
         for found in scans {
             state.record_scan(found, now);
         }

@@ -10,6 +10,7 @@ mod checks;
 mod failure;
 pub mod health;
 mod mounts;
+mod patience;
 mod shared_network;
 mod smoke;
 mod task_state;
@@ -18,7 +19,7 @@ mod writers;
 
 pub use checks::Check;
 pub use failure::{Failure, FailureKind};
-pub use mounts::Fingerprint;
+pub use mounts::{Fingerprint, Scan};
 pub use task_state::TaskState;
 pub use task_status::TaskStatus;
 
@@ -121,9 +122,9 @@ pub enum RuntimeStep {
     Fetch,
     /// Create the task's container.
     Create,
-    /// Take a [`Fingerprint`] of the mounts of the container that this job created.
+    /// Take a [`Scan`] of the container that this job created.
     ScanCreated,
-    /// Take a [`Fingerprint`] of an existing container's mounts.
+    /// Take a [`Scan`] of an existing container.
     Scan(ContainerKey),
     /// Start the container that this job created.
     StartCreated,

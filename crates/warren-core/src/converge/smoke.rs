@@ -1,5 +1,7 @@
 //! Turns the attempts of a smoke test into a verdict on one run of a task.
 
+use super::mounts::MountActivity;
+use super::patience::{Fault, Trouble};
 use crate::smoke::{Finding, Outcome, PortRule, Report, SmokeStatus, SmokeTest, Sockets, Verdict};
 use crate::time::Tick;
 use std::sync::Arc;
@@ -15,8 +17,9 @@ pub(super) struct SmokeGate {
     verdict: Verdict,
     /// Whether the task may get traffic. Failing pages never take that away again.
     is_open: bool,
+    running_since: Option<Tick>,
     listening_since: Option<Tick>,
-    failing_since: Option<Tick>,
+    trouble: Option<Trouble>,
     /// Why it hasn't passed.
     problem: Option<String>,
     /// Whether that's a particular port.
@@ -81,16 +84,27 @@ impl SmokeGate {
 
     /// Whether the node should make another attempt.
     pub(super) fn needs_attempt(&self, test: &SmokeTest) -> bool {
+        if self.verdict != Verdict::Passed
+            && self.trouble.is_some_and(|trouble| trouble.is_silent())
+        {
+            return false;
+        }
+
         let owes_report = test.wants_report() && self.current_report(test).is_none();
         owes_report || test.repeats || (test.is_gate() && self.verdict != Verdict::Passed)
     }
 
     /// Whether the node should keep reading the task's sockets, even if it needs no attempt.
     pub(super) fn needs_port_check(&self, test: &SmokeTest) -> bool {
-        (test.watches_ports && test.ports != PortRule::None) || self.has_stopped_listening()
+        let needs_port = !matches!(test.ports, PortRule::None | PortRule::AnyWithin(_));
+        (test.watches_ports && needs_port) || self.has_stopped_listening()
     }
 
     pub(super) fn record(&mut self, report: Report) {
+        if let Some(trouble) = &mut self.trouble {
+            trouble.note_attempt();
+        }
+
         if self.verdict == Verdict::Passed {
             self.port_watch.record(report.sockets.clone());
 
@@ -102,18 +116,27 @@ impl SmokeGate {
         self.report = Some(Arc::new(report));
     }
 
-    /// Judges the latest attempt. `is_healthy` says whether the task has a check of its own, and passes it.
-    pub(super) fn update(&mut self, test: &SmokeTest, is_healthy: bool, now: Tick) {
+    /// Judges the latest attempt. `is_healthy` says whether the task has a check of its own, and passes it. `mounts` is
+    /// absent if they aren't watched.
+    pub(super) fn update(
+        &mut self,
+        test: &SmokeTest,
+        is_healthy: bool,
+        mounts: Option<MountActivity>,
+        now: Tick,
+    ) {
         self.port_watch.update(test);
+        let age = now.since(*self.running_since.get_or_insert(now));
 
         let is_trusted = self.is_open && test.trial.is_none();
-        if self.verdict == Verdict::Passed || is_trusted || !test.is_gate() {
+        let has_waited = matches!(test.ports, PortRule::AnyWithin(grace) if age >= grace);
+        if self.verdict == Verdict::Passed || is_trusted || has_waited || !test.is_gate() {
             return self.pass();
         }
 
         self.verdict = Verdict::Pending;
-        // Only `Finding::Failing` puts this back, so anything else restarts the timeout.
-        let failing_since = self.failing_since.take();
+        // Only a fault puts this back, so anything else restarts the timeout.
+        let earlier_trouble = self.trouble.take();
         let Some(report) = self.current_report(test) else { return };
         let timeout = test.trial.as_ref().map(|trial| trial.timeout).unwrap_or_default();
         let is_only_choice = test.trial.as_ref().is_some_and(|trial| !trial.withholds);
@@ -121,6 +144,16 @@ impl SmokeGate {
         let report = Arc::clone(report);
         let finding = test.judge(&report, is_healthy);
         self.awaits_port = test.awaits_port(&report, &finding);
+
+        if let Some(trial) = &test.trial
+            && let Some(fault) = Fault::of(&finding, &report, self.awaits_port)
+        {
+            let trouble = self.trouble.insert(Trouble::continued(earlier_trouble, fault, now));
+            if trouble.judge(trial, age, mounts, now) {
+                self.verdict = Verdict::Failed;
+            }
+        }
+
         self.problem = Some(match finding {
             Finding::Passed => return self.pass(),
             Finding::NotListening(why) => {
@@ -143,10 +176,6 @@ impl SmokeGate {
             }
             Finding::Failing(why) => {
                 self.is_open |= is_only_choice;
-                let since = *self.failing_since.insert(failing_since.unwrap_or(now));
-                if now.since(since) >= timeout {
-                    self.verdict = Verdict::Failed;
-                }
                 why
             }
         });
@@ -174,7 +203,7 @@ mod tests {
     fn read(gate: &mut SmokeGate, test: &SmokeTest, open: &[u16]) -> bool {
         let sockets = Sockets { open: open.iter().copied().collect(), ..Sockets::default() };
         gate.record(Report { sockets: Some(sockets), ..Report::default() });
-        gate.update(test, false, Tick::default());
+        gate.update(test, false, None, Tick::default());
         gate.has_stopped_listening()
     }
 

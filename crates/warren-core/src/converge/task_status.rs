@@ -22,6 +22,8 @@ pub struct TaskStatus {
     pub smoke: SmokeStatus,
     /// Whether its watched mounts have changed, or its node can't tell.
     pub has_changed_mounts: bool,
+    /// Whether a task with watched mounts has had a connection with anyone but its node, or the node can't tell.
+    pub is_exposed: bool,
     /// How many of its processes were OOM-killed, as far as this agent knows.
     pub oom_kills: u32,
     /// The number of restarts in place within the policy's window, after exits of its own.

@@ -399,6 +399,7 @@ impl Observer {
             smoke_since: old
                 .filter(|old| old.smoke.is_equivalent(&status.smoke))
                 .map_or(now, |old| old.smoke_since),
+            is_exposed: status.is_exposed,
             has_changed_mounts: status.has_changed_mounts,
             restarts: status.restarts,
             crashes: status.crashes,

@@ -22,6 +22,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// One immutable version of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -54,6 +55,8 @@ pub struct Revision {
     pub smoke: Option<Arc<Report>>,
     /// The published ports that it didn't listen on when it was rolled out. Its successor needn't either.
     pub unused_ports: BTreeSet<u16>,
+    /// How long its first task ran before it passed the smoke test. Zero until then.
+    pub start_time: Duration,
 }
 
 /// The traffic split: each revision's traffic weight.

@@ -152,9 +152,12 @@ pub struct TaskEnd {
     /// Whether its node stopped it at the timeout of its run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub timed_out: bool,
-    /// Whether its node has watched its mounts, and found them as they were before it started.
+    /// Whether its node has watched its mounts, and found them as they were before it started, apart from uploads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mounts_unchanged: bool,
+    /// Whether its node has watched its connections, and seen none but DNS queries and its own probes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_isolated: bool,
     /// The volume that it couldn't start without, because its data is gone from the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_volume: Option<VolumeName>,

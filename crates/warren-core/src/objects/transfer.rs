@@ -64,7 +64,7 @@ pub struct Transfer {
 pub enum Parent {
     /// The release of an app with this number.
     Release(AppName, u32),
-    /// A rollout with `on_changed_data: restore`.
+    /// A rollout that can restore its data.
     Rollout(ServiceId, RolloutId),
 }
 

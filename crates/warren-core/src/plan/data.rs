@@ -1,10 +1,10 @@
 //! Notices that a new image has changed its mounts, and saves and restores them on request.
 
 use super::task_view::TaskView;
+use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::rollout::{Mounts, Phase, Rollout, Transition, Undo};
-use crate::spec::VolumeName;
 use crate::state::State;
 
 /// Whether watched mounts have changed, and the rollout doesn't know that yet.
@@ -30,42 +30,56 @@ pub(super) fn sees_change(
 
 /// The next step of a rollout's [`Undo`], if one is due.
 pub(super) fn undo_step(
-    state: &State,
+    view: LeaderView<'_>,
     service: &Service,
     rollout: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> Option<Transition> {
+    let state = view.state;
     let undo = rollout.data.undo;
     if matches!(undo, Undo::Off | Undo::Restoring(_) | Undo::Restored) {
         return None;
     }
-    if is_undo_unsafe(state, service, rollout, tasks) {
+    if must_give_up_snapshot(state, service, rollout, tasks) {
         return Some(Transition::ForgoUndo);
     }
 
-    let is_free = |name: &VolumeName| {
-        let home = state.volume(name).and_then(|volume| volume.node);
-        state.transfer_of(name).is_none() && home.is_none_or(|node| state.is_up(node))
-    };
-    if tasks.iter().any(|task| task.is_live()) || !service.undo_volumes().iter().all(is_free) {
+    if tasks.iter().any(|task| task.is_live()) || rollout.phase <= Phase::Preparing {
         return None;
     }
 
-    if undo == Undo::Wanted {
-        return (rollout.phase > Phase::Preparing).then_some(Transition::SaveMounts);
+    // A transfer would fail at once, and the node couldn't start a task either.
+    let volumes = service.undo_volumes();
+    let is_connected = |node| view.observed.nodes.get(&node).is_some_and(|heard| heard.connected);
+    let mut homes = volumes.iter().filter_map(|name| state.volume(name)?.node);
+    if !homes.all(|node| state.is_up(node) && is_connected(node)) {
+        return None;
     }
-    (rollout.phase.is_back() && rollout.data.mounts == Mounts::Changed)
+
+    let is_possible = volumes.iter().all(|name| state.transfer_of(name).is_none());
+
+    if undo == Undo::Wanted {
+        // Without pages, Warren can hardly tell a broken version before its first client. And visitors shouldn't wait
+        // for somebody else's transfer.
+        let serves_pages = rollout.from.is_some_and(|from| service.has_served_pages(from));
+        if rollout.data.is_undo_optional && !(serves_pages && is_possible) {
+            return Some(Transition::ForgoUndo);
+        }
+        return is_possible.then_some(Transition::SaveMounts);
+    }
+    (is_possible && rollout.phase.is_back() && rollout.data.mounts == Mounts::Changed)
         .then_some(Transition::RestoreMounts)
 }
 
-/// Whether the snapshot has, or would have, other data than what clients have last seen.
-fn is_undo_unsafe(
+/// Whether the snapshot has, or would have, other data than what clients have last seen. That includes a new task that
+/// only waits for its first clients until the snapshot is given up.
+fn must_give_up_snapshot(
     state: &State,
     service: &Service,
     rollout: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> bool {
-    if service.spec.mode.replicas() != Some(1) || !state.is_only_writer(service) {
+    if service.spec.mode.replicas() != Some(1) || !state.has_volumes_to_itself(service) {
         return true;
     }
     if !rollout.data.can_undo() {
@@ -77,6 +91,9 @@ fn is_undo_unsafe(
     tasks.iter().any(|task| {
         let is_old = task.revision != rollout.to && task.is_live();
         let was_lost = task.revision == rollout.to && task.phase == TaskPhase::Lost;
-        task.is_serving() || is_old || was_lost
+        let is_exposed = task.is_live() && task.status.is_some_and(|status| status.is_exposed);
+        // This is also how a healthy task leaves its quarantine.
+        let may_serve = task.is_serving() && !rollout.phase.is_back();
+        may_serve || is_old || was_lost || (is_exposed && rollout.data.is_undo_optional)
     })
 }

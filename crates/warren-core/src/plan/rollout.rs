@@ -51,7 +51,7 @@ pub(super) fn plan<'a>(
     let mut next = if data::sees_change(planner.state, service, rollout, tasks) {
         // Record changed mounts before handling any failure, because they rule out an automatic rollback.
         Next::one(Transition::MountsChanged)
-    } else if let Some(transition) = data::undo_step(planner.state, service, rollout, tasks) {
+    } else if let Some(transition) = data::undo_step(planner.view(), service, rollout, tasks) {
         Next::one(transition)
     } else if let Some(transition) = disturbance::transition(planner, service, rollout) {
         Next::one(transition)

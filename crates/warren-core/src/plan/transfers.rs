@@ -4,8 +4,9 @@ use super::Planner;
 use crate::id::{RevisionNumber, Slot};
 use crate::leader::transfers::advance;
 use crate::objects::service::Service;
-use crate::objects::transfer::{Transfer, TransferKind, TransferPhase, TransferStep};
+use crate::objects::transfer::{Parent, Transfer, TransferKind, TransferPhase, TransferStep};
 use crate::report::WaitReason;
+use crate::rollout::OPTIONAL_UNDO_TIMEOUT;
 use crate::spec::AppName;
 use crate::state::State;
 use crate::units::Span;
@@ -82,7 +83,7 @@ fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferS
         return (!is_any_copying).then_some(TransferStep::AllPrepared);
     }
     if !transfer.is_in_downtime() {
-        return time_out_optional(planner, transfer);
+        return time_out_optional(planner, transfer).or_else(|| time_out_undo(planner, transfer));
     }
 
     let deadline = transfer.since.after(transfer.limit);
@@ -117,4 +118,18 @@ fn time_out_optional(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<T
             Span(OPTIONAL_SNAPSHOT_TIMEOUT)
         ))
     })
+}
+
+fn time_out_undo(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferStep> {
+    let Some(Parent::Rollout(service, _)) = transfer.parent else { return None };
+    let rollout = planner.state.service(service)?.rollout.as_ref()?;
+    if transfer.kind != TransferKind::Snapshot || !rollout.data.is_undo_optional {
+        return None;
+    }
+
+    let deadline = transfer.since.after(OPTIONAL_UNDO_TIMEOUT);
+    planner.wake(deadline);
+    let why =
+        || format!("visitors would have waited for more than {}", Span(OPTIONAL_UNDO_TIMEOUT));
+    (deadline <= planner.now).then(|| TransferStep::Fail(why()))
 }

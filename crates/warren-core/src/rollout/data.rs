@@ -4,6 +4,10 @@ use super::ReplacementLimits;
 use crate::id::CopyId;
 use crate::spec::{FailureAction, MountKind, OnChangedData, Order, ServiceSpec, Strategy};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long visitors wait for a snapshot between two tasks that nobody has asked for.
+pub(crate) const OPTIONAL_UNDO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The data at stake in a rollout. By default, none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -15,11 +19,15 @@ pub struct DataRisk {
     pub is_elsewhere: bool,
     /// Whether changed mounts can be restored.
     pub undo: Undo,
-    /// How often that has failed.
+    /// Whether nobody has asked for that, so that it's given up at the first doubt.
+    pub is_undo_optional: bool,
+    /// How often the snapshot has failed.
+    pub snapshot_failures: u32,
+    /// How often a restore has failed.
     pub restore_failures: u32,
 }
 
-/// The way back for a rollout with `on_changed_data: restore` (ADR-050).
+/// The way back for a rollout whose new image changes its mounts, and then fails (ADR-050).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Undo {
     /// There is none: it wasn't asked for, has failed, or would lose writes.
@@ -29,7 +37,7 @@ pub enum Undo {
     Wanted,
     /// That snapshot is being taken.
     Saving,
-    /// It has this ID, and no task has served since.
+    /// It has this ID. The new task gets no traffic until it's given up.
     Saved(CopyId),
     /// The rollout has failed, and the snapshot is being restored.
     Restoring(CopyId),
@@ -85,26 +93,30 @@ impl ServiceSpec {
         self.template != new.template || new.mode.replicas() == Some(0)
     }
 
-    /// Whether an older image only gets this service's mounts back if they're unchanged, or on a user's request.
+    /// Whether an old task stops before its replacement starts.
     #[must_use]
-    pub fn guards_mounts(&self) -> bool {
+    pub fn stops_first(&self) -> bool {
         let replicas = self.mode.replicas().unwrap_or(1);
         let order = ReplacementLimits::new(&self.update, &self.template, replicas).order;
-        let stops_first = match self.update.strategy {
+        match self.update.strategy {
             Strategy::Recreate => true,
             Strategy::Rolling => order == Order::StopFirst,
             Strategy::Canary | Strategy::BlueGreen => false,
-        };
-        stops_first
+        }
+    }
+
+    /// Whether an older image only gets this service's mounts back if they're unchanged, or on a user's request.
+    #[must_use]
+    pub fn guards_mounts(&self) -> bool {
+        self.stops_first()
             && self.template.writes_data()
             && self.update.on_changed_data != OnChangedData::Rollback
     }
 
-    /// Whether it asks for its data back after a failed update, and one snapshot between two tasks would have it all.
-    #[must_use]
-    pub fn restores_mounts(&self) -> bool {
+    /// Whether it may get its data back after a failed update, and one snapshot between two tasks would have it all.
+    pub(crate) fn restores_mounts(&self) -> bool {
         let mut written = self.template.mounts.iter().filter(|mount| mount.holds_data());
-        self.update.on_changed_data == OnChangedData::Restore
+        matches!(self.update.on_changed_data, OnChangedData::Auto | OnChangedData::Restore)
             && self.guards_mounts()
             && self.mode.replicas() == Some(1)
             && self.update.failure_action == FailureAction::Rollback

@@ -38,6 +38,8 @@ pub enum PortRule {
     None,
     /// At least one, whatever its number.
     Any,
+    /// The same, but only while the task is younger than this, because it may never listen.
+    AnyWithin(Duration),
     /// At least one of these.
     OneOf(BTreeSet<u16>),
     /// All of these.
@@ -56,6 +58,9 @@ pub struct Trial {
     pub withholds: bool,
     /// Whether its image is new, and has data that it may convert before it serves.
     pub may_migrate: bool,
+    /// From what age a task that keeps failing gets a quick verdict, because nothing else serves meanwhile. Absent if
+    /// there's no hurry.
+    pub hurries_after: Option<Duration>,
 }
 
 /// What one attempt says about a task, from best to worst. Each text is an explanation for users.
@@ -99,7 +104,7 @@ impl SmokeTest {
     pub(crate) fn awaits_port(&self, report: &Report, finding: &Finding) -> bool {
         let violation = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets));
         if violation.is_some() {
-            return self.ports != PortRule::Any;
+            return !matches!(self.ports, PortRule::Any | PortRule::AnyWithin(_));
         }
         matches!(finding, Finding::NotListening(_) | Finding::WebPortClosed(_))
     }
@@ -132,17 +137,23 @@ impl PortRule {
     pub(crate) fn all_closed(&self, sockets: &Sockets) -> Option<String> {
         match self {
             Self::All(ports) if !ports.is_disjoint(&sockets.open) => None,
-            Self::None | Self::Any | Self::OneOf(_) | Self::All(_) => self.violation(sockets),
+            Self::None | Self::AnyWithin(_) => None,
+            Self::Any | Self::OneOf(_) | Self::All(_) => self.violation(sockets),
         }
     }
 
     /// Explains how `sockets` fall short of the rule, if they do.
     fn violation(&self, sockets: &Sockets) -> Option<String> {
         let missing = match self {
+            Self::AnyWithin(_) if sockets.open.is_empty() => {
+                return Some("it doesn't listen yet".to_owned());
+            }
             Self::Any if sockets.open.is_empty() => BTreeSet::new(),
             Self::OneOf(ports) if ports.is_disjoint(&sockets.open) => ports.clone(),
             Self::All(ports) if !ports.is_subset(&sockets.open) => ports - &sockets.open,
-            Self::None | Self::Any | Self::OneOf(_) | Self::All(_) => return None,
+            Self::None | Self::Any | Self::AnyWithin(_) | Self::OneOf(_) | Self::All(_) => {
+                return None;
+            }
         };
 
         let accepts_any_port = missing.is_empty();

@@ -59,8 +59,10 @@ pub enum OnUpdate {
 #[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
 pub enum OnChangedData {
-    /// The rollout pauses, and the new image stays. The default.
+    /// As with `Restore` where that's certain to lose nothing and is quick, and otherwise as with `Pause`. The default.
     #[default]
+    Auto,
+    /// The rollout pauses, and the new image stays.
     Pause,
     /// The old image starts on the changed data.
     Rollback,
@@ -108,7 +110,8 @@ pub struct UpdateSettings {
     #[serde(skip_serializing_if = "is_unset")]
     pub smoke: Smoke,
     /// What a stop-first rollout does if a new image fails after changing the data in its mounts: `pause`, `rollback`
-    /// if the old image can use that data, or `restore` to bring back a snapshot. By default `pause`.
+    /// if the old image can use that data, or `restore` to bring back a snapshot. The default, `auto`, restores
+    /// where that's certain to lose nothing, and otherwise pauses.
     #[serde(skip_serializing_if = "is_unset")]
     pub on_changed_data: OnChangedData,
     /// The fraction of tasks that may fail, such as `0.25` or `25%`, rounded down. At 10%, none may fail in a service
@@ -190,7 +193,7 @@ impl Default for UpdateSettings {
             progress_deadline: Duration::from_secs(600),
             failure_action: FailureAction::Rollback,
             smoke: Smoke::default(),
-            on_changed_data: OnChangedData::Pause,
+            on_changed_data: OnChangedData::Auto,
             max_failure_percent: 10,
             profile: None,
             on_update: OnUpdate::Replace,

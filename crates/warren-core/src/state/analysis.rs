@@ -23,6 +23,10 @@ impl State {
         number: RevisionNumber,
         report: Arc<Report>,
     ) -> Result<(), Rejection> {
+        let running =
+            self.tasks_of(id).filter(|task| task.revision == number && task.is_routable());
+        let started_at = running.map(|task| task.changed).min().unwrap_or(now.at);
+
         let service = self.service_mut(id)?;
         let Some(revision) = service.revisions.get_mut(&number).map(Arc::make_mut) else {
             return Err(Rejection::Stale(format!("{id} has no {number}")));
@@ -41,6 +45,8 @@ impl State {
             revision.unused_ports =
                 &smoke::served_ports(&service.spec, &revision.template) - &sockets.open;
         }
+        revision.start_time = now.at.since(started_at);
+
         let mut summary =
             smoke::summary(&service.spec, &revision.template, &report, rollout.from.is_none());
         let listens = report.sockets.as_ref().is_some_and(|sockets| !sockets.open.is_empty());

@@ -118,20 +118,55 @@ impl State {
         };
 
         let has_unwatched_mounts = mounts == Mounts::Unguarded && shares_data;
-        let is_restorable = mounts == Mounts::Watched && shares_data && spec.restores_mounts();
+        let is_elsewhere = has_unwatched_mounts || self.may_use_database(service, new);
+
+        let is_optional = spec.update.on_changed_data == OnChangedData::Auto;
+        let is_restorable = mounts == Mounts::Watched && self.can_restore(service, &spec);
         Some(DataRisk {
             mounts,
+            snapshot_failures: 0,
             restore_failures: 0,
             undo: if is_restorable { Undo::Wanted } else { Undo::Off },
-            is_elsewhere: has_unwatched_mounts || self.may_use_database(service, new),
+            is_undo_optional: is_restorable && is_optional,
+            is_elsewhere,
         })
     }
 
-    /// Many compose files have no `depends_on`, so any other image of the app that stores data counts.
+    /// Whether a service would get its data back if its update to `spec` failed before it served.
+    #[must_use]
+    pub fn would_restore(&self, spec: &ServiceSpec) -> bool {
+        let Some(service) = self.service_named(&spec.name) else { return false };
+        let has_pages = service.stable.is_some_and(|stable| service.has_served_pages(stable));
+        let is_asked_for = spec.update.on_changed_data == OnChangedData::Restore;
+        self.can_restore(service, spec) && (has_pages || is_asked_for)
+    }
+
+    /// The same, as far as that's known before the old task's smoke test.
+    fn can_restore(&self, service: &Service, spec: &ServiceSpec) -> bool {
+        let new = &spec.template;
+        let is_safe_unasked =
+            || !self.may_use_database(service, new) && self.is_small_enough_to_save(new);
+
+        service.stable_template().is_some_and(|old| old.shares_data_with(new))
+            && spec.restores_mounts()
+            && self.peers_of(service).is_empty()
+            && self.has_volumes_to_itself(service)
+            && !self.bypasses_traffic_view(service, new)
+            && (spec.update.on_changed_data == OnChangedData::Restore || is_safe_unasked())
+    }
+
+    /// Many compose files have no `depends_on`, so any other image of the app that stores data counts. One that
+    /// depends on the service doesn't, like a web server with its certificates.
     fn may_use_database(&self, service: &Service, template: &Template) -> bool {
+        let release = self.last_release_of(service);
+        let is_dependent = |sibling: &Service| {
+            let step = release.and_then(|release| release.step(&sibling.spec.name));
+            step.is_some_and(|(_, step)| step.member.depends_on(&service.spec.name))
+        };
         let mut siblings = service.app.iter().flat_map(|app| self.services_of(app));
-        let has_store =
-            siblings.any(|sibling| sibling.id != service.id && sibling.may_be_store_of(template));
+        let has_store = siblings.any(|sibling| {
+            sibling.id != service.id && sibling.may_be_store_of(template) && !is_dependent(sibling)
+        });
 
         has_store || names_database(template)
     }
@@ -175,6 +210,9 @@ impl State {
             self.note_write(task.service, task.revision);
             // A rollback that was planned without knowing this is stale.
             self.edit_rollout(task.service, |rollout| rollout.seq += 1);
+        }
+        if !task.slot.is_run() && !task.end.as_ref().is_some_and(|end| end.was_isolated) {
+            self.note_exposure(task);
         }
         if task.slot.is_run() && !is_unchanged {
             self.note_conversion_by_job(task);
@@ -258,6 +296,16 @@ impl Service {
         })
     }
 
+    /// Whether nodes have to scan this revision's tasks. After a change of the mounts, they still have to tell whether
+    /// a task is at work, and whether it has connections.
+    #[must_use]
+    pub fn needs_scans(&self, revision: RevisionNumber) -> bool {
+        let is_unsettled = self.rollout.as_ref().is_some_and(|rollout| {
+            rollout.to == revision && (rollout.smoke_summary.is_none() || rollout.data.can_undo())
+        });
+        self.watches_mounts(revision) || (self.has_changed_mounts() && is_unsettled)
+    }
+
     /// Whether an image that hasn't been accepted has changed the mounts.
     pub(crate) fn has_changed_mounts(&self) -> bool {
         self.rollout.as_ref().is_some_and(|rollout| {
@@ -282,8 +330,51 @@ impl Service {
     }
 }
 
-/// Whether the name of an environment variable suggests a database.
+/// Whether the environment suggests a database other than a file of the service's own.
 pub(super) fn names_database(template: &Template) -> bool {
-    let mut words = template.env.keys().flat_map(|name| name.split('_'));
-    words.any(|word| DATABASE_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
+    let mut has_setting = false;
+    let mut has_file = false;
+    for (name, value) in &template.env {
+        let has_word = |known: &str| name.split('_').any(|word| word.eq_ignore_ascii_case(known));
+        if !DATABASE_WORDS.into_iter().any(has_word) {
+            continue;
+        }
+
+        let value = value.to_ascii_lowercase();
+        let is_file = value.contains("sqlite")
+            || value.starts_with("file:")
+            || value
+                .rsplit_once('.')
+                .is_some_and(|(path, kind)| path.contains('/') && kind == "db");
+        let is_server = value.contains("://") || has_word("HOST") || has_word("PGHOST");
+        if is_server && !is_file {
+            return true;
+        }
+        has_setting = true;
+        has_file |= is_file;
+    }
+    has_setting && !has_file
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sqlite_is_no_database_elsewhere() {
+        for (settings, is_elsewhere) in [
+            ("DATABASE_URL=postgres://db/shop", true),
+            ("DB_NAME=shop", true),
+            ("DB_TYPE=sqlite3 DB_HOST=db", true),
+            ("DATABASE_URL=sqlite:////data/shop", false),
+            ("DATABASE=/data/shop.db", false),
+            ("GITEA__database__DB_TYPE=sqlite3 GITEA__database__NAME=gitea", false),
+        ] {
+            let mut template = Template::new("shop:1".parse().unwrap());
+            for (name, value) in settings.split(' ').filter_map(|pair| pair.split_once('=')) {
+                template.env.insert(name.parse().unwrap(), value.to_owned());
+            }
+            assert_eq!(names_database(&template), is_elsewhere, "{settings}");
+        }
+    }
 }

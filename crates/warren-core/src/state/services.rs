@@ -439,6 +439,7 @@ fn new_revision(
         verified: None,
         smoke: None,
         unused_ports: BTreeSet::new(),
+        start_time: Default::default(),
     })
 }
 

@@ -47,7 +47,7 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
     let mut has_leaving_task = false;
     let mut endpoints = Vec::new();
     for task in state.tasks_of(service.id) {
-        if task.is_routable() && is_up(task.node) {
+        if task.is_routable() && is_up(task.node) && !service.is_quarantined(task.revision) {
             endpoints.push(Endpoint {
                 task: task.id,
                 revision: task.revision,

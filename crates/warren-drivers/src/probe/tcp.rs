@@ -9,7 +9,7 @@ pub(super) async fn check(target: SocketAddr) -> Result<(), String> {
 
 /// Connects to a port of a task.
 pub(crate) async fn connect(target: SocketAddr) -> Result<TcpStream, String> {
-    TcpStream::connect(target).await.map_err(|error| match error.kind() {
+    crate::probe_socket::connect(target).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::ConnectionRefused => format!("nothing listens on {target}"),
         _ => format!("connecting to {target}: {error}"),
     })

@@ -9,7 +9,6 @@ use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::net::SocketAddr;
 use tokio::io::AsyncReadExt as _;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 use url::{Position, Url};
 
@@ -53,7 +52,7 @@ pub(super) async fn get(task: SocketAddr, url: &Url) -> Result<Response, Failure
         .body(Empty::<Bytes>::new())
         .map_err(|_| Failure::Protocol)?;
 
-    let stream = TcpStream::connect(task).await.map_err(|_| Failure::Connect)?;
+    let stream = crate::probe_socket::connect(task).await.map_err(|_| Failure::Connect)?;
     let (reader, writer) = stream.into_split();
     let limited = tokio::io::join(reader.take(CONNECTION_BYTES_MAX), writer);
     let (mut sender, connection) = http1::handshake(TokioIo::new(limited)).await?;

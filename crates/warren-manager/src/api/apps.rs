@@ -219,6 +219,7 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
                 .service_named(name)
                 .map(|service| spec::redacted(&service.spec, may_deploy)),
             new: new.map(|new| spec::redacted(new, may_deploy)),
+            restores_data: new.is_some_and(|new| before.would_restore(new)),
         };
 
     let mut services = Vec::new();

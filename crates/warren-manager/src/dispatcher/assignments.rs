@@ -84,7 +84,7 @@ fn affects_tasks(old: &Service, new: &Service, timings: Timings) -> bool {
     }
     new.revisions.keys().any(|&number| {
         old.smoke_test(number, timings) != new.smoke_test(number, timings)
-            || old.watches_mounts(number) != new.watches_mounts(number)
+            || old.needs_scans(number) != new.needs_scans(number)
     })
 }
 

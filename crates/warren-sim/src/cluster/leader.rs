@@ -584,7 +584,7 @@ fn has_changed(state: &State, node: NodeId, known: &Assignments) -> bool {
     for held in known.values().filter(|held| !held.slot.is_run()) {
         let Some(service) = state.service(held.service) else { return true };
         if service.smoke_test(held.revision, state.timings()) != held.smoke
-            || service.watches_mounts(held.revision) != held.watches_mounts
+            || service.needs_scans(held.revision) != held.watches_mounts
         {
             return true;
         }

@@ -1,14 +1,16 @@
-//! Images that convert their mounts. A container does so at its `start` or its `stop`, if `CONVERTS_AT` says so.
+//! Images that convert their mounts. A container does so at its `start` or its `stop`, if `CONVERTS_AT` says so. With
+//! `CONNECTS_OUT`, its node sees it talk to others.
 //!
 //! Checks I22 to I24: no hazard happens unless a user has accepted it.
 
 use super::World;
 use super::state::{Checked, ensure};
 use crate::fault::Behaviour;
+use std::time::Duration;
 use warren_core::State;
 use warren_core::assignment::Assignment;
 use warren_core::command::{Command, RolloutAction};
-use warren_core::converge::Fingerprint;
+use warren_core::converge::{Fingerprint, Scan};
 use warren_core::hazard::{Consent, HazardKind};
 use warren_core::id::NodeId;
 use warren_core::objects::app::AppChange;
@@ -24,7 +26,11 @@ impl World {
         let memory =
             self.nodes.get_mut(&id).and_then(|node| node.worker.memories.get_mut(&assignment.task));
         if let Some(memory) = memory {
-            memory.record_scan(Some(Fingerprint(writes)), Tick::from_ms(self.now));
+            let files =
+                Fingerprint { entries: [writes].into(), without_logs: writes, has_database: true };
+            let is_isolated = !assignment.template.env.contains_key("CONNECTS_OUT");
+            let scan = Scan { files: Some(files), cpu: Some(Duration::ZERO), is_isolated };
+            memory.record_scan(scan, Tick::from_ms(self.now));
         }
     }
 

@@ -35,7 +35,7 @@ fn report(state: &State, assignment: &Assignment) -> Report {
     let test = &assignment.smoke;
     let open = match &test.ports {
         PortRule::None => [].into(),
-        PortRule::Any => [80].into(),
+        PortRule::Any | PortRule::AnyWithin(_) => [80].into(),
         PortRule::OneOf(ports) | PortRule::All(ports) => ports.clone(),
     };
 

@@ -14,8 +14,10 @@ use warren_sim::{Behaviour, Cluster};
 
 const V2: RevisionNumber = RevisionNumber(2);
 
+/// A site that Warren never restores by itself.
 fn web(converts_at: &str) -> Value {
     json!({
+        "update": { "on_changed_data": "pause" },
         "name": "web",
         "image": "shop",
         "env": { "CONVERTS_AT": converts_at },

@@ -9,7 +9,7 @@ use warren_wire::v1::{self, PlannedAction};
 
 const DATA_GUARD_NOTE: &str = "only rolls back by itself while its data is unchanged";
 const DATA_RESTORE_NOTE: &str =
-    "gets its data back if it fails before it serves, unless another service writes there too";
+    "gets its data back if it fails before it serves, unless that could lose a write";
 
 /// One service in the plan.
 struct Entry {
@@ -72,7 +72,7 @@ fn describe_service(service: &v1::PlannedService) -> Result<Entry> {
         }
         (PlannedAction::Create, _, Some(new)) => Entry::new('+', creation_summary(&new)),
         (_, Some(old), Some(new)) => {
-            let mut details = update_details(&old, &new)?;
+            let mut details = update_details(&old, &new, service.restores_data)?;
             if service.action() == PlannedAction::AdvanceLater {
                 details.push(crate::flags::ACCEPTED.to_owned());
             }
@@ -99,7 +99,11 @@ fn creation_summary(spec: &ServiceSpec) -> String {
 }
 
 /// The settings that an update changes, followed by the effects that a diff doesn't show.
-fn update_details(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>> {
+fn update_details(
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+    restores_data: bool,
+) -> Result<Vec<String>> {
     let mut details = changed_settings(old, new)?;
 
     for volume in old.template.volumes(Slot(1)) {
@@ -114,7 +118,7 @@ fn update_details(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>> {
         if old.template.image == new.template.image {
             details.push(format!("new image for {}", new.template.image));
         }
-        if new.restores_mounts() {
+        if restores_data {
             details.push(DATA_RESTORE_NOTE.to_owned());
         } else if new.mode != Mode::Job && new.guards_mounts() {
             details.push(DATA_GUARD_NOTE.to_owned());
@@ -156,8 +160,7 @@ fn update_summary(old: &ServiceSpec, new: &ServiceSpec) -> String {
         return "new version of the job".to_owned();
     }
 
-    let is_exclusive = new.template.exclusive_volume(new.mode.replicas().unwrap_or(1)).is_some();
-    let order = if is_exclusive { Order::StopFirst } else { new.update.order };
+    let order = if new.stops_first() { Order::StopFirst } else { new.update.order };
     let checks = if new.is_analysed() {
         "checked at startup and by its traffic"
     } else {

@@ -8,7 +8,7 @@ use super::cause::{
 };
 use super::checks::{Check, Results};
 use super::failure::{Failure, FailureKind};
-use super::mounts::{Fingerprint, MountWatch};
+use super::mounts::{MountWatch, Scan};
 use super::smoke::SmokeGate;
 use super::{Container, ContainerKey, ContainerState, Exit, RuntimeStep};
 use crate::assignment::{Assignment, Want};
@@ -259,17 +259,22 @@ impl TaskState {
         match container.state {
             ContainerState::Created => false,
             ContainerState::Running(_) => {
-                self.mounts.needs_scan(false, now)
+                self.mounts.plan_scan(false, now)
                     && assignment.want == Want::Run
                     && !self.must_stop()
             }
-            ContainerState::Exited(_) => self.mounts.needs_scan(true, now),
+            ContainerState::Exited(_) => self.mounts.plan_scan(true, now),
         }
     }
 
-    /// Records the result of a scan of the task's mounts, which is absent if the node can't tell.
-    pub fn record_scan(&mut self, found: Option<Fingerprint>, now: Tick) {
-        self.mounts.record(found, now);
+    /// Records the result of a scan of the task's mounts.
+    pub fn record_scan(&mut self, scan: Scan, now: Tick) {
+        self.mounts.record(scan, now);
+    }
+
+    /// Records whether the task has had no connection during a stop that ended at `now`. No scan runs meanwhile.
+    pub const fn record_isolation(&mut self, is_isolated: bool, now: Tick) {
+        self.mounts.record_isolation(is_isolated, now);
     }
 
     /// Whether the current run needs another attempt of its smoke test.

@@ -20,15 +20,21 @@ impl TaskState {
         let mut smoke = SmokeStatus::default();
         if is_running {
             let is_healthy = passes_checks && self.checks.has_own(template);
-            self.smoke.update(&assignment.smoke, is_healthy, now);
+            let mounts = assignment.watches_mounts.then(|| self.mounts.activity());
+            self.smoke.update(&assignment.smoke, is_healthy, mounts, now);
             smoke = self.smoke.status(&assignment.smoke);
         }
 
         let detail = if is_running { self.running_detail(template) } else { self.detail.clone() };
-        let may_serve =
+        let mut may_serve =
             assignment.want == Want::Run && is_running && !self.unhealthy && self.smoke.is_open();
+        if may_serve && passes_checks && assignment.watches_mounts && assignment.run.is_none() {
+            may_serve = self.mounts.request_traffic(now);
+        }
+
         let is_closed = self.smoke.has_stopped_listening();
         let mounts_unchanged = assignment.watches_mounts && self.mounts.is_unchanged();
+        let was_isolated = assignment.watches_mounts && self.mounts.was_isolated();
         let awaits_restart =
             !self.phase.is_final() && self.run.is_none() && !self.restarts.is_empty();
         TaskStatus {
@@ -47,8 +53,9 @@ impl TaskState {
             was_unhealthy: self.unhealthy || self.was_unhealthy,
             crashes: self.crashes,
             last_exit: self.last_end.clone(),
+            is_exposed: self.mounts.is_exposed(),
             has_changed_mounts: self.mounts.has_changed(),
-            end: self.end.clone().map(|end| TaskEnd { mounts_unchanged, ..end }),
+            end: self.end.clone().map(|end| TaskEnd { mounts_unchanged, was_isolated, ..end }),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Reads and deletes the kernel's conntrack entries for virtual addresses.
+//! Reads and deletes the kernel's conntrack entries for virtual addresses, and tells whether a task has any.
 //!
 //! NAT rules only see the first packet of a flow. Its conntrack entry then pins it to that task, whatever the rules say
 //! later.
@@ -6,6 +6,7 @@
 use super::super::error::NetworkError;
 use super::request::request;
 use super::with_timeout;
+use crate::probe_socket;
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol,
     Status, Tuple,
@@ -17,10 +18,11 @@ use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use warren_core::objects::node::VIRTUAL_POOL;
 
 /// `TCP_CONNTRACK_SYN_SENT` to `TCP_CONNTRACK_CLOSE_WAIT`: the states in which data may still flow.
-const TCP_OPEN: std::ops::RangeInclusive<u8> = 1..=5;
+const TCP_OPEN: RangeInclusive<u8> = 1..=5;
 
 /// A UDP flow or an open TCP connection to a virtual address.
 #[derive(Clone, Debug)]
@@ -47,6 +49,64 @@ pub async fn flows(dnat_only: bool) -> Result<Vec<Flow>, NetworkError> {
     let entries =
         with_timeout("listing connections", async { entries.await.map_err(refused) }).await?;
     Ok(entries.iter().filter_map(Flow::of).collect())
+}
+
+/// Whether the kernel remembers no connection to or from the task at `address`, apart from the node's probes from
+/// `gateway`, and the task's queries to the DNS server there.
+///
+/// # Errors
+/// As for [`flows`].
+pub async fn is_isolated(address: Ipv4Addr, gateway: Ipv4Addr) -> Result<bool, NetworkError> {
+    let Some(probe_ports) = probe_socket::reserved_ports() else { return Ok(false) };
+    let is_exposure = move |entry: &NetfilterMessage| {
+        exposes(entry, address, gateway, &probe_ports) == Some(true)
+    };
+    let dump = message(ConntrackMessage::Get(Vec::new()));
+    let entries = request(NETLINK_NETFILTER, dump, NLM_F_DUMP, is_exposure);
+    let entries =
+        with_timeout("listing connections", async { entries.await.map_err(refused) }).await?;
+    Ok(entries.is_empty())
+}
+
+/// Whether an entry is a connection between `task` and anyone but its node. `None` if it isn't an IPv4 connection.
+fn exposes(
+    entry: &NetfilterMessage,
+    task: Ipv4Addr,
+    gateway: Ipv4Addr,
+    probe_ports: &RangeInclusive<u16>,
+) -> Option<bool> {
+    let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = &entry.inner else {
+        return None;
+    };
+
+    let mut original = None;
+    let mut reply = None;
+    for attribute in attributes {
+        match attribute {
+            ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
+            ConntrackAttribute::CtaTupleReply(tuple) => reply = Some(tuple),
+            _ => {}
+        }
+    }
+
+    let client = addresses_of(original?)?.source;
+    let server = addresses_of(reply?)?.source;
+    let mut is_dns = false;
+    let mut is_probe = false;
+    for part in original? {
+        let Tuple::Proto(details) = part else { continue };
+        for detail in details {
+            match detail {
+                ProtoTuple::DestinationPort(port) => is_dns = server == gateway && *port == 53,
+                // The proxy, `warren forward` and the machine's own programs connect from the gateway too.
+                ProtoTuple::SourcePort(port) => {
+                    is_probe = client == gateway && probe_ports.contains(port)
+                }
+                _ => {}
+            }
+        }
+    }
+    Some((client == task && !is_dns) || (server == task && !is_probe))
 }
 
 impl Flow {

@@ -117,6 +117,7 @@ proptest! {
         let missing_volume = code.is_none().then(|| "data".parse().unwrap());
         let end = TaskEnd {
             code, out_of_memory, timed_out: out_of_memory, mounts_unchanged: ready, missing_volume,
+            was_isolated: ready,
             login_rejected: !ready,
             message: detail.clone(),
         };

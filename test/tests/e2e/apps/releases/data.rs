@@ -7,8 +7,14 @@ use warren_test::testbed;
 const NEEDS_CONFIRMATION: i32 = 2;
 const VOLUME: &str = "    volumes: ['data:/data']\nvolumes: {data: {}}\n";
 
+/// Warren never restores this site by itself. `apps::visitors` tests the default.
+fn compose() -> String {
+    super::COMPOSE.replace("probation: 1m", "probation: 1m, on_changed_data: pause") + VOLUME
+}
+
 async fn live_site() -> anyhow::Result<Site> {
     let site = Site::new(VOLUME).await?;
+    site.project.write("compose.yaml", &compose())?;
     site.deploy("v1", "converts", 0, "is live").await?;
     Ok(site)
 }
@@ -71,8 +77,7 @@ async fn only_task_serves_until_the_user_rolls_back() {
         let site = live_site().await?;
 
         // At standard timings, the shortened deadline would pass before the smoke test has failed.
-        let compose = super::COMPOSE.replace("healthy_deadline: 20s, ", "");
-        site.project.write("compose.yaml", &format!("{compose}{VOLUME}"))?;
+        site.project.write("compose.yaml", &compose().replace("healthy_deadline: 20s, ", ""))?;
 
         site.deploy("v2", "converts no-script", FAILED, "paused to protect its data").await?;
         site.serves("200 v2").await?;
