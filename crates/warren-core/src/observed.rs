@@ -38,6 +38,8 @@ pub struct Observed {
     pub past_requests: OrdMap<(ServiceId, ClusterTime), ErrorCount>,
     /// How the revisions on probation are doing.
     pub standings: OrdMap<RolloutId, Standing>,
+    /// How the pages do that worked before each rollout.
+    pub pages: OrdMap<RolloutId, PageStanding>,
     /// How the revisions in gradual rollbacks respond.
     pub rollbacks: OrdMap<RolloutId, RollbackResponses>,
     /// The newest measurements of the metrics of rollouts, which are not part of the state yet.
@@ -49,6 +51,15 @@ pub struct Observed {
     /// When this leader starts to publish traffic views to DNS servers. This is later than `since`, and an estimate
     /// until it has started. DNS servers may not know about earlier changes.
     pub publishes_from: ClusterTime,
+}
+
+/// How the pages do that worked before a rollout.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PageStanding {
+    /// What they say about the new revision.
+    pub standing: Standing,
+    /// Whether they have failed on the old revision too.
+    pub old_fails: bool,
 }
 
 /// What the autoscaler says about one service.
@@ -210,6 +221,13 @@ impl TaskObserved {
     #[must_use]
     pub fn running(ready_since: Option<ClusterTime>) -> Self {
         Self { phase: TaskPhase::Running, ready_since, ..Self::default() }
+    }
+
+    /// Whether the traffic view is the same with either report.
+    pub(crate) fn is_routed_like(&self, other: &Self) -> bool {
+        self.ready_since.is_some() == other.ready_since.is_some()
+            && self.is_suspect == other.is_suspect
+            && self.smoke.is_outdone == other.smoke.is_outdone
     }
 }
 

@@ -2,12 +2,12 @@
 
 use crate::id::RevisionNumber;
 use crate::objects::service::{Revision, Service};
-use crate::rollout::{Kind, Rollout};
+use crate::rollout::{Kind, OldPages, Rollout};
 use crate::smoke::{
-    Outcome, Page, PortRule, SmokeTest, Trial, known_pages, pages, ports_to_explore,
+    Outcome, Page, PortRule, Rival, SmokeTest, Trial, known_pages, pages, ports_to_explore,
     served_ports,
 };
-use crate::spec::{Strategy};
+use crate::spec::{Analysis, Strategy};
 use crate::timings::Timings;
 use std::collections::BTreeSet;
 
@@ -47,7 +47,42 @@ impl Service {
                 test.explored_ports = ports_to_explore(&self.spec, &revision.template);
             }
         }
+
+        test.rival = self.rival_of(revision, timings);
+        for page in test.rival.iter().flat_map(|rival| &rival.pages) {
+            if !test.pages.contains(page) {
+                test.pages.push(page.clone());
+            }
+        }
         test
+    }
+
+    /// The newer version that serves beside the tasks of `older`. It may have migrated a database that they share.
+    fn rival_of(&self, older: &Revision, timings: Timings) -> Option<Rival> {
+        let rollout =
+            self.active_rollout().filter(|rollout| rollout.older() == Some(older.number))?;
+        let is_compared =
+            rollout.old_pages != OldPages::Ignored && self.analysis_in(rollout) == Analysis::On;
+        if !is_compared || self.spec.stops_first() {
+            return None;
+        }
+
+        let newer = if rollout.kind == Kind::Rollback { rollout.from? } else { rollout.to };
+        let report = self.revisions.get(&newer)?.smoke.as_ref()?;
+        if rollout.kind != Kind::Rollback && report.rollout != Some(rollout.id) {
+            return None;
+        }
+
+        let mut pages = self.pages_of(older);
+        pages.retain(|page| report.pages.get(&page.id()).is_some_and(Outcome::is_success));
+        (!pages.is_empty()).then(|| Rival { revision: newer, pages, timeout: timings.recovery() })
+    }
+
+    /// Whether pages are checked in a rollout. A rollback skips the analysis of requests, but still has to work.
+    pub(crate) fn analysis_in(&self, rollout: &Rollout) -> Analysis {
+        let settings =
+            if rollout.kind == Kind::Rollback { &self.spec.update } else { &rollout.settings };
+        settings.analysis.mode
     }
 
     /// Where a task of a revision that has proved itself must listen. One port is enough, because replicas may differ

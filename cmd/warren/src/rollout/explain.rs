@@ -108,7 +108,8 @@ pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
 fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
     use v1::RollbackCause::{Analysis, ErrorRate, Latency, SmokeTest};
     let is_judged = matches!(rollout.trigger(), ErrorRate | Latency | Analysis | SmokeTest);
-    is_judged.then_some(RELEASE_ANYWAY)
+    // A rollback has no such flag, and its reason names the way to overrule it.
+    (is_judged && rollout.kind() != v1::RolloutKind::Rollback).then_some(RELEASE_ANYWAY)
 }
 
 /// A table of both versions' requests, if they caused a rollback.

@@ -369,6 +369,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         | Transition::RestoreMounts
         | Transition::ForgoUndo
         | Transition::OldTasksCrash
+        | Transition::OldPages(_)
         | Transition::Disturb(_)
         | Transition::Recover => return None,
     })

@@ -11,6 +11,7 @@ mod failure;
 pub mod health;
 mod mounts;
 mod patience;
+mod rival;
 mod shared_network;
 mod smoke;
 mod task_state;

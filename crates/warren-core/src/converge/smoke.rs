@@ -2,6 +2,7 @@
 
 use super::mounts::MountActivity;
 use super::patience::{Fault, Trouble};
+use super::rival::RivalCheck;
 use crate::smoke::{Finding, Outcome, PortRule, Report, SmokeStatus, SmokeTest, Sockets, Verdict};
 use crate::time::Tick;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub(super) struct SmokeGate {
     /// Whether that's a particular port.
     awaits_port: bool,
     port_watch: PortWatch,
+    rival: RivalCheck,
 }
 
 /// Notices that a task has stopped listening after it passed. Without a health check, nothing else would.
@@ -65,19 +67,28 @@ impl SmokeGate {
     }
 
     pub(super) fn problem(&self) -> Option<&str> {
-        self.problem.as_deref().or(self.port_watch.problem.as_deref())
+        self.problem
+            .as_deref()
+            .or(self.port_watch.problem.as_deref())
+            .or_else(|| self.rival.problem())
+    }
+
+    /// Whether the task has passed, but should only get traffic if no other can take it.
+    pub(super) const fn is_last_resort(&self) -> bool {
+        self.has_stopped_listening() || self.rival.yields()
     }
 
     /// Whether the task has closed its ports since it passed.
-    pub(super) const fn has_stopped_listening(&self) -> bool {
+    const fn has_stopped_listening(&self) -> bool {
         self.port_watch.problem.is_some()
     }
 
-    pub(super) fn status(&self, test: &SmokeTest) -> SmokeStatus {
+    pub(super) fn status(&self, test: &SmokeTest, now: Tick) -> SmokeStatus {
         let report = if test.wants_report() { self.current_report(test) } else { None };
         SmokeStatus {
-            verdict: self.verdict,
+            verdict: if self.rival.has_failed(now) { Verdict::Failed } else { self.verdict },
             awaits_port: self.awaits_port,
+            is_outdone: self.rival.problem().is_some(),
             report: report.cloned(),
         }
     }
@@ -91,7 +102,11 @@ impl SmokeGate {
         }
 
         let owes_report = test.wants_report() && self.current_report(test).is_none();
-        owes_report || test.repeats || (test.is_gate() && self.verdict != Verdict::Passed)
+        let has_yet_to_pass = test.is_gate() && self.verdict != Verdict::Passed;
+        owes_report
+            || test.repeats
+            || has_yet_to_pass
+            || self.rival.needs_attempt(test.rival.as_ref())
     }
 
     /// Whether the node should keep reading the task's sockets, even if it needs no attempt.
@@ -101,6 +116,8 @@ impl SmokeGate {
     }
 
     pub(super) fn record(&mut self, report: Report) {
+        let report = Arc::new(report);
+        self.rival.record(&report);
         if let Some(trouble) = &mut self.trouble {
             trouble.note_attempt();
         }
@@ -113,7 +130,7 @@ impl SmokeGate {
                 return;
             }
         }
-        self.report = Some(Arc::new(report));
+        self.report = Some(report);
     }
 
     /// Judges the latest attempt. `is_healthy` says whether the task has a check of its own, and passes it. `mounts` is
@@ -126,6 +143,20 @@ impl SmokeGate {
         now: Tick,
     ) {
         self.port_watch.update(test);
+        self.rival.set_rival(test.rival.as_ref(), self.is_open);
+        self.update_verdict(test, is_healthy, mounts, now);
+        if self.verdict == Verdict::Passed {
+            self.rival.judge(now);
+        }
+    }
+
+    fn update_verdict(
+        &mut self,
+        test: &SmokeTest,
+        is_healthy: bool,
+        mounts: Option<MountActivity>,
+        now: Tick,
+    ) {
         let age = now.since(*self.running_since.get_or_insert(now));
 
         let is_trusted = self.is_open && test.trial.is_none();

@@ -248,6 +248,10 @@ impl Observer {
         self.observed.past_requests = self.past_requests.complete(state);
         self.changed |= !self.observed.past_requests.is_empty();
 
+        let pages = self.judges.page_standings(LeaderView { state, observed: &self.observed, now });
+        self.changed |= pages != self.observed.pages;
+        self.observed.pages = pages;
+
         let standings = self.judges.standings(LeaderView { state, observed: &self.observed, now });
         self.changed |= standings != self.observed.standings;
         self.observed.standings = standings;
@@ -411,8 +415,7 @@ impl Observer {
 
         let has_restarted = old.is_some_and(|old| new.restarts > old.restarts || was_interrupted);
         if old != Some(&new) {
-            let was_suspect = old.is_some_and(|old| old.is_suspect);
-            if old_ready_since.is_some() != is_ready || was_suspect != new.is_suspect {
+            if old.is_none_or(|old| !old.is_routed_like(&new)) {
                 self.touched.insert(task.service);
             }
             if task.is_routable()

@@ -12,6 +12,7 @@ mod drain;
 mod findings;
 mod health;
 mod idle;
+mod old_pages;
 mod paused;
 mod probation;
 mod release;

@@ -1,7 +1,7 @@
 //! Plans a service during a rollout. The rollout takes its next step first. If it has none to take, the tasks are
 //! adjusted to its goal.
 
-use super::findings::Findings;
+use super::findings::{self, Findings};
 use super::health::{Health, failed_before_retry, health};
 use super::paused::{self, Part};
 use super::slots::{Goal, SlotPlanner, count, to_u32};
@@ -10,7 +10,7 @@ use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
 use super::{Planner, baseline, probation};
-use super::{bystanders, data, disturbance, smoke, way_back};
+use super::{bystanders, data, disturbance, old_pages, smoke, way_back};
 use crate::command::Command;
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -57,6 +57,8 @@ pub(super) fn plan<'a>(
         Next::one(transition)
     } else if probation::sees_old_crashes(rollout, tasks) {
         Next::one(Transition::OldTasksCrash)
+    } else if let Some(transition) = old_pages::transition(planner, rollout, tasks) {
+        Next::one(transition)
     } else {
         rollout::step(rollout, &facts)
     };
@@ -450,8 +452,9 @@ pub(super) fn facts<'a>(
 
     let tallies = if service.measured_rollout().is_some() { rollout.tallies() } else { None };
     let metrics = MetricFacts::of(rollout, &service.spec, tallies);
-    let Findings { finding, waiver, is_gradual, objection } =
-        Findings::of(rollout, judgement, &metrics);
+    let pages = findings::page_standing(observed, rollout, is_quiet);
+    let Findings { finding, waiver, is_gradual, objection, pending } =
+        Findings::of(rollout, judgement, pages, &metrics);
 
     Facts {
         now: planner.now,
@@ -466,12 +469,13 @@ pub(super) fn facts<'a>(
         unacked: unacked_nodes(planner, split.epoch, settled_at),
         pre_start: super::runs::pre_start(service, rollout),
         baseline_until: baseline_until(planner, service, rollout, tasks),
+        old_page_failure: old_pages::failure(service, rollout, tasks),
         advance: service.spec.advance,
         frozen: planner.state.freeze_holding(service, rollout),
         is_analysed: analysed.is_some(),
         is_gradual,
         evidence: evidence.map_or(0.0, Evidence::amount),
-        pending: analysed.and(evidence).and_then(|evidence| evidence.pending.clone()),
+        pending: analysed.and(evidence).and_then(|evidence| evidence.pending.clone()).or(pending),
         has_own_monitor: service.spec.update.monitor.is_some(),
         finding,
         waiver,

@@ -7,6 +7,7 @@ use crate::objects::app::{App, Outcome, Progress, Release, Step, Transition};
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::recheck::Recheck;
+use crate::rollout::Standing;
 use crate::spec::{Analysis, FailureAction, UpdateSettings};
 use crate::time::ClusterTime;
 use std::sync::Arc;
@@ -39,6 +40,15 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
             planner.plan.report.releases.insert(service.spec.name.clone(), why);
             is_waiting = true;
             continue;
+        }
+
+        // The probation decides this in a moment, and the command should know the result.
+        if let Some(rollout) = service.on_probation()
+            && let Some(pages) = planner.observed.pages.get(&rollout.id)
+            && let Standing::Doubtful(why) | Standing::Failed(_, why) = &pages.standing
+        {
+            planner.plan.report.releases.insert(service.spec.name.clone(), why.clone());
+            is_waiting = true;
         }
 
         let problem = closed_port(planner, release, index)

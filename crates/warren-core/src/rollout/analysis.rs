@@ -98,7 +98,7 @@ pub(super) fn pending(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWai
     let waits = match why {
         Pending::Counts { .. } => true,
         _ if comparison_follows(rollout) => false,
-        Pending::WarmUp | Pending::Outage => true,
+        Pending::WarmUp | Pending::Outage | Pending::Pages => true,
         Pending::Worse => !is_timed,
         Pending::Requests { .. } => !is_timed && is_short,
     };

@@ -57,6 +57,18 @@ pub enum Mounts {
     Changed,
 }
 
+/// How the pages of a rollout's older version do beside the newer one, which may have migrated their database.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum OldPages {
+    /// They work, as far as Warren knows.
+    #[default]
+    Working,
+    /// They fail, so Warren doesn't return to that version by itself.
+    Failing,
+    /// A user wants that version back anyway.
+    Ignored,
+}
+
 /// A new task that runs but has never been ready, and may be converting data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Migration {

@@ -51,6 +51,8 @@ pub enum Pending {
     WarmUp,
     /// Requests are failing, which may be a short, unrelated outage.
     Outage,
+    /// Pages that worked before have failed, on either revision.
+    Pages,
     /// A node that's up doesn't report its requests.
     Counts {
         /// The node's name.

@@ -89,6 +89,8 @@ pub struct Facts<'a> {
     pub pre_start: PreStart,
     /// Until when to wait for the smoke test of an old task. Absent if that isn't needed, or no longer.
     pub baseline_until: Option<ClusterTime>,
+    /// Why the older revision can't take over from the newer one, which serves: all its tasks keep failing their pages.
+    pub old_page_failure: Option<String>,
     /// The declared position.
     pub advance: Advance,
     /// The freeze that holds this rollout, if there is one that hasn't been waived.

@@ -1,6 +1,6 @@
 //! Decides when a rollout has failed.
 
-use super::{Facts, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
+use super::{Facts, Kind, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
 use crate::spec::{Analysis, FailureAction, Strategy};
 use crate::time::ClusterTime;
 
@@ -24,6 +24,7 @@ impl Facts<'_> {
 pub(super) fn detect(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
     hook(rollout)
         .or_else(|| pre_start(facts))
+        .or_else(|| old_pages(rollout, facts))
         .or_else(|| Some((facts.trigger_of_tasks(), slots(rollout, facts.replicas)?)))
         .or_else(|| analysis(rollout, facts))
         .or_else(|| outages(rollout))
@@ -40,6 +41,12 @@ pub(crate) fn has_failed(rollout: &Rollout, replicas: u32, frozen: bool, now: Cl
 fn pre_start(facts: &Facts<'_>) -> Option<RolloutFailure> {
     let PreStart::Failed(why) = &facts.pre_start else { return None };
     Some((Trigger::PreStart, why.clone()))
+}
+
+/// A user's rollback to a version that no longer works.
+fn old_pages(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
+    let why = facts.old_page_failure.clone()?;
+    (rollout.kind == Kind::Rollback).then_some((Trigger::SmokeTest, why))
 }
 
 fn hook(rollout: &Rollout) -> Option<RolloutFailure> {

@@ -52,7 +52,7 @@ mod waiver;
 pub use analysis::unanalysed;
 pub(crate) use analysis::{EVIDENCE_EVERY, monitor_period, needs_requests, trial_steps};
 pub(crate) use data::OPTIONAL_UNDO_TIMEOUT;
-pub use data::{DataRisk, Migration, Mounts, Undo};
+pub use data::{DataRisk, Migration, Mounts, OldPages, Undo};
 pub use disturbance::{Disturbance, DisturbanceCause};
 pub use evidence::{Comparison, Evidence, Figures, Pending, REQUESTS_MIN};
 pub use facts::{Facts, PreStart, Responses, RevisionTasks, RollbackResponses};

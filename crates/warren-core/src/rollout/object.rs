@@ -1,8 +1,8 @@
 //! The replicated record of a rollout.
 
 use super::{
-    Back, DataRisk, Disturbance, Evidence, Kind, Outcome, Pause, Phase, RolloutEvent, Setting,
-    TIMELINE_KEPT, TimelineEntry, Trigger, Waiver,
+    Back, DataRisk, Disturbance, Evidence, Kind, OldPages, Outcome, Pause, Phase, RolloutEvent,
+    Setting, TIMELINE_KEPT, TimelineEntry, Trigger, Waiver,
 };
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
@@ -213,6 +213,8 @@ pub struct Rollout {
     pub is_overruled: bool,
     /// Whether the old revision kept crashing, so that crashes in probation are no reason to return to it.
     pub old_tasks_crash: bool,
+    /// How the pages of the older revision did when Warren last saw it run.
+    pub old_pages: OldPages,
     /// The latest trouble in this attempt that wasn't the new revision's fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disturbance: Option<Disturbance>,
@@ -282,7 +284,13 @@ impl Rollout {
 
     /// Whether it may never end by itself. An update then replaces it, whatever `on_update` says: it may be the fix.
     pub(crate) fn is_stuck(&self) -> bool {
-        self.phase == Phase::RollbackStalled || self.pauses.contains_key(&Pause::ChangedData)
+        self.phase == Phase::RollbackStalled || self.has_no_way_back()
+    }
+
+    /// Whether it has failed, and is paused because the old revision may not work on the data any more.
+    fn has_no_way_back(&self) -> bool {
+        self.pauses.contains_key(&Pause::ChangedData)
+            || self.pauses.contains_key(&Pause::OldVersionFails)
     }
 
     /// Whether a new update replaces it at once, because it won't end until somebody changes the service. An update
@@ -304,17 +312,26 @@ impl Rollout {
     /// Whether it has failed, and waits for a user instead of rolling back.
     #[must_use]
     pub fn is_paused_by_failure(&self) -> bool {
-        self.pauses.contains_key(&Pause::FailureAction)
-            || self.pauses.contains_key(&Pause::ChangedData)
+        self.pauses.contains_key(&Pause::FailureAction) || self.has_no_way_back()
     }
 
     /// Whether it would be rolling back, if that couldn't harm data.
     #[must_use]
     pub fn is_held_for_data(&self) -> bool {
-        let is_paused = self.pauses.contains_key(&Pause::ChangedData)
-            || self.pauses.contains_key(&Pause::Migration);
+        let is_paused = self.has_no_way_back() || self.pauses.contains_key(&Pause::Migration);
         let is_stalled = self.phase.is_back() && self.data.forbids_rollback();
         self.end.is_none() && (is_paused || is_stalled)
+    }
+
+    /// The revision that an update leaves, or that a rollback returns to. `None` if there's only one.
+    pub(crate) fn older(&self) -> Option<RevisionNumber> {
+        let from = self.from.filter(|from| *from != self.to)?;
+        Some(if self.kind == Kind::Rollback { self.to } else { from })
+    }
+
+    /// Whether returning to the old revision of an update would leave visitors with a version that fails.
+    pub(crate) fn has_broken_old_version(&self) -> bool {
+        self.kind == Kind::Update && self.old_pages == OldPages::Failing
     }
 
     /// Whether new tasks have to pass the smoke test.

@@ -84,6 +84,9 @@ pub enum Pause {
     /// The new image failed after it changed its mounts, so the old one must not start.
     #[strum(serialize = "to protect its data")]
     ChangedData,
+    /// The new revision has failed, but the old one has too since the new one started.
+    #[strum(serialize = "because going back wouldn't help")]
+    OldVersionFails,
     /// A new task has exceeded its deadline, but may be converting data. This pause ends when the task is ready.
     #[strum(serialize = "during a possible migration")]
     Migration,

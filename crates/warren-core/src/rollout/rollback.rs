@@ -4,7 +4,7 @@
 use super::limits::RECOVERY;
 use super::rolling::missing_allowed;
 use super::{
-    Back, Facts, Mounts, Next, Phase, Responses, Rollout, RolloutWait, TaskGoal, Transition,
+    Back, Facts, Kind, Mounts, Next, Phase, Responses, Rollout, RolloutWait, TaskGoal, Transition,
     failure,
 };
 use crate::spec::Strategy;
@@ -58,6 +58,11 @@ fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
 pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if rollout.data.mounts == Mounts::Changed {
         return stall_for_data(rollout);
+    }
+    if let Some(why) = &facts.old_page_failure
+        && rollout.kind == Kind::Update
+    {
+        return stall_for_old_pages(rollout, why);
     }
     if let Some(next) = stalled(rollout, facts) {
         return next;
@@ -138,6 +143,14 @@ fn stall_for_data(rollout: &Rollout) -> Next {
         rollout.to
     );
     Next::default().wait(RolloutWait::Stalled { why })
+}
+
+/// The old revision's tasks fail their pages, so the new one's stay. The rollback continues if they recover.
+fn stall_for_old_pages(rollout: &Rollout, why: &str) -> Next {
+    if rollout.phase == Phase::RollingBack {
+        return Next::one(Transition::Enter(Phase::RollbackStalled));
+    }
+    Next::default().wait(RolloutWait::Stalled { why: why.to_owned() })
 }
 
 /// When the rollback counts as stalled, because it takes longer than a task may take to become ready.

@@ -7,8 +7,8 @@
 //! Standing in passes no gate: the rollout stays in its step, with its clock stopped.
 
 use super::{
-    Facts, GateKind, Goal, Kind, Mounts, Next, Phase, Rollout, RolloutEvent, RolloutWait, Standing,
-    Transition,
+    Facts, GateKind, Goal, Kind, Mounts, Next, Pause, Phase, Rollout, RolloutEvent, RolloutWait,
+    Standing, Transition,
 };
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -68,7 +68,7 @@ impl Rollout {
         let gates = self.gates(Goal::Weight(smallest));
         let is_approved =
             self.weight > Weight::ZERO || gates.iter().all(|gate| gate.kind != GateKind::Approval);
-        is_approved && self.pauses.is_empty()
+        is_approved && self.pauses.keys().all(|pause| *pause == Pause::OldVersionFails)
     }
 }
 

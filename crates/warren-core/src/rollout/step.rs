@@ -211,6 +211,9 @@ fn respond(
         // One replica may have failed because another holds the migration's lock.
         _ if facts.migration.is_some() => None,
         _ if rollout.data.forbids_rollback() => halt(Pause::ChangedData),
+        FailureAction::Rollback if rollout.has_broken_old_version() && facts.to.ready > 0 => {
+            halt(Pause::OldVersionFails)
+        }
         // A version that somebody has rolled back only returns when somebody asks for it.
         FailureAction::Rollback if rollback_has_taken_over(rollout, facts) => {
             halt(Pause::FailureAction)

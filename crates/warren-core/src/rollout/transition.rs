@@ -1,7 +1,7 @@
 //! The changes that a plan may propose for a rollout. Each is one log entry, and is refused if the rollout's `seq` has
 //! changed.
 
-use super::{Back, DisturbanceCause, Evidence, Pause, Phase, Trigger, Waiver};
+use super::{Back, DisturbanceCause, Evidence, OldPages, Pause, Phase, Trigger, Waiver};
 use crate::analysis::checks::Measurements;
 use crate::id::{RevisionNumber, Slot};
 use crate::smoke::Report;
@@ -110,6 +110,8 @@ pub enum Transition {
     },
     /// Record that the tasks of the old revision crash too.
     OldTasksCrash,
+    /// Record that the pages of the old revision have begun to fail, or work again.
+    OldPages(OldPages),
     /// Record the cause of a disturbance.
     Disturb(DisturbanceCause),
     /// Record that no cause of a disturbance remains, so that the app's time to recover begins.

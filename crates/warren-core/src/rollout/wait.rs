@@ -370,6 +370,7 @@ pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
         | Pause::Provider
         | Pause::SelectedUsers
         | Pause::ChangedData
+        | Pause::OldVersionFails
         | Pause::NoReplicas
         | Pause::Disturbed
         | Pause::Migration => pause.to_string(),
@@ -397,6 +398,7 @@ fn verdict(revision: RevisionNumber, why: &Pending) -> String {
         Pending::Outage => {
             format!("requests to {revision} are failing, which may be an unrelated outage")
         }
+        Pending::Pages => format!("{revision} is watched for a moment, because pages have failed"),
         Pending::Counts { node } => format!("{node} doesn't report its requests"),
     };
     format!("{why}; skip this with `warren rollout promote`")
@@ -417,6 +419,11 @@ const fn remedy(pause: Pause) -> &'static str {
             "the new image may have converted the data, so Warren didn't start the old one on it. Deploy a fix, or keep \
              this version with `warren rollout resume`. If the old image can use the data, run `warren service \
              rollback --accept older-image`"
+        }
+        Pause::OldVersionFails => {
+            "the old version has failed too since the new one started, probably after a migration, so the new one stays. \
+             Deploy a fix, or keep this version with `warren rollout resume`. Only if the old version's errors don't \
+             matter, run `warren service rollback --accept older-image`"
         }
         Pause::Migration => {
             "the task keeps running, and the rollout continues once it's ready. If its log shows no migration, deploy a \

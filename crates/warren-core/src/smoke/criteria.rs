@@ -28,6 +28,20 @@ pub struct SmokeTest {
     pub explored_ports: Vec<u16>,
     /// How the pages are judged. Absent if they're only reported.
     pub trial: Option<Trial>,
+    /// The newer version that serves beside the task, if there is one.
+    pub rival: Option<Rival>,
+}
+
+/// A newer version that has passed its smoke test. An older task that fails its pages is only a last resort.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rival {
+    /// Its revision.
+    pub revision: RevisionNumber,
+    /// The older task's pages that work on it. They're among [`SmokeTest::pages`].
+    pub pages: Vec<Page>,
+    /// How long they may fail before Warren gives up on returning to the older version.
+    pub timeout: Duration,
 }
 
 /// Which TCP ports must be open.

@@ -9,7 +9,7 @@ mod summary;
 mod targets;
 
 pub(crate) use criteria::{Finding, is_worse, slowdown};
-pub use criteria::{PortRule, SmokeTest, Trial};
+pub use criteria::{PortRule, Rival, SmokeTest, Trial};
 pub(crate) use report::port_list;
 pub use report::{
     BrokenScript, Loaded, Outcome, PageId, Placeholder, Report, SmokeStatus, Sockets, Speed,

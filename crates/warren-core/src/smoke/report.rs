@@ -27,6 +27,8 @@ pub struct SmokeStatus {
     pub verdict: Verdict,
     /// Whether it hasn't passed because a particular port is closed.
     pub awaits_port: bool,
+    /// Whether it fails a page that its [`Rival`](super::Rival) serves.
+    pub is_outdone: bool,
     /// The latest attempt, if the leader asked for it.
     pub report: Option<Arc<Report>>,
 }
@@ -188,7 +190,7 @@ impl SmokeStatus {
     #[must_use]
     pub fn bounded(&self) -> Self {
         let report = self.report.as_ref().map(|report| Arc::new(report.bounded()));
-        Self { verdict: self.verdict, awaits_port: self.awaits_port, report }
+        Self { report, ..*self }
     }
 }
 

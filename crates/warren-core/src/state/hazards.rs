@@ -15,6 +15,7 @@ use crate::objects::scaling::ScaleChange;
 use crate::objects::service::{Actor, Service};
 use crate::objects::source::SourceChange;
 use crate::objects::transfer::{TransferChange, TransferRequest};
+use crate::rollout::OldPages;
 use crate::spec::{
     AppName, Mode, Mount, MountKind, OnChangedData, ServiceName, ServiceSpec, Template,
 };
@@ -553,6 +554,14 @@ impl State {
 
         // Without consent, mounts that are unchanged so far stay watched: the new tasks may convert them as they stop.
         let has_consent = consent.covers(HazardKind::OlderImage, name.as_str());
+        if has_consent {
+            self.edit_rollout(service.id, |rollout| {
+                if rollout.is_rollback() {
+                    rollout.old_pages = OldPages::Ignored;
+                }
+            });
+        }
+
         let is_harmless = service.has_changed_mounts() && !is_older;
         if !has_consent && !is_harmless && !runs_on_any_data(&service.spec) {
             return false;

@@ -66,6 +66,8 @@ impl State {
             self.pause(now, id, Pause::ChangedData, reason, by);
         } else if rollout.settings.failure_action == FailureAction::Pause {
             self.pause(now, id, Pause::FailureAction, reason, by);
+        } else if rollout.has_broken_old_version() {
+            self.pause(now, id, Pause::OldVersionFails, reason, by);
         } else {
             self.abort(now, id, &rollout, trigger, reason, Back::Immediate, by)?;
         }

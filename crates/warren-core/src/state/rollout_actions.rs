@@ -163,7 +163,7 @@ impl State {
                 self.waive(now, id, waiver.clone(), paused.reason.clone(), by);
             }
         }
-        let is_failure_waived = [Pause::FailureAction, Pause::ChangedData]
+        let is_failure_waived = [Pause::FailureAction, Pause::ChangedData, Pause::OldVersionFails]
             .iter()
             .filter_map(|pause| rollout.pauses.get(pause))
             .any(|paused| paused.waiver.is_some());

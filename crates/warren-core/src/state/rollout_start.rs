@@ -3,7 +3,7 @@
 use super::Now;
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::service::{Actor, Service};
-use crate::rollout::{DataRisk, Kind, Phase, Rollout, Skip, monitor_period};
+use crate::rollout::{DataRisk, Kind, OldPages, Phase, Rollout, Skip, monitor_period};
 use crate::spec::{Analysis, Hook, HookPoint, ServiceSpec, Strategy, UpdateSettings};
 use crate::timings::Timings;
 use crate::units::Weight;
@@ -60,6 +60,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         failure: None,
         is_overruled: false,
         old_tasks_crash: false,
+        old_pages: OldPages::Working,
         disturbance: None,
         smoke_summary: None,
         evidence: None,

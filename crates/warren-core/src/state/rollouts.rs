@@ -214,11 +214,7 @@ impl State {
                 self.edit_rollout(id, Rollout::end_trial);
                 self.enter_phase(now, id, next);
             }
-            Transition::Clock { running } => self.edit_rollout(id, |rollout| {
-                rollout.eligible_ms = rollout.eligible_at(now.at);
-                rollout.eligible_since = running.then_some(now.at);
-                rollout.progress_at = now.at;
-            }),
+            Transition::Clock { running } => self.set_clock(now, id, running),
             Transition::Available(count) => self.edit_rollout(id, |rollout| {
                 rollout.available = rollout.available.max(count);
                 rollout.progress_at = now.at;
@@ -244,6 +240,7 @@ impl State {
             Transition::OldTasksCrash => {
                 self.edit_rollout(id, |rollout| rollout.old_tasks_crash = true)
             }
+            Transition::OldPages(pages) => self.edit_rollout(id, |live| live.old_pages = pages),
             Transition::Disturb(cause) => self.disturb(now, id, rollout, cause),
             Transition::Recover => self.begin_recovery(now, id),
             Transition::Abort { trigger, reason, back } => {
@@ -261,6 +258,14 @@ impl State {
             Transition::Learn(evidence) => self.store_evidence(now, id, rollout, *evidence),
         }
         Ok(())
+    }
+
+    fn set_clock(&mut self, now: Now, id: ServiceId, is_running: bool) {
+        self.edit_rollout(id, |rollout| {
+            rollout.eligible_ms = rollout.eligible_at(now.at);
+            rollout.eligible_since = is_running.then_some(now.at);
+            rollout.progress_at = now.at;
+        });
     }
 
     fn fail_slot(

@@ -6,20 +6,34 @@
 use super::traffic_view::{Endpoint, ServiceTraffic, TrafficView};
 use crate::assignment::Assignments;
 use crate::converge::TaskStatus;
-use crate::id::TaskId;
+use crate::id::{RevisionNumber, TaskId};
 use crate::observed::Observed;
-use std::collections::BTreeMap;
+use crate::smoke::SmokeStatus;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks the suspected endpoints as ready if no other would get the traffic.
 pub(super) fn keep_last_resort(service: &mut ServiceTraffic, observed: &Observed) {
-    let mut ready = service.endpoints.iter().filter(|endpoint| endpoint.ready);
-    if ready.any(|endpoint| service.may_replace_suspect_tasks(endpoint.revision)) {
-        return;
-    }
+    let ready = service.endpoints.iter().filter(|endpoint| endpoint.ready);
+    let ready: BTreeSet<_> = ready.map(|endpoint| endpoint.revision).collect();
 
-    for endpoint in &mut service.endpoints {
-        endpoint.ready |= observed.tasks.get(&endpoint.task).is_some_and(|task| task.is_suspect);
+    for index in 0..service.endpoints.len() {
+        let heard = observed.tasks.get(&service.endpoints[index].task);
+        let Some(suspect) = heard.filter(|heard| heard.is_suspect) else { continue };
+        if !ready.iter().any(|revision| may_take_over(service, *revision, &suspect.smoke)) {
+            service.endpoints[index].ready = true;
+        }
     }
+}
+
+/// Whether a ready task of `revision` may take the traffic of a suspected one. A failed page is more than a suspicion,
+/// so even a version that has had no visitors yet may then stand in.
+fn may_take_over(
+    service: &ServiceTraffic,
+    revision: RevisionNumber,
+    suspect: &SmokeStatus,
+) -> bool {
+    service.may_replace_suspect_tasks(revision)
+        || (suspect.is_outdone && service.stand_ins.contains(&revision))
 }
 
 /// Which of a node's own tasks may get traffic. The node applies this at once, even without a leader.
@@ -29,7 +43,7 @@ pub fn local_readiness(
     assignments: &Assignments,
     statuses: &BTreeMap<TaskId, TaskStatus>,
 ) -> BTreeMap<TaskId, bool> {
-    let has_substitute = |task: &TaskId| {
+    let has_substitute = |task: &TaskId, status: &TaskStatus| {
         let service = assignments.get(task).and_then(|assigned| view.services.get(&assigned.name));
         service.is_some_and(|service| {
             let is_ready = |endpoint: &&Endpoint| {
@@ -39,12 +53,13 @@ pub fn local_readiness(
                 .endpoints
                 .iter()
                 .filter(is_ready)
-                .any(|endpoint| service.may_replace_suspect_tasks(endpoint.revision))
+                .any(|endpoint| may_take_over(service, endpoint.revision, &status.smoke))
         })
     };
 
-    let is_usable =
-        |task, status: &TaskStatus| status.ready || (status.is_suspect && !has_substitute(task));
+    let is_usable = |task, status: &TaskStatus| {
+        status.ready || (status.is_suspect && !has_substitute(task, status))
+    };
     statuses.iter().map(|(task, status)| (*task, is_usable(task, status))).collect()
 }
 

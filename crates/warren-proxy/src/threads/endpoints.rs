@@ -1,7 +1,9 @@
 //! Counts requests per HTTP endpoint while a service has a rollout, and errors at all times.
 
 use std::collections::BTreeMap;
-use warren_core::analysis::request_counts::{Counts, ENDPOINTS_MAX, EndpointCounts, HttpEndpoint};
+use warren_core::analysis::request_counts::{
+    Counts, ENDPOINTS_MAX, EndpointCounts, HttpEndpoint, Relapse,
+};
 use warren_core::id::TaskId;
 use warren_core::spec::ServiceName;
 
@@ -48,7 +50,8 @@ impl Endpoints {
         };
 
         let tasks = slots.entry(endpoint.clone()).or_default();
-        let empty = || EndpointCounts { endpoint, counts: Counts::default(), status: 0 };
+        let empty =
+            || EndpointCounts { endpoint, counts: Counts::default(), status: 0, relapse: None };
         Some(tasks.entry(task).or_insert_with(empty))
     }
 
@@ -65,6 +68,7 @@ impl Endpoints {
                 let merge = |known: &mut EndpointCounts| {
                     known.counts.merge(&more.counts);
                     known.status = known.status.max(more.status);
+                    known.relapse = Relapse::merge(known.relapse, more.relapse);
                 };
                 tasks.entry(task).and_modify(merge).or_insert(more);
             }

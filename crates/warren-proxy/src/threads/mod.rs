@@ -110,6 +110,7 @@ impl Threads {
             tls: certificates::acceptor(certificates).map_err(io::Error::other)?,
             upstream_tls: certificates::connectors().map_err(io::Error::other)?,
             verifier: Arc::default(),
+            started: tokio::time::Instant::now(),
             repeats: Arc::new(RepeatFilter::new(RandomState::new().hash_one(0))),
         };
         let closing = CancellationToken::new();

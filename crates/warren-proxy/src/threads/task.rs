@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use warren_core::analysis::request_counts::{
-    Counts, Histogram, RepeatFilter, Request, RequestOutcome,
+    Counts, Histogram, Relapse, RepeatFilter, Request, RequestOutcome,
 };
 use warren_core::spec::{AppProtocol, ServiceName};
 use warren_core::traffic::route::{Backend, Route, is_fingerprinted};
@@ -358,14 +358,17 @@ impl Attempt {
         });
     }
 
-    /// Also counts the finished attempt for its endpoint, or else as a repeat.
+    /// Also counts the finished attempt for its endpoint, or else among those that the judges ignore. The filter's
+    /// times count from `started`.
     pub(super) fn count_endpoint(
         &self,
         endpoints: &mut Endpoints,
         filter: &RepeatFilter,
         request: &Request<'_>,
+        started: Instant,
     ) {
-        if self.is_repeat(filter, request) {
+        let now = u32::try_from(self.started.duration_since(started).as_secs()).unwrap_or(u32::MAX);
+        if self.is_repeat(filter, request, now) || self.wait.get() == Wait::Held {
             return self.add_to(endpoints.repeats.entry(self.backend.task).or_default());
         }
         let is_relevant = self.task.has_rollout.get()
@@ -386,14 +389,18 @@ impl Attempt {
         {
             slot.status = status.as_u16();
         }
+        if self.status == Some(StatusCode::INTERNAL_SERVER_ERROR) {
+            slot.relapse =
+                Relapse::merge(slot.relapse, filter.record_relapse(service, request, now));
+        }
     }
 
     /// Passes the outcome to the filter, and returns its verdict.
-    fn is_repeat(&self, filter: &RepeatFilter, request: &Request<'_>) -> bool {
+    fn is_repeat(&self, filter: &RepeatFilter, request: &Request<'_>, now: u32) -> bool {
         let service = &self.task.service;
         let may_be_provoked = match self.outcome {
             RequestOutcome::Ok | RequestOutcome::Redirect => {
-                filter.record_success(service, request);
+                filter.record_success(service, request, now);
                 false
             }
             RequestOutcome::ServerError | RequestOutcome::Reset | RequestOutcome::Timeout => true,

@@ -50,6 +50,8 @@ pub(super) struct Shared {
     pub(super) upstream_tls: Connectors,
     pub(super) verifier: Arc<crate::passwords::Verifier>,
     pub(super) repeats: Arc<RepeatFilter>,
+    /// From when the filter's times count.
+    pub(super) started: Instant,
 }
 
 /// The task chosen for a new request or connection, plus anything else that a rollout requires.
@@ -452,7 +454,8 @@ impl Worker {
 
     /// Counts a finished HTTP request for its endpoint.
     pub(super) fn count_endpoint(&self, attempt: &Attempt, request: &Request<'_>) {
-        attempt.count_endpoint(&mut self.endpoints.borrow_mut(), &self.shared.repeats, request);
+        let mut endpoints = self.endpoints.borrow_mut();
+        attempt.count_endpoint(&mut endpoints, &self.shared.repeats, request, self.shared.started);
     }
 
     /// Counts a request or a connection that Warren refuses without trying a task.

@@ -2,7 +2,7 @@
 //! [`Route`](warren_core::traffic::route::Route) chooses the task for each request.
 
 use super::World;
-use super::state::{PAGES, Page, Requests, ResponseFault};
+use super::state::{PAGES, Page, PageHistory, Requests, ResponseFault};
 use crate::fault::Answering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_core::analysis::judge::{CELL, History, Recorder};
 use warren_core::analysis::request_counts::{
-    Counts, EndpointCounts, RepeatFilter, Request, RequestOutcome, ServiceCounts, TaskCounts,
+    Counts, EndpointCounts, Relapse, RepeatFilter, Request, RequestOutcome, ServiceCounts,
+    TaskCounts,
 };
 use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
@@ -155,11 +156,9 @@ impl World {
             }
 
             // Outside a rollout, only errors and lost pages are counted per endpoint.
-            if outcome == RequestOutcome::Ok {
-                self.requests.worked.insert(Arc::clone(path));
-            }
+            let relapse = self.note_outcome(path, status);
             let is_lost =
-                outcome == RequestOutcome::ClientError && self.requests.worked.contains(path);
+                outcome == RequestOutcome::ClientError && self.requests.worked.contains_key(path);
             if route.incoming.is_none() && !outcome.is_error() && !is_lost {
                 continue;
             }
@@ -169,11 +168,13 @@ impl World {
                 Some(entry) => {
                     entry.counts.merge(&counts);
                     entry.status = entry.status.max(status);
+                    entry.relapse = Relapse::merge(entry.relapse, relapse);
                 }
                 None => task_counts.endpoints.push(EndpointCounts {
                     endpoint: endpoint.clone(),
                     counts,
                     status,
+                    relapse,
                 }),
             }
         }
@@ -184,6 +185,27 @@ impl World {
             span: CELL,
             tasks: tasks.into_values().collect(),
         }
+    }
+
+    /// Remembers when a page has worked, as if all proxies shared one filter. `status` is 0 for a success.
+    fn note_outcome(&mut self, path: &Arc<str>, status: u16) -> Option<Relapse> {
+        let now = self.now;
+        if status == 0 {
+            self.requests
+                .worked
+                .insert(Arc::clone(path), PageHistory { worked_at: now, failed_at: None });
+        }
+        if status != 500 {
+            return None;
+        }
+
+        let history = self.requests.worked.get_mut(path)?;
+        let failed_at = *history.failed_at.get_or_insert(now);
+        Some(Relapse {
+            count: 1,
+            worked_ago: Duration::from_millis(now - history.worked_at),
+            failing_for: Duration::from_millis(now - failed_at),
+        })
     }
 
     fn choose_backend(&mut self, node: NodeId, route: &Route) -> Option<Backend> {
@@ -215,7 +237,7 @@ impl World {
             self.requests.repeats.entry(node).or_insert_with(|| RepeatFilter::new(node.0).into());
         let request = Request { client: [192, 0, 2, 1].into(), method: "GET", target };
         if outcome == RequestOutcome::Ok {
-            filter.record_success(&route.service, &request);
+            filter.record_success(&route.service, &request, 0);
         }
         outcome == RequestOutcome::ServerError
             && filter.record_failure(&route.service, backend.revision, &request)

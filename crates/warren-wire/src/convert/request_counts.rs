@@ -10,8 +10,8 @@ use warren_core::analysis::judge::{
     CELL, HISTORY_SPAN, HISTORY_TASKS, History, HistoryCell, TaskNumbers,
 };
 use warren_core::analysis::request_counts::{
-    BUCKETS, Counts, ENDPOINTS_MAX, EndpointCounts, HttpEndpoint, RequestOutcome, ServiceCounts,
-    TaskCounts,
+    BUCKETS, Counts, ENDPOINTS_MAX, EndpointCounts, HttpEndpoint, Relapse, RequestOutcome,
+    ServiceCounts, TaskCounts,
 };
 use warren_core::id::{RevisionNumber, TaskId};
 use warren_core::spec::FieldError;
@@ -37,6 +37,11 @@ pub fn render(counted: &TaskCounts) -> internal::TaskRequests {
     let endpoints = counted.endpoints.iter().map(|endpoint| internal::EndpointRequests {
         endpoint: endpoint.endpoint.to_string(),
         status: endpoint.status.into(),
+        relapse: endpoint.relapse.map(|relapse| internal::Relapse {
+            count: relapse.count,
+            worked_ago_secs: u32::try_from(relapse.worked_ago.as_secs()).unwrap_or(u32::MAX),
+            failing_for_secs: u32::try_from(relapse.failing_for.as_secs()).unwrap_or(u32::MAX),
+        }),
         ..render_counts(&endpoint.counts)
     });
     let internal::EndpointRequests { outcomes, buckets, counts, .. } =
@@ -212,6 +217,11 @@ fn parse_endpoint(message: &internal::EndpointRequests) -> Result<EndpointCounts
         endpoint: HttpEndpoint::parse(&message.endpoint).ok_or_else(refuse)?,
         counts: parse_counts(&message.outcomes, &message.buckets, &message.counts)?,
         status: u16::try_from(message.status).unwrap_or_default(),
+        relapse: message.relapse.map(|relapse| Relapse {
+            count: relapse.count,
+            worked_ago: Duration::from_secs(relapse.worked_ago_secs.into()),
+            failing_for: Duration::from_secs(relapse.failing_for_secs.into()),
+        }),
     })
 }
 
@@ -329,7 +339,8 @@ mod tests {
         let endpoint = HttpEndpoint::parse(&"a".repeat(100)).unwrap();
         let mut counts = largest().counts;
         counts.hanging = 0;
-        let endpoints = vec![EndpointCounts { endpoint, counts, status: 500 }; ENDPOINTS_MAX];
+        let endpoints =
+            vec![EndpointCounts { endpoint, counts, status: 500, relapse: None }; ENDPOINTS_MAX];
         let task = TaskCounts { endpoints, ..largest() };
         let mut parts =
             split(internal::RequestCounts { tasks: vec![render(&task); 25], ..message(0) });

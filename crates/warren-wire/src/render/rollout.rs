@@ -195,7 +195,10 @@ impl Sources<'_> {
             matches!(
                 wait,
                 RolloutWait::Stalled { .. }
-                    | RolloutWait::Paused { pause: Pause::ChangedData | Pause::Migration, .. }
+                    | RolloutWait::Paused {
+                        pause: Pause::ChangedData | Pause::OldVersionFails | Pause::Migration,
+                        ..
+                    }
             )
         };
         if let Some(wait) = self.report.rollout_waits(service).find(is_cause) {
@@ -206,7 +209,8 @@ impl Sources<'_> {
         if rollout.phase.is_back() {
             return None;
         }
-        let pause = Pause::ChangedData;
+        let causes = [Pause::ChangedData, Pause::OldVersionFails];
+        let pause = causes.into_iter().find(|pause| rollout.pauses.contains_key(pause))?;
         let paused = rollout.pauses.get(&pause)?;
         let wait = RolloutWait::Paused {
             pause,

@@ -4,7 +4,7 @@ mod endpoint;
 mod repeats;
 
 pub use endpoint::{ENDPOINTS_MAX, HttpEndpoint};
-pub use repeats::{RepeatFilter, Request};
+pub use repeats::{Relapse, RepeatFilter, Request};
 
 use crate::id::{RevisionNumber, TaskId};
 use crate::spec::ServiceName;
@@ -190,6 +190,8 @@ pub struct EndpointCounts {
     pub counts: Counts,
     /// The latest HTTP status of 300 or above, or 0.
     pub status: u16,
+    /// Those that got a 500 for a page that has worked before.
+    pub relapse: Option<Relapse>,
 }
 
 /// Request outcomes and latencies.

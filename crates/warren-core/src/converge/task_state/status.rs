@@ -22,7 +22,7 @@ impl TaskState {
             let is_healthy = passes_checks && self.checks.has_own(template);
             let mounts = assignment.watches_mounts.then(|| self.mounts.activity());
             self.smoke.update(&assignment.smoke, is_healthy, mounts, now);
-            smoke = self.smoke.status(&assignment.smoke);
+            smoke = self.smoke.status(&assignment.smoke, now);
         }
 
         let detail = if is_running { self.running_detail(template) } else { self.detail.clone() };
@@ -32,7 +32,7 @@ impl TaskState {
             may_serve = self.mounts.request_traffic(now);
         }
 
-        let is_closed = self.smoke.has_stopped_listening();
+        let is_last_resort = self.smoke.is_last_resort();
         let mounts_unchanged = assignment.watches_mounts && self.mounts.is_unchanged();
         let was_isolated = assignment.watches_mounts && self.mounts.was_isolated();
         let awaits_restart =
@@ -41,10 +41,10 @@ impl TaskState {
             phase: self.phase,
             waiting: assignment.want == Want::Run && awaits_restart,
             unseen: false,
-            ready: may_serve && passes_checks && !is_closed,
+            ready: may_serve && passes_checks && !is_last_resort,
             smoke,
             is_suspect: may_serve
-                && (self.checks.is_suspect(template) || (passes_checks && is_closed)),
+                && (self.checks.is_suspect(template) || (passes_checks && is_last_resort)),
             oom_kills: self.earlier_kills + self.current_kills,
             healthy: if is_running { self.checks.healthy(template) } else { None },
             restarts: u32::try_from(self.restarts.len()).unwrap_or(u32::MAX),

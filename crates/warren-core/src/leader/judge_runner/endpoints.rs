@@ -91,7 +91,7 @@ pub(super) struct Endpoints(BTreeMap<HttpEndpoint, Pair>);
 impl Endpoints {
     /// Adds the requests to a task.
     pub(super) fn add(&mut self, track: Track, endpoints: &[EndpointCounts]) {
-        for EndpointCounts { endpoint, counts, status } in endpoints {
+        for EndpointCounts { endpoint, counts, status, .. } in endpoints {
             let pair = self.0.entry(endpoint.clone()).or_default();
             pair.add(track, counts);
             pair.note_status(track, *status);
@@ -238,7 +238,12 @@ mod tests {
     fn requests(name: &str, outcome: RequestOutcome, count: u64) -> [EndpointCounts; 1] {
         let mut counts = Counts::default();
         counts.add(outcome, count);
-        [EndpointCounts { endpoint: HttpEndpoint::parse(name).unwrap(), counts, status: 404 }]
+        [EndpointCounts {
+            endpoint: HttpEndpoint::parse(name).unwrap(),
+            counts,
+            status: 404,
+            relapse: None,
+        }]
     }
 
     #[test]

@@ -4,8 +4,9 @@
 //! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees (`endpoints`), when
 //! slowness counts (`warm_up`), what a late outage means (`outage`), when failures are too many to count (`successes`),
 //! and when there's enough evidence to accept a version (`rollout_analysis`). `probation` watches it afterwards,
-//! and `gradual_rollback` on its way out.
+//! and `gradual_rollback` on its way out. `broken_pages` decides quickly about pages that it has never served.
 
+mod broken_pages;
 mod context;
 mod endpoints;
 mod error_series;
@@ -21,16 +22,17 @@ mod warm_up;
 
 use crate::analysis::judge::{HISTORY_SPAN, HISTORY_TASKS, History, JudgedTask};
 use crate::analysis::request_counts::ServiceCounts;
-use crate::id::{NodeId, RolloutId, TaskId};
+use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
 use crate::leader_view::LeaderView;
 use crate::lease::is_suspect;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
-use crate::observed::Judgement;
+use crate::observed::{Judgement, PageStanding};
 use crate::rollout::{RollbackResponses, Rollout, Standing};
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
 use crate::units::Weight;
+use broken_pages::{BrokenPages, Suspect};
 use context::Context;
 use endpoints::Report;
 use gradual_rollback::GradualRollback;
@@ -64,6 +66,8 @@ pub(crate) struct Judges {
     rates: BTreeMap<RolloutId, RequestRate>,
     probations: BTreeMap<RolloutId, Probation>,
     rollbacks: BTreeMap<RolloutId, GradualRollback>,
+    /// By the service that serves the pages, and the rollout and the attempt that they count against.
+    pages: BTreeMap<(ServiceId, RolloutId, u32), BrokenPages>,
     /// The reports of proxies in the open cell.
     reports: BTreeMap<ServiceName, Vec<Report>>,
     /// The number of tasks and endpoints in these reports.
@@ -154,6 +158,28 @@ impl Judges {
                 previous.remove(&rollout.id).unwrap_or_else(|| Probation::new(earlier()));
             standings.insert(rollout.id, probation.end_cell(view, service, rollout, &self.reports));
             self.probations.insert(rollout.id, probation);
+        }
+        standings
+    }
+
+    /// Returns how the pages do that worked before each rollout. Call this before each [`Self::end_cell`].
+    pub(crate) fn page_standings(
+        &mut self,
+        view: LeaderView<'_>,
+    ) -> OrdMap<RolloutId, PageStanding> {
+        let mut previous = std::mem::take(&mut self.pages);
+        let mut standings = OrdMap::new();
+        for front in view.state.services() {
+            let Some(suspect) = Suspect::of(view, front) else { continue };
+            let key = (front.id, suspect.rollout.id, suspect.rollout.attempt);
+            let mut pages = previous.remove(&key).unwrap_or_default();
+            let reports = self.reports.get(&front.spec.name).map_or(&[][..], Vec::as_slice);
+
+            let standing = pages.end_cell(&suspect, reports);
+            if standings.get(&suspect.rollout.id).is_none_or(|worst| *worst < standing) {
+                standings.insert(suspect.rollout.id, standing);
+            }
+            self.pages.insert(key, pages);
         }
         standings
     }

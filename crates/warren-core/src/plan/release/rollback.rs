@@ -8,6 +8,7 @@ use crate::rollout::{Pause, Phase};
 use crate::spec::{FailureAction, Mode, OnChangedData, ServiceName};
 
 const STOPPED_WITH_CHANGES: &str = "it's stopped, and may have converted its data; deploy a fix, or roll back if the old image can use that data";
+const OLD_VERSION_FAILS: &str = "its old version no longer works, perhaps because of a migration";
 
 impl ReleasePlanner<'_, '_> {
     /// Returns the changed members to their old specs, after the member named `failed` has failed.
@@ -163,7 +164,10 @@ impl ReleasePlanner<'_, '_> {
         if has_succeeded {
             Some(Transition::Step(index, Progress::Reverted))
         } else {
-            Some(Transition::Keep(index, "its rollback failed".to_owned()))
+            let is_broken =
+                service.rollout.as_ref().is_some_and(|live| live.has_broken_old_version());
+            let why = if is_broken { OLD_VERSION_FAILS } else { "its rollback failed" };
+            Some(Transition::Keep(index, why.to_owned()))
         }
     }
 

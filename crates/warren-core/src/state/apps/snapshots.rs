@@ -157,15 +157,16 @@ impl State {
         }
     }
 
-    /// The migrations and the writers with new images, and everything that they depend on.
+    /// The migrations, the writers and the clients of databases with new images, and everything that they depend on.
     fn steps_at_risk<'s>(&self, steps: &'s [Step]) -> Vec<&'s Step> {
         let mut at_risk: Vec<&Step> = Vec::new();
 
         // Dependents come later in `steps`.
         for step in steps.iter().rev() {
             let spec = &step.member.spec;
-            let is_cause = self.runs_migration(step)
-                || (Self::gets_new_image(step) && spec.template.writes_data());
+            // Many apps migrate their database as they start.
+            let uses_data = spec.template.writes_data() || names_database(&spec.template);
+            let is_cause = self.runs_migration(step) || (Self::gets_new_image(step) && uses_data);
 
             // Many compose files have no `depends_on`, so the database could be any service.
             let has_dependents = steps.iter().any(|other| other.member.depends_on(&spec.name));

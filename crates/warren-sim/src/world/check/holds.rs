@@ -176,6 +176,7 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::Revoke { .. }
         | Transition::FinishInDoubt { .. }
         | Transition::OldTasksCrash
+        | Transition::OldPages(_)
         | Transition::Disturb(_)
         | Transition::Recover
         | Transition::Suspect { .. }

@@ -14,7 +14,7 @@ pub(crate) use checker::{
 };
 pub(crate) use container::{BehaviourFault, Change, Container};
 pub(crate) use conversions::Conversions;
-pub(crate) use requests::{PAGES, Page, PersistentClient, Requests, ResponseFault};
+pub(crate) use requests::{PAGES, Page, PageHistory, PersistentClient, Requests, ResponseFault};
 pub(crate) use resolver::{Answers, Resolver};
 pub(crate) use volume::{DataState, Mounted, Place, VolumeData};
 pub(crate) use worker::{Job, Worker};

@@ -1,7 +1,7 @@
 //! The load that clients generate, and the faults that affect the responses.
 
 use crate::fault::Answering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_core::analysis::judge::Recorder;
 use warren_core::analysis::request_counts::{HttpEndpoint, RepeatFilter};
@@ -42,7 +42,7 @@ pub(crate) struct Requests {
     pub(in crate::world) turns: BTreeMap<NodeId, Turns>,
     pub(in crate::world) repeats: BTreeMap<NodeId, Arc<RepeatFilter>>,
     /// The paths that have had a successful response.
-    pub(in crate::world) worked: BTreeSet<Arc<str>>,
+    pub(in crate::world) worked: BTreeMap<Arc<str>, PageHistory>,
     /// How each revision responds, for one path or all. There's at most one fault of each kind for each.
     pub(in crate::world) faults: Vec<ResponseFault>,
     /// When each task that's warming up had its first request, in milliseconds.
@@ -63,7 +63,7 @@ impl Default for Requests {
             are_lost: false,
             turns: BTreeMap::new(),
             repeats: BTreeMap::new(),
-            worked: BTreeSet::new(),
+            worked: BTreeMap::new(),
             faults: Vec::new(),
             first_requests: BTreeMap::new(),
             outliers: BTreeMap::new(),
@@ -87,4 +87,11 @@ pub(crate) struct ResponseFault {
     /// The affected path, or `None` for all.
     pub(in crate::world) path: Option<String>,
     pub(in crate::world) how: Answering,
+}
+
+/// When a page last worked, and when it first failed after that, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageHistory {
+    pub(in crate::world) worked_at: u64,
+    pub(in crate::world) failed_at: Option<u64>,
 }

@@ -172,6 +172,7 @@ async fn send_requests(api: &Api, fleet: &Fleet) -> anyhow::Result<()> {
             counts.record(RequestOutcome::Ok);
             counts.latency.add(bucket, 1);
             Some(EndpointCounts {
+                relapse: None,
                 endpoint: HttpEndpoint::parse(&format!("GET /page-{bucket}"))?,
                 counts,
                 status: 0,

@@ -9,7 +9,7 @@ use crate::leader_view::LeaderView;
 use crate::objects::baseline::ErrorCount;
 use crate::objects::service::Service;
 use crate::recheck::Recheck;
-use crate::rollout::{Rollout, Standing, Trigger};
+use crate::rollout::{OldPages, Rollout, Standing, Trigger};
 use crate::time::ClusterTime;
 use crate::units::percent;
 use std::time::Duration;
@@ -112,8 +112,11 @@ impl Front {
             return Standing::Failed(Trigger::ErrorRate, why);
         }
 
-        let evidence =
-            front.judged_after_acceptance().and_then(|rollout| rollout.evidence.as_ref());
+        // The old version's requests during the rollout add to its history, unless a migration may have broken them.
+        let unaffected = front
+            .judged_after_acceptance()
+            .filter(|rollout| !rollout.data.is_elsewhere && rollout.old_pages != OldPages::Failing);
+        let evidence = unaffected.and_then(|rollout| rollout.evidence.as_ref());
         let during_rollout =
             evidence.map(|evidence| evidence.comparison.stable).unwrap_or_default();
         let mut before =

@@ -67,6 +67,9 @@ impl Probation {
             return standing;
         }
 
+        if let Some(pages) = view.observed.pages.get(&rollout.id) {
+            standing = standing.max(pages.standing.clone());
+        }
         for front in view.state.fronts_of(service) {
             let mut front_state = match old_fronts.remove(&front.id) {
                 Some(front_state) => front_state,
