@@ -25,6 +25,8 @@ pub enum ReleasePhase {
     RollingBack,
     /// It's over.
     Ended(Outcome),
+    /// It's over, and going back has left the app down.
+    Down(Outcome),
 }
 
 /// Why a release is held, from the most to the least ordinary.
@@ -53,7 +55,7 @@ pub enum Verdict {
     Paused,
     /// It has succeeded, but the app doesn't work, as when a firewall blocks its port.
     Broken,
-    /// It has failed, and wasn't rolled back.
+    /// It has failed, and wasn't rolled back or that didn't help.
     Failed,
     /// It has failed, and was rolled back as far as that's safe.
     RolledBack,
@@ -66,6 +68,10 @@ impl ReleasePhase {
     #[must_use]
     pub fn of(state: &State, report: &Report, release: &Release) -> Self {
         if let Some(outcome) = release.outcome() {
+            if release.outage.is_some() {
+                return Self::Down(outcome);
+            }
+
             let mut rollouts = release.steps.iter().filter_map(|step| rollout_of(state, step));
             let is_on_probation = rollouts
                 .any(|(_, rollout)| rollout.probation_status() == Some(ProbationStatus::Pending));
@@ -102,7 +108,9 @@ impl ReleasePhase {
             | Self::Held(_, Hold::Decision) => Verdict::Open,
             Self::Held(_, Hold::Advance) => Verdict::Reached,
             Self::Held(_, Hold::Failure) => Verdict::Paused,
-            Self::Held(_, Hold::Data) | Self::Ended(Outcome::Failed) => Verdict::Failed,
+            Self::Held(_, Hold::Data) | Self::Ended(Outcome::Failed) | Self::Down(_) => {
+                Verdict::Failed
+            }
             Self::Ended(Outcome::RolledBack | Outcome::PartlyRolledBack) => Verdict::RolledBack,
             Self::Ended(Outcome::Superseded) => Verdict::Superseded,
             Self::Probation | Self::Ended(Outcome::Succeeded) => {

@@ -237,6 +237,8 @@ impl Log {
         self.report(tasks[0], TaskPhase::Stopped, Some(end));
         self.transition(service, Transition::Finish);
         self.ok(ForgetTasks { tasks });
+        let cause = "db was lost or restored".to_owned();
+        self.ok(RestartClient { service, expect: self.generation(service), cause });
     }
 
     fn lose_worker(&mut self, service: ServiceId, task: TaskId, node: NodeId) {

@@ -75,18 +75,34 @@ pub(super) async fn with_way_back(
     release: &v1::Release,
     mut error: Error,
 ) -> Error {
-    if release.restores.is_some() || !release.volumes.iter().any(|volume| volume.done) {
+    // A rollback may have failed because it has left the data as it is.
+    let may_help = match release.restores {
+        Some(_) => release.volumes.is_empty(),
+        None => release.volumes.iter().any(|volume| volume.done),
+    };
+    if !may_help {
         return error;
     }
 
-    let rollback =
-        v1::RollbackAppRequest { app: app.to_owned(), with_data: true, ..Default::default() };
+    // After Warren's own restore, the earlier snapshot would only lose writes.
+    let failed = crate::rollout::latest(client, &release.failed_service).await;
+    if failed.is_ok_and(|rollout| rollout.data_restored) {
+        return error;
+    }
+
+    let rollback = v1::RollbackAppRequest {
+        app: app.to_owned(),
+        to: release.restores,
+        with_data: true,
+        ..Default::default()
+    };
+    let to = release.restores.map(|number| format!(" --to {number}")).unwrap_or_default();
     if plan(client, rollback).await.is_ok() {
         if !error.hint.is_empty() {
             error.hint += "; ";
         }
         error.hint += &format!(
-            "if the data is damaged, `warren app rollback {app} --with-data` restores its snapshot"
+            "if the data is damaged, `warren app rollback {app}{to} --with-data` restores its snapshot"
         );
     }
     error

@@ -35,6 +35,7 @@ pub(super) async fn conclude(
         ReleaseVerdict::Failed if release.status() == ReleaseStatus::Paused => {
             data_hold_error(client, release).await
         }
+        ReleaseVerdict::Failed if !release.outage.is_empty() => failure_error(app, release),
         ReleaseVerdict::Failed | ReleaseVerdict::RolledBack => {
             with_advice(client, release, failure_error(app, release)).await
         }
@@ -186,6 +187,22 @@ fn failure_error(name: &str, release: &v1::Release) -> Error {
     };
     let rollback_error =
         |outcome: &str| release_error(Exit::RolledBack, outcome).hint(migration_hint(release));
+
+    if !release.outage.is_empty() {
+        let mut what = match release.restores {
+            Some(older) if release.failure.is_empty() => {
+                format!("{name} is back at release {older}")
+            }
+            _ if release.status() == ReleaseStatus::PartlyRolledBack => {
+                release_error(Exit::Failed, "was partly rolled back").message
+            }
+            Some(_) | None => release_error(Exit::Failed, "was rolled back").message,
+        };
+        what += &format!(". But the site is down: {}", release.outage);
+        return Error::new(Exit::Failed, what).hint(format!(
+            "the failed version may have changed the data: look at `warren app logs {name}`, and deploy a fix"
+        ));
+    }
 
     match release.status() {
         ReleaseStatus::RolledBack => rollback_error("was rolled back"),

@@ -66,6 +66,10 @@ impl AuditAction {
             Command::RestartService { service: id, by } => {
                 Self::new(by, "service restart", service(*id))
             }
+            Command::RestartClient { service: id, cause, .. } => {
+                Self::new(&Actor::warren(), "service restart", service(*id))
+                    .with(format!("reason={cause:?}"))
+            }
             Command::MoveTasks { service: id, moves, by, .. } => {
                 Self::new(by, "rebalance", service(*id)).with(format!("tasks={}", moves.len()))
             }
@@ -251,6 +255,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         | Command::UpdateService { .. }
         | Command::ScaleService { .. }
         | Command::RestartService { .. }
+        | Command::RestartClient { .. }
         | Command::MoveTasks { .. }
         | Command::DeleteService { .. }
         | Command::MoveRollout { .. }
@@ -357,6 +362,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         Transition::FinishInDoubt { why: reason } => {
             format!("end outcome=completed{}", why(reason))
         }
+        Transition::FinishDown { why: reason } => format!("end outcome=failed{}", why(reason)),
         Transition::Suspect { reason } => format!("suspect version={version}{}", why(reason)),
         Transition::Clock { .. }
         | Transition::Available(_)

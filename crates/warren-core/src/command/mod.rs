@@ -143,6 +143,15 @@ pub enum Command {
         /// Who sent the command.
         by: Actor,
     },
+    /// The same for a service that hasn't recovered from a restart of its database.
+    RestartClient {
+        /// The service.
+        service: ServiceId,
+        /// Its generation when this was planned.
+        expect: Generation,
+        /// The reason, as text.
+        cause: String,
+    },
     /// Starts to delete a service.
     DeleteService {
         /// The service.

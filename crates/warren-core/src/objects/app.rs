@@ -110,6 +110,9 @@ pub struct Release {
     pub failure: Option<(ServiceName, String)>,
     /// Whether that was the smoke test of the app's pages after the last step.
     pub has_failed_smoke_test: bool,
+    /// Why the app doesn't work, although it was rolled back or this is a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outage: Option<String>,
     /// Changes with each transition, so that a stale one is refused. See [`Guard`].
     pub seq: u64,
     /// The time of its last transition.
@@ -285,6 +288,8 @@ pub enum Transition {
     Fail(usize, String),
     /// The same, because a page of the app has failed the smoke test after the last step.
     FailSmokeTest(usize, String),
+    /// Going back hasn't made the app work, for this reason.
+    NoteOutage(String),
     /// The release is over.
     End(Outcome),
 }
@@ -346,9 +351,10 @@ impl Release {
         self.restores.is_some() && !self.data.is_empty()
     }
 
-    /// Whether it has failed, and wasn't completely rolled back.
+    /// Whether it has failed, and the app isn't completely as it was.
     pub(crate) fn has_left_changes(&self) -> bool {
         matches!(self.outcome(), Some(Outcome::Failed | Outcome::PartlyRolledBack))
+            || self.outage.is_some()
     }
 
     /// Whether it wants the same as `old`, apart from `advance` and from numbers of replicas that it doesn't set.

@@ -26,6 +26,8 @@ pub struct Baseline {
 /// A change of a [`Baseline`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BaselineChange {
+    /// Begins a baseline with the last smoke test of the stable revision, unless there is one.
+    Recall,
     /// Stores the pages.
     Pages(Arc<Report>),
     /// Stores the requests.

@@ -190,6 +190,9 @@ pub struct Service {
     pub frozen: Option<Freeze>,
     /// Counts its restarts, and its starts after `app stop`. Tasks of an earlier round are replaced.
     pub round: u32,
+    /// When it last lost a task with its node, or had its data restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reset_at: Option<ClusterTime>,
     /// Whether `warren app stop` has stopped it. It then has no tasks, whatever its spec says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,

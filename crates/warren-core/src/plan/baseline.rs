@@ -2,6 +2,7 @@
 
 use super::Planner;
 use super::smoke::BASELINE_TIMEOUT;
+use super::store_restart::latest_restart;
 use super::task_view::TaskView;
 use crate::command::Command;
 use crate::objects::baseline::BaselineChange;
@@ -14,6 +15,11 @@ pub(super) fn plan(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskVi
     let has_rollout =
         || state.app_services(service).iter().any(|sibling| sibling.rollout.is_some());
     if !state.is_releasing(service) && !has_rollout() {
+        // The pages are being watched, in case the service doesn't reconnect to its database.
+        if latest_restart(planner, &state.app_services(service)).is_some() {
+            return;
+        }
+
         if !state.last_release_of(service).is_some_and(|release| release.has_left_changes()) {
             propose(planner, service, BaselineChange::Remove);
         } else if baseline.recheck.is_some() {

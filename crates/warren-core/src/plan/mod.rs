@@ -3,6 +3,7 @@
 //! Each plan is computed from the replicated state ([`State`]) and the reports of agents ([`Observed`]). Nothing is
 //! remembered between plans. A converged cluster has an empty plan.
 
+mod afterwards;
 mod autoscale;
 mod baseline;
 mod bystanders;
@@ -15,6 +16,7 @@ mod idle;
 mod old_pages;
 mod paused;
 mod probation;
+mod reconnect;
 mod release;
 mod replace;
 mod rollout;
@@ -24,6 +26,7 @@ mod service;
 mod slots;
 mod smoke;
 mod start;
+mod store_restart;
 mod task_counts;
 mod task_view;
 mod transfers;
@@ -87,6 +90,8 @@ pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
     start::place_idle(&mut planner);
     for app in state.apps() {
         release::plan(&mut planner, app);
+        let services: Vec<_> = state.services_of(&app.name).map(Arc::as_ref).collect();
+        reconnect::plan(&mut planner, &services);
     }
     transfers::plan(&mut planner);
     planner.plan
@@ -187,6 +192,10 @@ impl<'a> Planner<'a> {
 
     fn node(&self, id: NodeId) -> Option<&'a Node> {
         self.state.node(id).map(Arc::as_ref)
+    }
+
+    fn tasks_of(&self, service: &Service) -> &[TaskView<'a>] {
+        self.tasks.get(&service.id).map_or(&[], Vec::as_slice)
     }
 
     /// Plans again at `at`, or earlier. This plan has already handled everything that was due before now.

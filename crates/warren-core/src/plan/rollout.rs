@@ -9,7 +9,7 @@ use super::task_counts::Counter;
 use super::task_view::TaskView;
 use super::transitions::propose;
 use super::wanted_slots::WantedSlots;
-use super::{Planner, baseline, probation};
+use super::{Planner, afterwards, baseline, probation};
 use super::{bystanders, data, disturbance, old_pages, smoke, way_back};
 use crate::command::Command;
 use crate::id::RevisionNumber;
@@ -60,7 +60,7 @@ pub(super) fn plan<'a>(
     } else if let Some(transition) = old_pages::transition(planner, rollout, tasks) {
         Next::one(transition)
     } else {
-        rollout::step(rollout, &facts)
+        afterwards::check_rollback(planner, service, rollout, rollout::step(rollout, &facts))
     };
     if let Some(report) = smoke::new_report(service, rollout, tasks) {
         next.transitions.insert(0, report);

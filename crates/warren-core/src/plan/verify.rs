@@ -1,6 +1,6 @@
 //! The last stage of a release: once all its steps are done, the app as a whole has to work.
 
-use super::{Planner, baseline};
+use super::{Planner, afterwards, baseline};
 use crate::closed_ports::closed_ports;
 use crate::node_problem::NodeProblemKind;
 use crate::objects::app::{App, Outcome, Progress, Release, Step, Transition};
@@ -70,7 +70,13 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
         is_waiting = true;
     }
 
-    if is_waiting { Vec::new() } else { vec![Transition::End(Outcome::Succeeded)] }
+    if is_waiting {
+        Vec::new()
+    } else if release.restores.is_some() {
+        afterwards::end_release(planner, app, release, Outcome::Succeeded)
+    } else {
+        vec![Transition::End(Outcome::Succeeded)]
+    }
 }
 
 /// When nodes will have reported a failure to open the step's new ports, if that's still ahead. A rollout takes longer
@@ -139,7 +145,10 @@ fn broken_page(
     services: &[Option<Arc<Service>>],
     index: usize,
 ) -> Option<Problem> {
-    let front = services[index].as_ref().filter(|front| front.baseline.is_some())?;
+    let front = services[index].as_ref()?;
+    if front.baseline.is_none() || release.restores.is_some() {
+        return None;
+    }
 
     // Blame this member if no step has changed anything, as when a failed release is repeated.
     let changed_step =

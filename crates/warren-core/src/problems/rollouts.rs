@@ -61,7 +61,7 @@ impl Facts<'_> {
             return Some(Problem { urgency: Urgency::Announced, ..problem });
         }
 
-        if let Some(problem) = self.of_late_crashes(service) {
+        if let Some(problem) = self.of_outage(service).or_else(|| self.of_late_crashes(service)) {
             return Some(problem);
         }
 
@@ -73,6 +73,23 @@ impl Facts<'_> {
         let text = format!("Warren has rolled {} back: {}.", latest.to, abort.reason);
         let problem = Problem::of_service(ProblemKind::RolledBack, name, text);
         Some(Problem { urgency: Urgency::Resolved, ..problem })
+    }
+
+    /// Flags the service that has failed a recent release, if going back didn't help.
+    fn of_outage(&self, service: &Service) -> Option<Problem> {
+        let name = &service.spec.name;
+        let release = self.state.last_release_of(service)?;
+        let why = release.outage.as_ref()?;
+
+        let (blamed, _) = release.failure.as_ref()?;
+        if blamed != name || self.now > release.changed.after(MENTIONED_FOR) {
+            return None;
+        }
+
+        let text =
+            format!("Rolling back release {} has left the site down: {why}.", release.number);
+        let problem = Problem::of_service(ProblemKind::ReleaseDegraded, name, text);
+        Some(Problem { urgency: Urgency::Announced, ..problem })
     }
 
     /// Flags a recent update whose tasks crash again and again, but too rarely for a crash loop.
@@ -183,7 +200,9 @@ pub fn disregarded_finding(observed: &Observed, rollout: &Rollout) -> Option<Str
 /// What has gone wrong with a service's latest update after its acceptance, unless that is being undone or is long ago.
 #[must_use]
 pub fn degradation(service: &Service, now: ClusterTime) -> Option<&str> {
-    recent_rollout(service, now).filter(|latest| latest.abort.is_none())?.alert.as_deref()
+    let latest = recent_rollout(service, now)?;
+    let has_failed = latest.end.as_ref().is_some_and(|end| end.outcome == Outcome::Failed);
+    if latest.abort.is_none() || has_failed { latest.alert.as_deref() } else { None }
 }
 
 fn recent_rollout(service: &Service, now: ClusterTime) -> Option<&Rollout> {

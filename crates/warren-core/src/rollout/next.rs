@@ -19,7 +19,7 @@ impl Next {
         Self { transitions: vec![to], ..Self::default() }
     }
 
-    pub(super) fn wait(mut self, wait: RolloutWait) -> Self {
+    pub(crate) fn wait(mut self, wait: RolloutWait) -> Self {
         if let Some(until) = wait.until() {
             self.wake(Some(until));
         }

@@ -127,6 +127,11 @@ pub enum Transition {
     },
     /// End the rollout. Only one of the two revisions still has tasks.
     Finish,
+    /// End a rollback as a failure, because its app still doesn't work.
+    FinishDown {
+        /// What's wrong.
+        why: String,
+    },
     /// Record a finding against the new revision, and continue.
     Suspect {
         /// The reason, as text.

@@ -159,6 +159,9 @@ impl State {
                 self.scale_service(now, service, expect, replicas, by)
             }
             RestartService { service, by } => self.restart_service(now, service, by),
+            RestartClient { service, expect, cause } => {
+                self.restart_client(now, service, expect, cause)
+            }
             DeleteService { service, by } => self.delete_service(now, service, by),
             AcceptRevision { service, expect, revision } => {
                 self.accept_revision(now, service, expect, revision)

@@ -2,7 +2,7 @@
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
-use crate::id::ServiceId;
+use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::app::Release;
 use crate::objects::baseline::{Baseline, BaselineChange};
 use crate::objects::service::Service;
@@ -41,17 +41,28 @@ impl State {
     /// Begins the baselines for a release. Call this before the one that it replaces has ended.
     pub(super) fn begin_release_baselines(&mut self, now: Now, name: &AppName, release: &Release) {
         let Ok(app) = self.app(name) else { return };
-        let is_compared = release.restores.is_none() && app.succeeded().next().is_some();
+        let has_good_release = app.succeeded().next().is_some();
         let replaces_unfinished =
             app.releases.last().is_some_and(|last| last.end.is_none() || last.has_left_changes());
 
         let ids: Vec<_> = self.services_of(name).map(|service| service.id).collect();
         for id in ids {
             let Ok(service) = self.service_mut(id) else { continue };
+            let step = release.step(&service.spec.name);
             match &mut service.baseline {
-                _ if !is_compared => service.baseline = None,
+                _ if !has_good_release => service.baseline = None,
                 // What an unfinished or failed release has broken isn't normal.
-                Some(baseline) if replaces_unfinished => baseline.recheck = None,
+                Some(baseline)
+                    if replaces_unfinished
+                        && (baseline.pages.is_some() || release.restores.is_none()) =>
+                {
+                    baseline.recheck = None;
+                }
+                _ if release.restores.is_some() => {
+                    let target = step
+                        .and_then(|(_, step)| service.revision_with(&step.member.spec.template));
+                    service.recall_baseline(target, now.at);
+                }
                 Some(_) | None => service.begin_baseline(now.at),
             }
         }
@@ -62,18 +73,21 @@ impl State {
         let Some(updated) = self.service(id).filter(|service| !self.is_releasing(service)) else {
             return;
         };
-        let is_compared = updated.rollout.as_ref().is_some_and(|rollout| {
-            rollout.kind == Kind::Update && rollout.settings.analysis.mode != Analysis::Off
-        });
-        if !is_compared {
+        let Some(rollout) = updated.rollout.clone() else { return };
+        if rollout.kind == Kind::Deploy || updated.analysis_in(&rollout) == Analysis::Off {
             return;
         }
 
         let ids: Vec<_> = self.app_services(updated).iter().map(|service| service.id).collect();
         for other in ids {
-            if let Ok(service) = self.service_mut(other)
-                && (other == id || service.baseline.is_none())
-            {
+            let Ok(service) = self.service_mut(other) else { continue };
+            if other != id && service.baseline.is_some() {
+                continue;
+            }
+
+            if rollout.kind == Kind::Rollback {
+                service.recall_baseline(Some(service.current), now.at);
+            } else {
                 service.begin_baseline(now.at);
             }
         }
@@ -87,12 +101,18 @@ impl State {
         change: BaselineChange,
     ) -> Result<Applied, Rejection> {
         let service = self.service_mut(id)?;
+        if change == BaselineChange::Recall && service.baseline.is_none() {
+            service.recall_baseline(service.stable, now.at);
+            return Ok(Applied::Done);
+        }
+
         let Some(baseline) = service.baseline.as_mut().filter(|baseline| baseline.since == since)
         else {
             return Err(Rejection::Stale(format!("{id} has another baseline")));
         };
 
         match change {
+            BaselineChange::Recall => {}
             BaselineChange::Pages(report) => baseline.pages = Some(report),
             BaselineChange::Requests(requests) => baseline.requests = Some(requests),
             BaselineChange::Recheck => baseline.recheck = Some(now.at),
@@ -104,6 +124,22 @@ impl State {
 }
 
 impl Service {
+    /// Takes the baseline from a revision's last smoke test, because the app may not work now. A rollback also can't
+    /// wait for a new one.
+    fn recall_baseline(&mut self, revision: Option<RevisionNumber>, since: ClusterTime) {
+        let revision = revision.filter(|revision| self.has_served_pages(*revision));
+        let pages = revision.and_then(|revision| self.revisions.get(&revision)?.smoke.clone());
+        self.baseline = pages.is_some().then(|| Baseline { since, pages, ..Baseline::default() });
+    }
+
+    /// The latest accepted revision with this template.
+    fn revision_with(&self, template: &Template) -> Option<RevisionNumber> {
+        let has_template = |number: &RevisionNumber| {
+            self.revisions.get(number).is_some_and(|revision| revision.template == *template)
+        };
+        self.accepted.iter().copied().rfind(has_template)
+    }
+
     fn begin_baseline(&mut self, since: ClusterTime) {
         let has_host_port = self.spec.template.ports.iter().any(|port| port.host.is_some());
         let has_clients = self.stable.is_some_and(|stable| {

@@ -64,7 +64,7 @@ impl State {
     }
 
     /// Whether a service is running a `pre_start` step, or a job for a release. Both usually migrate something.
-    pub(super) fn has_migration_run(&self, service: &Service) -> bool {
+    pub(crate) fn has_migration_run(&self, service: &Service) -> bool {
         let app = service.app.as_ref().and_then(|name| self.app(name).ok());
         let is_of_release = |number| {
             let mut releases = app.iter().flat_map(|app| &app.releases);

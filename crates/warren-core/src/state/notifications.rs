@@ -158,6 +158,9 @@ impl State {
         if let Some((service, why)) = &release.failure {
             text += &format!(", because of {service}: {why}");
         }
+        if let Some(why) = &release.outage {
+            text += &format!(". The site is down: {why}");
+        }
         let problem = Problem::new(name, &text, format!("warren app history {name}"));
         self.broadcast(now, MessageKind::Event, vec![problem]);
     }
@@ -178,7 +181,12 @@ impl State {
         let is_in_release = app.and_then(|app| app.active_release()).is_some_and(|release| {
             release.steps.iter().any(|step| step.rollout == Some(rollout.id))
         });
-        if is_in_release || matches!(abort.trigger, Trigger::Manual | Trigger::Reverted) {
+        // So does the alert about a site that's still down.
+        let has_alert = outcome == Outcome::Failed && rollout.phase.is_back();
+        if is_in_release
+            || has_alert
+            || matches!(abort.trigger, Trigger::Manual | Trigger::Reverted)
+        {
             return;
         }
 

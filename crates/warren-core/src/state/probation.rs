@@ -168,6 +168,51 @@ impl State {
         Ok(())
     }
 
+    /// Ends a rollback that has brought back the old version, but not the site.
+    pub(super) fn finish_down(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        rollout: &Rollout,
+        why: &str,
+    ) -> Result<(), Rejection> {
+        let old = self.service_mut(id)?.current;
+        let mut text = format!(
+            "the site is down although {old} is back ({why}). If a migration has changed its database, deploy a fix \
+             or restore the data: `warren volume history` lists the snapshots for `warren volume restore`"
+        );
+        if let Some(abort) = &rollout.abort {
+            text = format!("{}; {text}", abort.reason);
+        }
+
+        self.set_split(now, id, Vec::new())?;
+        self.raise_alert(now, id, text.clone());
+        self.notify_of_alert(now, id, &text);
+        self.end_rollout(now, id, Outcome::Failed, text, &Actor::warren());
+        Ok(())
+    }
+
+    /// Withdraws the alerts of rollbacks that left an app down, because a release has since seen it work.
+    pub(super) fn clear_outage_alerts(&mut self, app: &AppName) {
+        let has_alert = |service: &&Arc<Service>| {
+            service.past.last().is_some_and(|last| {
+                let has_failed =
+                    last.end.as_ref().is_some_and(|end| end.outcome == Outcome::Failed);
+                has_failed && last.is_rollback() && last.alert.is_some()
+            })
+        };
+        let ids: Vec<_> =
+            self.services_of(app).filter(has_alert).map(|service| service.id).collect();
+
+        for id in ids {
+            if let Some(last) =
+                self.service_mut(id).ok().and_then(|service| service.past.last_mut())
+            {
+                Arc::make_mut(last).alert = None;
+            }
+        }
+    }
+
     pub(super) fn raise_alert(&mut self, now: Now, id: ServiceId, text: String) {
         self.edit_rollout(id, |rollout| rollout.alert = Some(text.clone()));
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Alerted { text });

@@ -254,6 +254,7 @@ impl State {
                 self.store_report(now, id, rollout, revision, report)?
             }
             Transition::Finish => self.finish(now, id, rollout)?,
+            Transition::FinishDown { why } => self.finish_down(now, id, rollout, &why)?,
             Transition::Suspect { reason } => self.record_suspicion(now, id, rollout, reason),
             Transition::Learn(evidence) => self.store_evidence(now, id, rollout, *evidence),
         }

@@ -271,6 +271,18 @@ impl State {
         self.service_changed(now, id, by, ServiceChange::Restarted)
     }
 
+    pub(super) fn restart_client(
+        &mut self,
+        now: Now,
+        id: ServiceId,
+        expect: Generation,
+        cause: String,
+    ) -> Result<Applied, Rejection> {
+        self.service_for_plan(id, expect)?;
+        self.service_mut(id)?.round += 1;
+        self.service_changed(now, id, Actor::warren(), ServiceChange::Reconnected(cause))
+    }
+
     pub(super) fn delete_service(
         &mut self,
         now: Now,
@@ -373,6 +385,7 @@ fn new_service(
         unstarted: Vec::new(),
         frozen: None,
         round: 0,
+        reset_at: None,
         stopped: false,
         deleting: false,
         failures: BTreeMap::new(),

@@ -253,6 +253,15 @@ impl State {
         Ok(Applied::Done)
     }
 
+    /// Records that the clients of a service with data may have to start again.
+    pub(super) fn note_reset(&mut self, now: Now, id: ServiceId) {
+        if let Ok(service) = self.service_mut(id)
+            && service.spec.template.writes_data()
+        {
+            service.reset_at = Some(now.at);
+        }
+    }
+
     pub(super) fn forget_tasks(&mut self, tasks: &[TaskId]) -> Applied {
         for id in tasks {
             if self.task(*id).is_some_and(|task| !task.is_live()) {
@@ -297,6 +306,9 @@ impl State {
 
         let has_failed = matches!(edge.phase, TaskPhase::Failed | TaskPhase::Rejected);
         let is_run = task.slot.is_run();
+        if edge.phase == TaskPhase::Lost && !is_run {
+            self.note_reset(now, task.service);
+        }
         // Don't count a missing volume as a failure: no other task starts anyway before an operator has decided.
         if has_failed
             && !is_run

@@ -148,7 +148,9 @@ impl State {
             return;
         }
 
-        if rollout.phase.is_accepted() || outcome == Outcome::RolledBack {
+        let is_back = outcome == Outcome::RolledBack
+            || (outcome == Outcome::Failed && rollout.phase.is_back());
+        if rollout.phase.is_accepted() || is_back {
             if let Some(stable) = service.stable_template() {
                 self.hand_data_to(&service.spec.name, stable);
             }

@@ -93,6 +93,7 @@ impl Sources<'_> {
             problems: super::problems(problems),
             held_service,
             has_failed_smoke_test: release.has_failed_smoke_test,
+            outage: release.outage.clone().unwrap_or_default(),
             failed_service: failed_service.map(String::from).unwrap_or_default(),
             failure: failure.unwrap_or_default(),
             started_unix_ms: release.started.0,
@@ -182,7 +183,7 @@ fn release_status(phase: &ReleasePhase) -> ReleaseStatus {
         ReleasePhase::Held(_, Hold::Failure | Hold::Data) => ReleaseStatus::Paused,
         ReleasePhase::Probation => ReleaseStatus::Probation,
         ReleasePhase::RollingBack => ReleaseStatus::RollingBack,
-        ReleasePhase::Ended(outcome) => (*outcome).into(),
+        ReleasePhase::Ended(outcome) | ReleasePhase::Down(outcome) => (*outcome).into(),
     }
 }
 

@@ -455,7 +455,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
     }
 
     fn tasks(&self, service: &Service) -> &[TaskView<'a>] {
-        self.planner.tasks.get(&service.id).map_or(&[], Vec::as_slice)
+        self.planner.tasks_of(service)
     }
 
     /// Whether `deadline` has passed. If it hasn't, the planner wakes up then.

@@ -3,6 +3,7 @@
 use super::ReleasePlanner;
 use crate::objects::app::{Outcome, Progress, Step, Transition};
 use crate::objects::service::Service;
+use crate::plan::afterwards;
 use crate::plan::task_view::TaskView;
 use crate::rollout::{Pause, Phase};
 use crate::spec::{FailureAction, Mode, OnChangedData, ServiceName};
@@ -43,12 +44,13 @@ impl ReleasePlanner<'_, '_> {
             }
         }
 
-        if !is_busy.contains(&true) {
-            let is_partial = steps.iter().any(|step| step.progress == Progress::Kept);
-            let outcome = if is_partial { Outcome::PartlyRolledBack } else { Outcome::RolledBack };
-            transitions.push(Transition::End(outcome));
+        if is_busy.contains(&true) {
+            return transitions;
         }
-        transitions
+
+        let is_partial = steps.iter().any(|step| step.progress == Progress::Kept);
+        let outcome = if is_partial { Outcome::PartlyRolledBack } else { Outcome::RolledBack };
+        afterwards::end_release(self.planner, self.app, self.release, outcome)
     }
 
     /// Whether the release is undone, rather than left as it is.

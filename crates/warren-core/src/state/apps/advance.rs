@@ -60,9 +60,11 @@ impl State {
                 release.has_failed_smoke_test = true;
                 self.fail_release(now, name, &mut release, index, &why);
             }
+            Transition::NoteOutage(why) => release.outage = Some(why),
             Transition::End(outcome) => {
                 if outcome == Outcome::Succeeded {
                     self.prune_services(now, name, &release)?;
+                    self.clear_outage_alerts(name);
                 }
                 self.restart_probations(now, name);
                 self.end_release(now, name, outcome);

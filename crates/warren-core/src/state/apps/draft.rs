@@ -85,6 +85,7 @@ impl State {
             consent: Consent::default(),
             failure: None,
             has_failed_smoke_test: false,
+            outage: None,
             seq: 0,
             changed: now.at,
             started: now.wall,

@@ -198,6 +198,9 @@ impl State {
         let cause = format!("`warren volume {}`", transfer.kind);
         for service in self.services_affected_by(transfer) {
             self.end_probation(now, service.id, &cause);
+            if transfer.kind == TransferKind::Restore {
+                self.note_reset(now, service.id);
+            }
         }
 
         let mut task_ids = Vec::new();

@@ -175,6 +175,7 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::ForgoUndo
         | Transition::Revoke { .. }
         | Transition::FinishInDoubt { .. }
+        | Transition::FinishDown { .. }
         | Transition::OldTasksCrash
         | Transition::OldPages(_)
         | Transition::Disturb(_)

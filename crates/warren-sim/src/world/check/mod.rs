@@ -160,7 +160,11 @@ fn check_ended(old_service: &Service, new_service: &Service) -> Checked {
     let was_rolling_back = old.phase.is_back();
     let is_allowed = match outcome {
         Some(Outcome::RolledBack | Outcome::Superseded | Outcome::Cancelled) => true,
-        Some(Outcome::Completed | Outcome::Failed) => !was_rolling_back,
+        Some(Outcome::Completed) => !was_rolling_back,
+        // A rollback that leaves the site down says so.
+        Some(Outcome::Failed) => {
+            !was_rolling_back || ended.is_some_and(|ended| ended.alert.is_some())
+        }
         None => false,
     };
     ensure(is_allowed, "I20: a rollback ends as one", || format!("{} ended {outcome:?}", old.id))

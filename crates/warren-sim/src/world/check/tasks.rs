@@ -31,6 +31,7 @@ impl World {
             | Command::UpdateService { .. }
             | Command::ScaleService { .. }
             | Command::RestartService { .. }
+            | Command::RestartClient { .. }
             | Command::MoveTasks { .. }
             | Command::DeleteService { .. }
             | Command::AcceptRevision { .. }

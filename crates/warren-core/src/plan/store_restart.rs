@@ -1,0 +1,70 @@
+//! Notices that an app's database has restarted.
+
+use super::Planner;
+use super::task_view::TaskView;
+use crate::objects::service::Service;
+use crate::spec::Mode;
+use crate::time::ClusterTime;
+
+/// A recent restart of a service that stores data for others.
+#[derive(Clone, Copy)]
+pub(super) struct StoreRestart<'a> {
+    pub(super) store: &'a Service,
+    /// When its current run began. Its clients had lost their connections by then.
+    pub(super) restarted_at: ClusterTime,
+    pub(super) ready_at: ClusterTime,
+    /// Until when its clients are watched.
+    pub(super) until: ClusterTime,
+}
+
+/// The latest restart of a store among `services`, while its clients are watched. `None` while any store is down.
+pub(super) fn latest_restart<'a>(
+    planner: &Planner<'_>,
+    services: &[&'a Service],
+) -> Option<StoreRestart<'a>> {
+    let mut latest: Option<StoreRestart<'a>> = None;
+    for store in services.iter().filter(|service| is_store(service)) {
+        let tasks = planner.tasks_of(store);
+        let Some(ready_at) =
+            tasks.iter().filter(|task| task.is_serving()).filter_map(TaskView::ready_since).min()
+        else {
+            if tasks.iter().any(|task| task.is_wanted()) {
+                return None;
+            }
+            continue;
+        };
+
+        let until = ready_at.after(planner.state.timings().smoke);
+        let Some(restarted_at) =
+            tasks.iter().filter(|task| task.is_serving()).map(last_start).min()
+        else {
+            continue;
+        };
+
+        // A new leader dates every task's readiness to its election.
+        let is_recent = until > planner.now
+            && ready_at.since(restarted_at) < store.spec.update.healthy_deadline;
+        // A start after its first rollout has ended is a restart, rather than its first deployment.
+        let first_end = store.past.first().and_then(|first| first.end.as_ref());
+        let is_restart = first_end.is_some_and(|end| end.at < restarted_at);
+        if is_recent && is_restart && latest.is_none_or(|latest| latest.ready_at < ready_at) {
+            latest = Some(StoreRestart { store, restarted_at, ready_at, until });
+        }
+    }
+    latest
+}
+
+/// When a task was created, or last restarted in place.
+pub(super) fn last_start(task: &TaskView<'_>) -> ClusterTime {
+    let Some(status) = task.status else { return task.created };
+    status.exits.times().chain(status.interrupted_at).fold(task.created, ClusterTime::max)
+}
+
+/// Whether a service keeps data for others, as far as Warren can tell.
+pub(super) fn is_store(service: &Service) -> bool {
+    service.spec.template.writes_data() && service.spec.mode != Mode::Job && !has_pages(service)
+}
+
+pub(super) fn has_pages(service: &Service) -> bool {
+    service.stable.is_some_and(|stable| service.has_served_pages(stable))
+}
