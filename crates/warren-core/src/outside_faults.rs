@@ -3,10 +3,12 @@
 use crate::id::NodeId;
 use crate::leader_view::LeaderView;
 use crate::lease::{is_suspect, last_heard};
+use crate::objects::app::Progress;
 use crate::objects::service::Service;
 use crate::objects::task::{Task, TaskPhase};
 use crate::observed::NodeObserved;
 use crate::rollout::{DisturbanceCause, Rollout};
+use crate::smoke::Verdict;
 use crate::spec::Mode;
 use crate::time::ClusterTime;
 
@@ -24,6 +26,7 @@ pub(crate) fn find(
     in_infrastructure
         .or_else(|| search.entry_point_fault())
         .or_else(|| app.iter().find_map(|sibling| search.app_fault(sibling)))
+        .or_else(|| search.starting_dependency())
 }
 
 /// Whether the app has another service that this one probably needs.
@@ -136,6 +139,70 @@ impl Search<'_> {
         let mut entry_points = observed.network_faults.keys().copied().filter(is_entry_point);
         let node = entry_points.find(|node| self.has_new_network_fault(*node))?;
         Some(DisturbanceCause::NetworkFault(state.host(node)))
+    }
+
+    /// A service that starts with the same release, and may be what the new tasks fail for. Many apps exit until their
+    /// new cache listens, and rely on being restarted.
+    fn starting_dependency(&self) -> Option<DisturbanceCause> {
+        let Self { view, service, rollout } = *self;
+        let release = view.state.last_release_of(service)?;
+        let (_, own) = release.step(&service.spec.name)?;
+        let is_of_release = own.rollout == Some(rollout.id) && release.failure.is_none();
+        if !is_of_release || rollout.from.is_none() || !rollout.is_undecided() {
+            return None;
+        }
+        if !self.fails_to_start() {
+            return None;
+        }
+
+        // Be patient while the old version serves, and quick while visitors wait.
+        let timings = view.state.timings();
+        let patience = if service.spec.stops_first() { timings.recovery() } else { timings.smoke };
+
+        for step in &release.steps {
+            let Some(sibling) = view.state.service_named(&step.member.spec.name) else { continue };
+            let may_be_needed = has_other_image(service, sibling)
+                && sibling.spec.mode != Mode::Job
+                && !step.member.depends_on(&service.spec.name);
+            if !may_be_needed {
+                continue;
+            }
+
+            // Nothing waits for a new service to listen, whereas a changed one is only ready once it does.
+            let is_recent = view.now.since(step.since) < patience;
+            let is_starting = if step.before.is_none() {
+                step.progress == Progress::Updating
+                    || (step.progress == Progress::Done && is_recent)
+            } else {
+                step.progress == Progress::Updating
+                    && is_recent
+                    && is_dependency(view, service, sibling)
+                    && !view.state.tasks_of(sibling.id).any(|task| self.is_serving(task))
+            };
+            if is_starting {
+                return Some(DisturbanceCause::DependencyStarting(sibling.spec.name.clone()));
+            }
+        }
+        None
+    }
+
+    /// Whether a new task has exited or failed its smoke test, and none serves.
+    fn fails_to_start(&self) -> bool {
+        let Self { view, service, rollout } = *self;
+        let new_tasks =
+            || view.state.tasks_of(service.id).filter(|task| task.revision == rollout.to);
+        let has_failed = |task: &Task| {
+            let heard = view.observed.tasks.get(&task.id);
+            task.phase == TaskPhase::Failed
+                || heard.is_some_and(|heard| {
+                    heard.restarts > 0 || heard.smoke.verdict == Verdict::Failed
+                })
+        };
+        new_tasks().any(|task| has_failed(task)) && !new_tasks().any(|task| self.is_serving(task))
+    }
+
+    fn is_serving(&self, task: &Task) -> bool {
+        task.is_routable() && self.view.observed.is_ready(task.id)
     }
 
     /// Trouble of `sibling` that the release may have caused itself.

@@ -44,6 +44,8 @@ pub enum DisturbanceCause {
     DiskFull(String),
     /// A service that this one needs has no ready task.
     DependencyDown(ServiceName),
+    /// A service that this one may need is starting with the same release.
+    DependencyStarting(ServiceName),
     /// Another service of the app may be migrating its data.
     Migration(ServiceName),
 }
@@ -55,7 +57,10 @@ impl DisturbanceCause {
             Self::NodeLost(_) | Self::RuntimeDown(_) | Self::Restart(_) | Self::NetworkFault(_) => {
                 true
             }
-            Self::DiskFull(_) | Self::DependencyDown(_) | Self::Migration(_) => false,
+            Self::DiskFull(_)
+            | Self::DependencyDown(_)
+            | Self::DependencyStarting(_)
+            | Self::Migration(_) => false,
         }
     }
 
@@ -74,6 +79,7 @@ impl fmt::Display for DisturbanceCause {
             Self::NetworkFault(node) => write!(f, "a network fault on {node}"),
             Self::DiskFull(node) => write!(f, "a full disk on {node}"),
             Self::DependencyDown(service) => write!(f, "an outage of {service}"),
+            Self::DependencyStarting(service) => write!(f, "the start of {service}"),
             Self::Migration(service) => write!(f, "a possible migration in {service}"),
         }
     }
