@@ -145,6 +145,7 @@ pub(crate) mod tests {
             is_scoped: false,
             smoke: Default::default(),
             watches_mounts: false,
+            next_image: None,
             task: TaskId(id),
             service: ServiceId(1),
             name: ServiceName::parse("web").unwrap(),

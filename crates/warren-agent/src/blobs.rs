@@ -24,13 +24,18 @@ pub(crate) struct Managers {
 pub(crate) struct TaskImage {
     pub(crate) managers: Managers,
     pub(crate) task: TaskId,
+    /// Whether it's the image of that task's successor instead.
+    pub(crate) is_next: bool,
 }
 
 impl BlobSource for TaskImage {
     fn open(&self, digest: &str) -> BlobStream {
         let Managers { dialer, preferred } = self.managers.clone();
-        let request =
-            FetchBlobRequest { task_id: self.task.to_string(), digest: digest.to_owned() };
+        let request = FetchBlobRequest {
+            task_id: self.task.to_string(),
+            digest: digest.to_owned(),
+            is_next: self.is_next,
+        };
 
         let opened = async move {
             let mut last_error = "no manager is known".to_owned();

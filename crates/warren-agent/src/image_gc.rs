@@ -52,7 +52,9 @@ pub(crate) fn keep(
     let assigned = assignments.values().filter_map(|assignment| {
         assignment.template.pinned.as_ref().or_else(|| resolved.get(&assignment.task))
     });
-    let keep: BTreeSet<_> = recent.values().flatten().chain(assigned).cloned().collect();
+    let next = assignments.values().filter_map(|task| task.next_image.as_ref()?.pinned.as_ref());
+    let keep: BTreeSet<_> =
+        recent.values().flatten().chain(assigned).chain(next).cloned().collect();
     keep.into_iter().collect()
 }
 

@@ -13,6 +13,7 @@ mod blobs;
 mod cache;
 mod connection;
 mod heartbeat;
+mod image_fetch;
 mod image_gc;
 mod indirect_probe;
 mod load;

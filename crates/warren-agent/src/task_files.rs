@@ -156,10 +156,11 @@ impl TaskFiles {
     pub(crate) async fn login(
         &self,
         task: TaskId,
+        is_next: bool,
     ) -> Result<Option<internal::Credentials>, String> {
         let channel = self.link.borrow().clone().ok_or("no manager responds")?;
         let mut client = SessionsClient::new(channel);
-        let request = internal::FetchRegistryLoginRequest { task_id: task.to_string() };
+        let request = internal::FetchRegistryLoginRequest { task_id: task.to_string(), is_next };
         let response = timeout(LOGIN_TIMEOUT, client.fetch_registry_login(request)).await;
         let response = response.map_err(|_| "the leader did not respond in time")?;
         Ok(response.map_err(|status| status.message().to_owned())?.into_inner().login)

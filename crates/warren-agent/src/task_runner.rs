@@ -1,9 +1,9 @@
 //! Starts, stops and removes one task. The steps run sequentially, each with a timeout.
 
-use crate::blobs::TaskImage;
+use crate::image_fetch::{ImageFetch, progress_text};
 use crate::metrics;
 use crate::pauses::Pauses;
-use crate::runtime::{failure, logged_in, with_timeout};
+use crate::runtime::{failure, with_timeout};
 use crate::task_files::TaskFiles;
 use futures::TryFutureExt as _;
 use std::convert::Infallible;
@@ -15,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{ContainerKey, Failure, FailureKind, RuntimeStep, Scan};
 use warren_core::id::TaskId;
-use warren_core::spec::{PULL_TIMEOUT, PinnedImage, PullPolicy, Template};
+use warren_core::prefetch::Prefetch;
+use warren_core::spec::{PULL_TIMEOUT, PinnedImage};
 use warren_drivers::network::kernel::conntrack;
 use warren_drivers::runtime::{
     Container, ContainerRuntime, ContainerSpec, Dns, Labels, PullProgress, RuntimeError,
@@ -60,6 +61,8 @@ pub(crate) enum Progress {
     Begun(TaskId, RuntimeStep),
     /// A readable description of the progress.
     Note(TaskId, String),
+    /// News about the image of the task's successor.
+    Prefetch(TaskId, Prefetch),
 }
 
 /// A task runner's result.
@@ -244,46 +247,21 @@ impl TaskRunner {
             return Err(RuntimeError::NotFound { what: format!("assignment of {}", self.task) });
         };
         let template = &assignment.template;
-        let login = self.task_files.login(self.task).await;
-        let runtime = logged_in(&self.runtime, login.clone().unwrap_or_default()).await?;
-        match (self.pull(&*runtime, template).await, login) {
-            // The registry may only be refusing because the login is missing.
-            (Err(RuntimeError::Refused { .. } | RuntimeError::LoginRejected { .. }), Err(why)) => {
-                Err(RuntimeError::Unavailable { runtime: "the registry login".to_owned(), why })
-            }
-            (pulled, _) => pulled,
-        }
-    }
-
-    async fn pull(
-        &self,
-        runtime: &dyn ContainerRuntime,
-        template: &Template,
-    ) -> Result<PinnedImage, RuntimeError> {
-        let pinned = match &template.pinned {
-            Some(pinned) => pinned.clone(),
-            None => runtime.resolve(&template.image, template.pull).await?,
+        let fetch = ImageFetch {
+            task: self.task,
+            is_next: false,
+            image: &template.image,
+            pinned: template.pinned.as_ref(),
+            pull: template.pull,
+            runtime: &self.runtime,
+            task_files: &self.task_files,
         };
 
-        let is_pushed = template.image.is_pushed();
-        if template.pull != PullPolicy::Never || is_pushed {
-            let (progress, updates) = watch::channel(PullProgress::default());
-            let source =
-                Arc::new(TaskImage { managers: self.task_files.managers.clone(), task: self.task });
-            let pull = if is_pushed {
-                runtime.pull_from(source, &pinned, &template.image, &progress)
-            } else {
-                runtime.pull(&pinned, &template.image, &progress)
-            };
-            tokio::select! {
-                pulled = pull => pulled?,
-                // This never completes, so it can't cut the pull short.
-                () = self.report_progress(updates) => {}
-            }
+        let (progress, updates) = watch::channel(PullProgress::default());
+        tokio::select! {
+            fetched = fetch.run(&progress) => fetched,
+            never = self.report_progress(updates) => match never {},
         }
-
-        self.runtime.pin(&pinned, &template.image).await?;
-        Ok(pinned)
     }
 
     /// Makes the task's secrets and configs available.
@@ -295,8 +273,7 @@ impl TaskRunner {
         }
     }
 
-    /// Never completes, because the sender outlives it.
-    async fn report_progress(&self, mut updates: watch::Receiver<PullProgress>) {
+    async fn report_progress(&self, mut updates: watch::Receiver<PullProgress>) -> Infallible {
         while updates.changed().await.is_ok() {
             let progress = *updates.borrow_and_update();
             let note = Progress::Note(self.task, progress_text(progress));
@@ -304,7 +281,7 @@ impl TaskRunner {
                 break;
             }
         }
-        std::future::pending::<()>().await;
+        std::future::pending().await
     }
 
     async fn create(&self, image: Option<PinnedImage>) -> Result<ContainerKey, Failure> {
@@ -351,12 +328,6 @@ fn labels(assignment: &Assignment, membership: &Membership) -> Labels {
         // Container labels are immutable, so there's no label for the revision's role in a rollout: that changes, and
         // only the cluster knows it.
     }
-}
-
-/// There's no percentage, because the engine only reports a layer's size once it has begun to download it.
-fn progress_text(progress: PullProgress) -> String {
-    let PullProgress { layers_done, layers, bytes_done, .. } = progress;
-    format!("pulling, {layers_done} of {layers} layers, {} MiB so far", bytes_done >> 20)
 }
 
 async fn call<T>(

@@ -5,6 +5,7 @@ use crate::id::{CopyId, RevisionNumber, ServiceId, Slot, TaskId};
 use crate::objects::node::Node;
 use crate::objects::run::Cause;
 use crate::objects::task::{Desired, Task};
+use crate::prefetch::NextImage;
 use crate::smoke::SmokeTest;
 use crate::spec::{RestartCondition, RestartPolicy, ServiceName, Template, VolumeName};
 use crate::state::State;
@@ -51,6 +52,8 @@ pub struct Assignment {
     pub smoke: SmokeTest,
     /// Whether the node must report if the task changes its mounts.
     pub watches_mounts: bool,
+    /// The image of its successor, which the node must fetch while this task runs.
+    pub next_image: Option<NextImage>,
     /// Its address.
     pub address: Ipv4Addr,
     /// What the node must do with it.
@@ -132,6 +135,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         healthy_deadline: service.spec.update.healthy_deadline,
         smoke,
         watches_mounts,
+        next_image: if task.slot.is_run() { None } else { service.next_image(task.revision) },
         address: task.address,
         want: want(task),
         existing: state.existing_volumes(task),
@@ -170,6 +174,7 @@ pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
     hash_restart(&mut hash, &assignment.restart);
     hash.update(millis(assignment.healthy_deadline).to_le_bytes());
     hash.update(codec::encode(&assignment.smoke).unwrap_or_default());
+    hash.update(codec::encode(&assignment.next_image).unwrap_or_default());
     for id in assignment.copies.values() {
         hash.update(id.0.to_le_bytes());
     }
@@ -247,6 +252,7 @@ mod tests {
             run: None,
             is_scoped: false,
             smoke: Default::default(),
+            next_image: None,
             watches_mounts: false,
             existing: Vec::new(),
             copies: [].into(),

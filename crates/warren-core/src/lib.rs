@@ -101,6 +101,7 @@ pub mod observed;
 mod outside_faults;
 pub mod paths;
 pub mod plan;
+pub mod prefetch;
 pub mod problems;
 mod recheck;
 pub mod release_phase;

@@ -8,6 +8,7 @@ use crate::objects::baseline::ErrorCount;
 use crate::objects::scaling::Decision;
 use crate::objects::task::{Task, TaskPhase};
 use crate::paths::Paths;
+use crate::prefetch::Prefetch;
 use crate::rollout::{Comparison, Evidence, RollbackResponses, Standing, Trigger, Waiver};
 use crate::smoke::SmokeStatus;
 use crate::time::ClusterTime;
@@ -192,6 +193,8 @@ pub struct TaskObserved {
     pub has_changed_mounts: bool,
     /// See [`TaskStatus::is_exposed`](crate::converge::TaskStatus::is_exposed).
     pub is_exposed: bool,
+    /// How far its node is with the image of its successor.
+    pub prefetch: Option<Prefetch>,
     /// Restarts in place within the policy's window, after exits of its own.
     pub restarts: u32,
     /// Those exits, whatever their code. One from before this leader is dated at the task's creation.

@@ -138,13 +138,14 @@ impl Secrets {
         principal: Option<&Principal>,
         own: NodeId,
         task: TaskId,
+        is_next: bool,
     ) -> Result<Option<internal::Credentials>, ApiError> {
         let node = node_of(state, principal, own);
         let found = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
         let found = found.ok_or_else(|| {
             ApiError::new(Code::PermissionDenied, format!("this node has no live task {task}"))
         })?;
-        state.login_of(found).map(|login| self.credentials(login)).transpose()
+        state.login_of(found, is_next).map(|login| self.credentials(login)).transpose()
     }
 
     /// Re-encrypts other sealed data with the current key.

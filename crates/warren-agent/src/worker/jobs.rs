@@ -1,6 +1,7 @@
 //! Starts task runners, limiting concurrency to what the container runtime can handle.
 
 use super::Worker;
+use super::prefetch::Tools;
 use crate::cache::Membership;
 use crate::task_runner::TaskRunner;
 use crate::{Options, metrics};
@@ -60,6 +61,25 @@ impl Worker {
                 job.cancel.cancel();
             }
         }
+    }
+
+    /// Fetches the images that running tasks are about to be replaced with.
+    pub(super) fn prefetch_images(&mut self, assignments: &Assignments) {
+        let Some(runtime) = self.runtime().cloned() else { return };
+
+        let mut wanted = BTreeMap::new();
+        for (task, assignment) in assignments {
+            let task_state = self.task_states.get(task);
+            if let Some(next) = &assignment.next_image
+                && task_state.is_some_and(|task_state| task_state.needs_prefetch(assignment))
+            {
+                wanted.insert(*task, next.clone());
+            }
+        }
+
+        let tools =
+            Tools { runtime, task_files: self.task_files.clone(), progress: self.progress.clone() };
+        self.prefetcher.set_wanted(wanted, &tools);
     }
 
     /// Remembers which runs belong to jobs. Their assignments are gone by the time their containers are removed.

@@ -6,6 +6,7 @@ mod desired;
 mod disconnect;
 mod file_gc;
 mod jobs;
+mod prefetch;
 mod runtime_link;
 mod smoke;
 
@@ -150,6 +151,7 @@ pub(super) struct Worker {
     prober: Prober,
     pauses: Pauses,
     smoke: SmokeTester,
+    prefetcher: prefetch::Prefetcher,
     resolved: BTreeMap<TaskId, PinnedImage>,
     /// The tasks of runs whose output is part of their service's logs.
     public_runs: BTreeSet<TaskId>,
@@ -196,6 +198,7 @@ impl Worker {
             prober: Prober::new(probe_sender, pauses.clone()),
             pauses,
             smoke: SmokeTester::default(),
+            prefetcher: prefetch::Prefetcher::default(),
             resolved: BTreeMap::new(),
             public_runs: BTreeSet::new(),
             wake_at: None,
@@ -287,6 +290,11 @@ impl Worker {
             Progress::Note(task, note) => {
                 if let Some(state) = self.task_states.get_mut(&task) {
                     state.note(note);
+                }
+            }
+            Progress::Prefetch(task, prefetch) => {
+                if let Some(state) = self.task_states.get_mut(&task) {
+                    state.record_prefetch(prefetch);
                 }
             }
         }
@@ -433,6 +441,7 @@ impl Worker {
         let assignments = self.disconnect.assignments(desired, now);
         self.resolved.retain(|task, _| assignments.contains_key(task));
         self.cancel_starts(&assignments);
+        self.prefetch_images(&assignments);
         self.note_public_runs(&assignments);
         self.clean_images(desired, now);
 

@@ -1,6 +1,7 @@
 //! What a node reports about one task.
 
 use crate::objects::task::{TaskEnd, TaskPhase};
+use crate::prefetch::Prefetch;
 use crate::smoke::SmokeStatus;
 
 /// The status of a task, as its node reports it to the leader.
@@ -24,6 +25,8 @@ pub struct TaskStatus {
     pub has_changed_mounts: bool,
     /// Whether a task with watched mounts has had a connection with anyone but its node, or the node can't tell.
     pub is_exposed: bool,
+    /// How far its node is with the image of its successor, if it was asked for that.
+    pub prefetch: Option<Prefetch>,
     /// How many of its processes were OOM-killed, as far as this agent knows.
     pub oom_kills: u32,
     /// The number of restarts in place within the policy's window, after exits of its own.

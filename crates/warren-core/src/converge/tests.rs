@@ -18,6 +18,7 @@ fn assignment(task: u64) -> Assignment {
     Assignment {
         is_scoped: false,
         smoke: Default::default(),
+        next_image: None,
         watches_mounts: false,
         task: TaskId(task),
         service: ServiceId(1),

@@ -405,6 +405,7 @@ impl Observer {
                 .map_or(now, |old| old.smoke_since),
             is_exposed: status.is_exposed,
             has_changed_mounts: status.has_changed_mounts,
+            prefetch: status.prefetch.clone(),
             restarts: status.restarts,
             crashes: status.crashes,
             last_exit: status.last_exit.clone(),

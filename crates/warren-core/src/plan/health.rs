@@ -1,6 +1,7 @@
 //! Decides which tasks of a rollout's new revision have failed.
 
 use super::Planner;
+use super::prefetch::Prefetches;
 use super::task_view::TaskView;
 use crate::failure_cause;
 use crate::id::Slot;
@@ -28,9 +29,19 @@ pub(super) struct Health {
     pub(super) has_unexplained_exit: bool,
     /// Why the task in the last of the failing slots has failed.
     pub(super) trigger: Option<Trigger>,
+    /// The progress of a node that's still fetching the new image, if old tasks wait for one.
+    pub(super) pending_image: Option<String>,
 }
 
 impl Health {
+    fn add_prefetches(&mut self, prefetches: Prefetches) {
+        if !prefetches.failed.is_empty() {
+            self.trigger = Some(Trigger::StartFailed);
+        }
+        self.failing.extend(prefetches.failed);
+        self.pending_image = prefetches.pending;
+    }
+
     fn check_again_at(&mut self, at: ClusterTime) {
         self.until = Some(self.until.map_or(at, |until| until.min(at)));
     }
@@ -113,6 +124,7 @@ pub(super) fn health(
     let in_slot = tasks.iter().filter(is_judged).filter(|task| Some(task.slot) == last_slot);
     let is_replacement = |task: &&TaskView<'_>| task.phase < TaskPhase::Running;
     health.trigger = in_slot.min_by_key(is_replacement).map(|task| trigger(service, rollout, task));
+    health.add_prefetches(Prefetches::of(service, tasks));
     health
 }
 

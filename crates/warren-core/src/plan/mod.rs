@@ -15,6 +15,7 @@ mod health;
 mod idle;
 mod old_pages;
 mod paused;
+mod prefetch;
 mod probation;
 mod reconnect;
 mod release;

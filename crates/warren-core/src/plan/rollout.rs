@@ -487,6 +487,7 @@ pub(super) fn facts<'a>(
             && service.spec.update.monitor.is_none()
             && !rollout.has_user_thresholds(),
         failing: health.failing,
+        pending_image: health.pending_image,
         last_task_failure: health.trigger,
         has_unexplained_exit: health.has_unexplained_exit,
         migration: health.migration,

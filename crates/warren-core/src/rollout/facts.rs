@@ -89,6 +89,8 @@ pub struct Facts<'a> {
     pub pre_start: PreStart,
     /// Until when to wait for the smoke test of an old task. Absent if that isn't needed, or no longer.
     pub baseline_until: Option<ClusterTime>,
+    /// The progress of a node that's still fetching the new image, if the old tasks have to wait for one.
+    pub pending_image: Option<String>,
     /// Why the older revision can't take over from the newer one, which serves: all its tasks keep failing their pages.
     pub old_page_failure: Option<String>,
     /// The declared position.

@@ -34,6 +34,10 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
             None => TaskGoal::Nothing,
         },
         Phase::Updating if facts.baseline_until.is_some() => TaskGoal::Nothing,
+        Phase::Updating if facts.pending_image.is_some() => match rollout.from {
+            Some(from) => TaskGoal::Settle { from, to: rollout.to },
+            None => TaskGoal::Nothing,
+        },
         Phase::RollingBack | Phase::RollbackStalled => rollback::task_goal(rollout, facts),
         Phase::Updating
         | Phase::Scaling
@@ -288,6 +292,10 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     // Wait for the baseline before `pre_start` steps run, because their migrations may break the old revision.
     if let (Some(revision), Some(until)) = (rollout.from, facts.baseline_until) {
         return Next::default().wait(RolloutWait::Baseline { revision, until });
+    }
+
+    if let Some(detail) = facts.pending_image.clone() {
+        return Next::default().wait(RolloutWait::Image { revision: rollout.to, detail });
     }
 
     match (rollout.phase, gate::frozen(facts)) {

@@ -101,6 +101,13 @@ pub enum RolloutWait {
         /// When the rollout continues without it.
         until: ClusterTime,
     },
+    /// A node is fetching the new image. The old tasks serve until it has.
+    Image {
+        /// The new revision.
+        revision: RevisionNumber,
+        /// The node's progress. It may be empty.
+        detail: String,
+    },
     /// DNS servers must acknowledge the new traffic split.
     Acks {
         /// The names of the nodes whose DNS servers have not acknowledged it.
@@ -224,6 +231,7 @@ impl fmt::Display for RolloutWait {
             Self::Baseline { revision, .. } => {
                 write!(f, "the smoke test of {revision}, for comparison")
             }
+            Self::Image { revision, detail } => f.write_str(&image(*revision, detail)),
             Self::Acks { nodes, .. } => {
                 write!(f, "{} haven't applied the new traffic weights yet", dns_servers(nodes))
             }
@@ -311,6 +319,7 @@ impl RolloutWait {
             | Self::Leftovers { .. }
             | Self::Measured { .. }
             | Self::Baseline { .. }
+            | Self::Image { .. }
             | Self::Acks { .. }
             | Self::Hold { .. }
             | Self::Stopped { .. }
@@ -339,6 +348,7 @@ impl RolloutWait {
             | Self::Doubt { until, .. }
             | Self::NextCut { until } => Some(*until),
             Self::Frozen { .. }
+            | Self::Image { .. }
             | Self::Paused { .. }
             | Self::Declared(_)
             | Self::Approval { .. }
@@ -376,6 +386,11 @@ pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
         | Pause::Migration => pause.to_string(),
     };
     if reason.is_empty() { who } else { format!("{who}: {reason}") }
+}
+
+fn image(revision: RevisionNumber, detail: &str) -> String {
+    let colon = if detail.is_empty() { "" } else { ": " };
+    format!("the image of {revision}, while the old version serves{colon}{detail}")
 }
 
 fn dns_servers(nodes: &[String]) -> String {

@@ -22,8 +22,12 @@ impl State {
 
     /// The login for the image of `task`.
     #[must_use]
-    pub fn login_of(&self, task: &Task) -> Option<(&RegistryPrefix, &RegistryLogin)> {
-        self.login_for(&self.service(task.service)?.template_of(task)?.image)
+    pub fn login_of(
+        &self,
+        task: &Task,
+        is_next: bool,
+    ) -> Option<(&RegistryPrefix, &RegistryLogin)> {
+        self.login_for(&self.service(task.service)?.template_to_fetch(task, is_next)?.image)
     }
 
     /// The logins that are sealed with a key other than the current one.

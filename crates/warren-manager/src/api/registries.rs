@@ -102,7 +102,7 @@ fn render_login(
     let was_rejected = |task: &Task| {
         task.changed >= login.since
             && task.end.as_ref().is_some_and(|end| end.login_rejected)
-            && state.login_of(task).is_some_and(|(used, _)| used == prefix)
+            && state.login_of(task, false).is_some_and(|(used, _)| used == prefix)
     };
     let rejected = state.tasks().filter(|task| was_rejected(task)).map(|task| task.changed).max();
     v1::RegistryLogin {

@@ -54,7 +54,8 @@ impl Blobs {
 
         let mut last_error = missing(digest);
         for mut peer in self.peers(raft) {
-            let request = FetchBlobRequest { task_id: String::new(), digest: digest.to_string() };
+            let request =
+                FetchBlobRequest { digest: digest.to_string(), ..FetchBlobRequest::default() };
             let Ok(Ok(parts)) = timeout(OPEN_TIMEOUT, peer.fetch_blob(request)).await else {
                 continue;
             };

@@ -85,6 +85,7 @@ fn affects_tasks(old: &Service, new: &Service, timings: Timings) -> bool {
     new.revisions.keys().any(|&number| {
         old.smoke_test(number, timings) != new.smoke_test(number, timings)
             || old.needs_scans(number) != new.needs_scans(number)
+            || old.next_image(number) != new.next_image(number)
     })
 }
 

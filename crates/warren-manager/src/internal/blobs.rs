@@ -36,7 +36,8 @@ pub(super) fn permitted(
     let denied =
         || ApiError::new(Code::PermissionDenied, "no live task of this node has that blob");
     let task = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
-    let template = task.and_then(|task| state.service(task.service)?.template_of(task));
+    let template =
+        task.and_then(|task| state.service(task.service)?.template_to_fetch(task, request.is_next));
     let template = template.ok_or_else(denied)?;
     let image = state.image_of(&template).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("{} is missing: push it again", template.image))
@@ -122,6 +123,7 @@ mod tests {
         let gets = |key, byte| {
             let worker = Principal::Node { node: String::new(), manager: false, key };
             let request = FetchBlobRequest {
+                is_next: false,
                 task_id: task_id.clone(),
                 digest: blob(byte).digest.to_string(),
             };

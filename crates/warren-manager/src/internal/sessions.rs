@@ -154,7 +154,8 @@ impl internal::sessions_server::Sessions for Sessions {
         let raft = &self.manager.raft;
         let state = Arc::clone(&raft.state().borrow());
         let own = raft.status().node;
-        let login = self.manager.secrets.login_for_node(&state, principal, own, task)?;
+        let is_next = request.get_ref().is_next;
+        let login = self.manager.secrets.login_for_node(&state, principal, own, task, is_next)?;
         Ok(Response::new(internal::FetchRegistryLoginResponse { login }))
     }
 

@@ -12,6 +12,7 @@ use warren_core::converge::{
     converge, last_known_statuses,
 };
 use warren_core::id::{NodeId, TaskId};
+use warren_core::prefetch::{Prefetch, PrefetchOutcome};
 use warren_core::time::{Tick, millis};
 use warren_core::timings::LEASES;
 
@@ -30,6 +31,7 @@ impl World {
     /// Brings the containers of a node in line with its assignments. It may be called at any time.
     pub(crate) fn converge(&mut self, id: NodeId) {
         self.changes += 1;
+        self.prefetch_images(id);
         if self.smoke_test(id) {
             self.wake_later(id, Some(self.now + SMOKE_PAUSE_MS));
         }
@@ -70,6 +72,29 @@ impl World {
             }
             for (task, steps) in round.jobs {
                 self.start_job(id, task, steps.into());
+            }
+        }
+    }
+
+    /// Fetches the images of tasks' successors, which takes no time.
+    fn prefetch_images(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get(&id) else { return };
+        let assignments = Arc::clone(&node.worker.assignments);
+
+        for assignment in assignments.values() {
+            let Some(next) = &assignment.next_image else { continue };
+            let Some(service) = self.state.service(assignment.service) else { continue };
+            let successor = Assignment { revision: service.current, ..assignment.clone() };
+            let (outcome, detail) = if self.behaviour_of(&successor) == Behaviour::NoImage {
+                (PrefetchOutcome::Failed, "no such image")
+            } else {
+                (PrefetchOutcome::Fetched, "")
+            };
+
+            let worker = self.nodes.get_mut(&id).map(|node| &mut node.worker);
+            if let Some(memory) = worker.and_then(|own| own.memories.get_mut(&assignment.task)) {
+                let detail = detail.to_owned();
+                memory.record_prefetch(Prefetch { asked_at: next.asked_at, outcome, detail });
             }
         }
     }

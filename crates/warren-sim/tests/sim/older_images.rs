@@ -268,7 +268,10 @@ fn automatic_rollback_does_not_start_the_old_image_beside_a_job() {
         let worker = json!({ "name": "worker", "image": "shop", "args": [worker] });
 
         let server = member(server, tag, &[("migrate", Condition::Completed)]);
-        vec![server, member(migrate, tag, &[]), member(worker, tag, &[])]
+        // Waiting for the cache, the worker only fails once the job has started.
+        let cache = member(json!({ "name": "cache", "image": "redis" }), tag, &[]);
+        let worker = member(worker, tag, &[("cache", Condition::Ready)]);
+        vec![server, member(migrate, tag, &[]), cache, worker]
     };
     let mut cluster = cluster_after(&[deploy(members(1, "true", "work"))]);
     cluster.request(deploy(members(2, "sleep", "false"))).unwrap();

@@ -34,6 +34,7 @@ pub fn parse(assignment: internal::TaskAssignment) -> Result<Assignment, FieldEr
         want: variant::<internal::Want>("want", assignment.want)?.into(),
         is_scoped: assignment.is_scoped,
         watches_mounts: assignment.watches_mounts,
+        next_image: assignment.next_image.map(|next| decode("next_image", &next)).transpose()?,
         existing: existing.collect::<Result<_, _>>()?,
         copies,
         run: assignment.run.map(|run| decode("run", &run)).transpose()?,
@@ -66,6 +67,7 @@ pub fn render(assignment: &Assignment) -> internal::TaskAssignment {
         run: assignment.run.as_ref().map(encode),
         is_scoped: assignment.is_scoped,
         watches_mounts: assignment.watches_mounts,
+        next_image: assignment.next_image.as_ref().map(encode),
         copies: assignment.copies.iter().map(|(name, id)| (name.to_string(), id.0)).collect(),
         existing_volumes: assignment.existing.iter().map(ToString::to_string).collect(),
     }

@@ -6,6 +6,7 @@ use warren_core::converge::TaskStatus;
 use warren_core::id::TaskId;
 use warren_core::objects::task::{END_MESSAGE_BYTES_MAX, TaskEnd, TaskPhase};
 use warren_core::observed::Usage;
+use warren_core::prefetch::Prefetch;
 use warren_core::smoke::SmokeStatus;
 use warren_core::spec::FieldError;
 use warren_core::units::{Bytes, MilliCpu};
@@ -26,7 +27,14 @@ pub fn parse(status: internal::TaskStatus) -> Result<(TaskId, TaskStatus), Field
 
     let task = text("task_id", &status.task_id)?;
     let smoke = status.smoke.map(|bytes| decode::<SmokeStatus>("smoke", &bytes)).transpose()?;
+    let mut prefetch =
+        status.prefetch.map(|bytes| decode::<Prefetch>("prefetch", &bytes)).transpose()?;
+    if let Some(prefetch) = &mut prefetch {
+        prefetch.detail = sanitize(&prefetch.detail, DETAIL_BYTES_MAX);
+    }
+
     let status = TaskStatus {
+        prefetch,
         phase,
         ready: status.ready,
         healthy: parse_health("health", &status.health)?,
@@ -71,6 +79,9 @@ pub fn render(task: TaskId, status: &TaskStatus) -> internal::TaskStatus {
         ready: status.ready,
         health: render_health(status.healthy).to_owned(),
         smoke: Some(encode(&status.smoke.bounded())),
+        prefetch: status.prefetch.as_ref().map(|prefetch| {
+            encode(&Prefetch { detail: sanitize(&prefetch.detail, DETAIL_BYTES_MAX), ..*prefetch })
+        }),
         restarts: status.restarts,
         crashes: status.crashes,
         last_exit: sanitize(&status.last_exit, DETAIL_BYTES_MAX),

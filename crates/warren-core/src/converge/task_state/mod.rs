@@ -13,6 +13,7 @@ use super::smoke::SmokeGate;
 use super::{Container, ContainerKey, ContainerState, Exit, RuntimeStep};
 use crate::assignment::{Assignment, Want};
 use crate::objects::task::{TaskEnd, TaskPhase};
+use crate::prefetch::{Prefetch, PrefetchOutcome};
 use crate::smoke::Report;
 use crate::spec::{HealthCheck, RestartCondition, SPAN_MAX, Stop, Template};
 use crate::time::Tick;
@@ -61,6 +62,7 @@ pub struct TaskState {
     checks: Results,
     smoke: SmokeGate,
     mounts: MountWatch,
+    prefetch: Option<Prefetch>,
     /// Whether the current run is being stopped because it is unhealthy.
     unhealthy: bool,
     /// Whether the previous run was.
@@ -275,6 +277,25 @@ impl TaskState {
     /// Records whether the task has had no connection during a stop that ended at `now`. No scan runs meanwhile.
     pub const fn record_isolation(&mut self, is_isolated: bool, now: Tick) {
         self.mounts.record_isolation(is_isolated, now);
+    }
+
+    /// Whether the node has yet to fetch the image of the task's successor.
+    #[must_use]
+    pub fn needs_prefetch(&self, assignment: &Assignment) -> bool {
+        let is_open = |known: &Prefetch| known.outcome == PrefetchOutcome::Pending;
+        assignment.next_image.is_some()
+            && assignment.want == Want::Run
+            && self.current_prefetch(assignment).is_none_or(is_open)
+    }
+
+    /// Records how far that is.
+    pub fn record_prefetch(&mut self, prefetch: Prefetch) {
+        self.prefetch = Some(prefetch);
+    }
+
+    fn current_prefetch(&self, assignment: &Assignment) -> Option<&Prefetch> {
+        let asked_at = assignment.next_image.as_ref()?.asked_at;
+        self.prefetch.as_ref().filter(|prefetch| prefetch.asked_at == asked_at)
     }
 
     /// Whether the current run needs another attempt of its smoke test.

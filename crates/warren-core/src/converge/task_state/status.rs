@@ -55,6 +55,7 @@ impl TaskState {
             last_exit: self.last_end.clone(),
             is_exposed: self.mounts.is_exposed(),
             has_changed_mounts: self.mounts.has_changed(),
+            prefetch: self.current_prefetch(assignment).cloned(),
             end: self.end.clone().map(|end| TaskEnd { mounts_unchanged, was_isolated, ..end }),
         }
     }

@@ -14,6 +14,7 @@ use crate::objects::node::Availability;
 use crate::objects::service::Actor;
 use crate::objects::task::{Desired, StopReason, Task, TaskEnd, TaskPhase};
 use crate::observed::{NodeObserved, Observed, TaskObserved};
+use crate::prefetch::{Prefetch, PrefetchOutcome};
 use crate::report::ServiceStatus;
 use crate::rollout::Back;
 use crate::rollout::ReplacementLimits;
@@ -90,7 +91,24 @@ impl World {
             let heard = TaskObserved::running(running.then_some(self.now));
             self.observed.tasks.insert(task, heard);
         }
-        moved
+        self.fetch_images() || moved
+    }
+
+    /// Has agents report the images that they were asked to fetch. Returns whether there were any.
+    fn fetch_images(&mut self) -> bool {
+        let mut has_fetched = false;
+        for task in self.feed.state.tasks() {
+            let service = self.feed.state.service(task.service);
+            let Some(next) = service.and_then(|it| it.next_image(task.revision)) else { continue };
+            let Some(heard) = self.observed.tasks.get_mut(&task.id) else { continue };
+
+            let outcome = PrefetchOutcome::Fetched;
+            let fetched =
+                Some(Prefetch { asked_at: next.asked_at, outcome, detail: String::new() });
+            has_fetched |= heard.prefetch != fetched;
+            heard.prefetch = fetched;
+        }
+        has_fetched
     }
 
     /// I2 and I3 of the rollout design: each plan stays within a service's limits.
