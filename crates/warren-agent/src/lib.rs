@@ -87,6 +87,20 @@ pub struct Options {
     pub problems: watch::Receiver<BTreeSet<NodeProblem>>,
     /// The results of the node's network probes, once there are any.
     pub paths: watch::Receiver<Option<Paths>>,
+    /// How far the machine is with shutting down. The node begins that, and the agent reports the leader's response.
+    pub shutdown: watch::Sender<Shutdown>,
+}
+
+/// How far a machine is with shutting down.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Shutdown {
+    /// It isn't.
+    #[default]
+    None,
+    /// Its stateless tasks are moving to other nodes.
+    Evacuating,
+    /// No more of them are going to.
+    Evacuated,
 }
 
 /// Why an agent cannot start.

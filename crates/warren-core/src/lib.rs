@@ -84,6 +84,7 @@ pub mod codec;
 pub mod command;
 pub mod converge;
 pub mod deployment_labels;
+pub mod evacuation;
 mod failure_cause;
 pub mod feature_level;
 pub mod hazard;

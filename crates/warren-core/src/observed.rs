@@ -100,6 +100,8 @@ pub struct NodeObserved {
     pub problems: Vec<NodeProblem>,
     /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be running.
     pub runtime_down: bool,
+    /// Since when its machine has been shutting down.
+    pub shutdown_since: Option<ClusterTime>,
     /// When this leader heard `runtime_down` change.
     pub runtime_since: ClusterTime,
     /// The results of its network probes. Absent if it sends none, or has only just begun.
@@ -354,6 +356,12 @@ impl Probes {
 }
 
 impl Observed {
+    /// Since when a node's machine has been shutting down, if it is.
+    #[must_use]
+    pub fn shutdown_of(&self, node: NodeId) -> Option<ClusterTime> {
+        self.nodes.get(&node)?.shutdown_since
+    }
+
     /// What's wrong with a node's paths. A peer that's offline or still starting says nothing about the network.
     #[must_use]
     pub fn path_problems(&self, node: NodeId) -> Vec<NodeProblem> {
@@ -408,6 +416,7 @@ impl Observed {
                     && old.problems == node.problems
                     && old.paths == node.paths
                     && old.runtime_down == node.runtime_down
+                    && old.shutdown_since == node.shutdown_since
             })
         };
 

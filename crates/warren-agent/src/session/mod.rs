@@ -341,6 +341,10 @@ impl LeaderSession {
     }
 
     fn handle_heartbeat_ack(&mut self, ack: &internal::HeartbeatAck, now: Tick) {
+        if ack.is_evacuated {
+            self.options.shutdown.send_replace(crate::Shutdown::Evacuated);
+        }
+
         self.publish_role(&ack.role);
         self.publish.draining.send_replace(ack.draining);
 

@@ -1,6 +1,7 @@
 //! The agent's messages to the leader.
 
 use super::LeaderSession;
+use crate::Shutdown;
 use crate::worker::{NOT_ASKED, Worker};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -90,6 +91,7 @@ impl LeaderSession {
                 .collect(),
             problems,
             runtime_down,
+            is_shutting_down: *self.options.shutdown.borrow() != Shutdown::None,
             paths: self.options.paths.borrow().as_ref().map(internal::Paths::from),
             signer: self.options.dialer.signer().unwrap_or_default(),
         };

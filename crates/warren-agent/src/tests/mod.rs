@@ -132,6 +132,7 @@ pub(crate) fn options(dir: &Path, socket: PathBuf) -> Options {
         resolver: true,
         mtu: None,
         paths: watch::channel(None).1,
+        shutdown: watch::Sender::default(),
         problems: watch::channel(BTreeSet::new()).1,
     }
 }

@@ -118,6 +118,9 @@ impl Observer {
             // A node that was restarted may route clients to these tasks again, until it has the newest traffic view.
             node.drained = OrdSet::new();
             node.certificates = Vec::new();
+            if connected {
+                node.shutdown_since = None;
+            }
             self.changed = true;
         }
     }
@@ -328,6 +331,13 @@ impl Observer {
         node.problems = problems;
         node.runtime_down = runtime_down;
         self.note_network_fault(id);
+    }
+
+    /// Records that a node's machine is shutting down. That lasts until the node connects again.
+    pub fn record_shutdown(&mut self, id: NodeId, now: ClusterTime) {
+        let node = self.observed.nodes.entry(id).or_default();
+        self.changed |= node.shutdown_since.is_none();
+        node.shutdown_since.get_or_insert(now);
     }
 
     /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as news.

@@ -1,13 +1,15 @@
 //! Gives up on a node whose container runtime stays down.
 //!
 //! Its containers may well be running, so they're moved as in a rebalance, and keep their traffic until then. But the
-//! node can't confirm that they've stopped, so in the end they count as lost.
+//! node can't confirm that they've stopped, so in the end they count as lost. The tasks of a machine that's shutting
+//! down are moved in the same way.
 
 use super::Planner;
 use super::slots::to_u32;
 use super::start::group;
 use super::task_view::TaskView;
 use crate::command::Command;
+use crate::evacuation;
 use crate::id::NodeId;
 use crate::leader_view::LeaderView;
 use crate::objects::service::{Actor, Service};
@@ -26,7 +28,8 @@ pub(super) fn given_up_at(view: LeaderView<'_>, node: NodeId) -> Option<ClusterT
     Some(status.runtime_since.after(RUNTIME_TIMEOUT))
 }
 
-/// Moves the tasks of a service without a rollout off such nodes, as far as they fit elsewhere.
+/// Moves the tasks of a service without a rollout off such nodes, and off those that are shutting down, as far as they
+/// fit elsewhere.
 pub(super) fn move_tasks(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) {
     let view = planner.view();
     let stranded: Vec<_> =
@@ -52,12 +55,17 @@ pub(super) fn move_tasks(planner: &mut Planner<'_>, service: &Service, tasks: &[
     }
 }
 
-/// A task with data stays with it.
 fn must_move(view: LeaderView<'_>, service: &Service, task: &Task) -> bool {
-    let spec = &service.spec;
     task.is_wanted()
-        && is_given_up(view, task.node)
         && !service.moves.contains_key(&task.slot)
+        && (is_stranded(view, service, task)
+            || evacuation::must_leave(view.observed, service, task))
+}
+
+/// Whether a task is replaced because its runtime stays down. One with data stays with it.
+fn is_stranded(view: LeaderView<'_>, service: &Service, task: &Task) -> bool {
+    let spec = &service.spec;
+    is_given_up(view, task.node)
         && may_replace_unseen(service)
         && spec.mode != Mode::Global
         && !spec.is_one_off()

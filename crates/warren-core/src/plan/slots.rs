@@ -5,6 +5,7 @@ use super::Planner;
 use super::task_view::TaskView;
 use super::wanted_slots::WantedSlots;
 use crate::command::Command;
+use crate::evacuation;
 use crate::id::{RevisionNumber, Slot, TaskId};
 use crate::objects::service::Service;
 use crate::objects::task::{StopReason, Task, TaskPhase};
@@ -79,10 +80,18 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
     pub(super) fn new(
         planner: &'p mut Planner<'a>,
         service: &'a Service,
-        goal: Goal<'a>,
+        mut goal: Goal<'a>,
         tasks: &'p [TaskView<'a>],
         report: ServiceReport,
     ) -> Self {
+        // A shutdown doesn't wait long, and the stable revision has nothing to prove.
+        let must_leave = |task: &TaskView<'_>| {
+            task.is_wanted() && evacuation::must_leave(planner.observed, service, task)
+        };
+        if Some(goal.revision) == service.stable && tasks.iter().any(must_leave) {
+            goal.min_ready = Duration::ZERO;
+        }
+
         let limits = limits(service, &goal, 0);
         Self {
             planner,

@@ -156,7 +156,7 @@ pub(super) fn obstacle(
     if !node.up {
         return Some(Obstacle::Down);
     }
-    if node.availability == Availability::Drain {
+    if node.availability == Availability::Drain || info.is_shutting_down {
         return Some(Obstacle::Draining);
     }
     if info.unheard {

@@ -19,6 +19,8 @@ pub(crate) struct NodeInfo<'a> {
     pub(crate) unheard: bool,
     /// Whether the node can't use its container runtime.
     pub(crate) runtime_down: bool,
+    /// Whether its machine is shutting down.
+    pub(crate) is_shutting_down: bool,
     /// Whether its network probes fail. It only gets tasks that fit nowhere else, since the probes may be wrong.
     pub(crate) is_cut_off: bool,
 }
@@ -65,6 +67,7 @@ impl<'a> NodeSet<'a> {
             host_ports: BTreeSet::new(),
             unheard: false,
             runtime_down: false,
+            is_shutting_down: false,
             is_cut_off: false,
         };
         Self { nodes: nodes.map(info).collect() }
@@ -95,6 +98,7 @@ impl<'a> NodeSet<'a> {
                 observed.probes.get(&info.node.id).is_some_and(|probes| probes.is_vouched());
             info.runtime_down =
                 observed.nodes.get(&info.node.id).is_some_and(|node| node.runtime_down);
+            info.is_shutting_down = observed.shutdown_of(info.node.id).is_some();
         }
         self
     }

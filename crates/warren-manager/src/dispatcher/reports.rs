@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_core::converge::TaskStatus;
+use warren_core::evacuation;
 use warren_core::id::{NodeId, TaskId};
 use warren_core::objects::node::Availability;
 use warren_core::timings;
@@ -41,6 +42,7 @@ impl Dispatcher {
                 traffic_epoch,
                 problems,
                 runtime_down,
+                is_shutting_down,
                 paths,
                 signer,
                 usage,
@@ -51,6 +53,9 @@ impl Dispatcher {
                 self.observer.record_problems(node, problems, runtime_down);
                 self.observer.record_paths(node, paths);
                 self.observer.record_signer(node, signer);
+                if is_shutting_down {
+                    self.observer.record_shutdown(node, self.raft.now());
+                }
 
                 // Resync first: an acknowledgment without an `AssignmentSnapshot` before it tells the node that its
                 // assignments are correct.
@@ -79,13 +84,16 @@ impl Dispatcher {
     }
 
     fn acknowledge_heartbeat(&mut self, node: NodeId) {
-        let draining =
-            self.state.node(node).is_some_and(|node| node.availability == Availability::Drain);
+        let observed = self.observer.observed();
+        let is_shutting_down = observed.shutdown_of(node).is_some();
+        let draining = is_shutting_down
+            || self.state.node(node).is_some_and(|node| node.availability == Availability::Drain);
         let ack = internal::HeartbeatAck {
             lease_ms: self.lease_ms(),
             role: self.role_of(node),
             traffic_epoch: self.state.traffic_epoch(),
             draining,
+            is_evacuated: evacuation::is_done(&self.state, observed, node, self.raft.now()),
         };
         self.send(node, ToAgent::HeartbeatAck(ack));
     }

@@ -69,6 +69,7 @@ impl Components {
         dir: &Arc<DataDir>,
         identity: &Arc<Identity>,
         recorder: &PrometheusHandle,
+        shutdown: watch::Sender<warren_agent::Shutdown>,
     ) -> Result<Self> {
         let has_joined = identity.member(dir)?.is_some();
         let runtime = NodeRuntime::choose(config, dir, has_joined).await?;
@@ -102,6 +103,7 @@ impl Components {
             mtu: mtu(config, &runtime, &facts).await,
             problems: problems_rx,
             paths: paths.subscribe(),
+            shutdown,
         };
         let (agent, published) = Agent::new(options, runtime.opener()).map_err(failed)?;
         permissions::restrict(dir.path())?;
@@ -113,12 +115,10 @@ impl Components {
 
         let (manager, liveness_port) = match listener {
             Some(listener) if is_manager => {
-                let stored_member = member.as_ref();
+                let member = member.as_ref();
                 let address = SocketAddr::new(facts.address, facts.port).to_string();
-                let part =
-                    ManagerPart::prepare(config, dir, identity, stored_member, listener, address)
-                        .await?;
-                (Some(part), None)
+                let part = ManagerPart::prepare(config, dir, identity, member, listener, address);
+                (Some(part.await?), None)
             }
             listener => (None, listener),
         };

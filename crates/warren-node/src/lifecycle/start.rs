@@ -6,6 +6,7 @@ use crate::error::{Error, Result, failed};
 use crate::identity::{Identity, Member};
 use crate::lifecycle::background::BackgroundTasks;
 use crate::lifecycle::components::Components;
+use crate::lifecycle::evacuate::evacuate_if_shutting_down;
 use crate::lifecycle::running::RunningNode;
 use crate::lifecycle::task_failure::failure_of;
 use crate::manager::{cluster_epoch, duplicate};
@@ -18,6 +19,8 @@ use sd_notify::NotifyState;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+use warren_agent::Shutdown;
 use warren_drivers::runtime::Scope;
 
 /// How long a node's tasks may take to exit when it's taken down, on top of their own stop timeouts.
@@ -78,13 +81,17 @@ pub async fn run(config: NodeConfig) -> Result {
 
     loop {
         let mut tasks = BackgroundTasks::default();
+        let shutdown = watch::Sender::default();
         let reason = tokio::select! {
-            reason = run_role(&config, &dir, &identity, &recorder, &mut tasks) => reason,
+            reason = run_role(&config, &dir, &identity, &recorder, &shutdown, &mut tasks) => reason,
             reason = signals.next() => Ok(reason),
         };
 
         if !matches!(reason, Ok(StopReason::NewRole)) {
             notify_systemd(NotifyState::Stopping);
+        }
+        if matches!(reason, Ok(StopReason::Stopped)) {
+            evacuate_if_shutting_down(&shutdown).await;
         }
         stop(tasks, &config, &dir).await;
 
@@ -109,9 +116,10 @@ async fn run_role(
     dir: &Arc<DataDir>,
     identity: &Arc<Identity>,
     recorder: &PrometheusHandle,
+    shutdown: &watch::Sender<Shutdown>,
     tasks: &mut BackgroundTasks,
 ) -> Result<StopReason> {
-    let parts = Components::prepare(config, dir, identity, recorder).await?;
+    let parts = Components::prepare(config, dir, identity, recorder, shutdown.clone()).await?;
     let started = parts.start(config, dir, tasks).await?;
 
     let holder = started.holder.clone();

@@ -316,6 +316,15 @@ impl Cluster {
         }
     }
 
+    /// Tells the current leader that a node's machine is shutting down. The node keeps running.
+    pub fn announce_shutdown(&mut self, node: NodeId) {
+        let now = self.now();
+        for manager in &mut self.managers {
+            let Some((_, leader)) = manager.leading() else { continue };
+            leader.observer.record_shutdown(node, now);
+        }
+    }
+
     /// Makes every node report these results of its network probes to the leader.
     pub fn report_paths(&mut self, paths: &Paths) {
         for manager in &mut self.managers {

@@ -77,6 +77,8 @@ pub enum AgentReport {
         problems: Vec<NodeProblem>,
         /// Whether the node can't use its container runtime.
         runtime_down: bool,
+        /// Whether its machine is shutting down.
+        is_shutting_down: bool,
         /// The results of its network probes.
         paths: Option<Paths>,
         /// The key identifier of the CA that signed the node's certificate.
@@ -190,6 +192,7 @@ fn parse_heartbeat(heartbeat: internal::Heartbeat) -> Result<AgentReport, FieldE
         traffic_epoch: heartbeat.traffic_epoch,
         problems: each("problems", problems, node_problem::parse)?,
         runtime_down: heartbeat.runtime_down,
+        is_shutting_down: heartbeat.is_shutting_down,
         paths: heartbeat.paths.map(Paths::from),
         signer: validate_digest(heartbeat.signer)?,
         usage: heartbeat.usage.unwrap_or_default().into(),
