@@ -1,12 +1,17 @@
 //! The smoke tests of simulated nodes. A container listens from when it's first ready. Its pages load unless its
 //! environment sets `FRONT_PAGE_STATUS`: faults of requests stand for the pages that the smoke test doesn't see.
 //! `BACKEND_STATUS` sets the status of all other services' pages, as PHP-FPM does behind a web server. The
-//! status `slow` is a 200 that takes seconds.
+//! status `slow` is a 200 that takes seconds. `OLDER_STATUS` sets that of earlier revisions once it has run, as a
+//! migration does. With `NEVER_RECONNECTS`, pages fail once another service has a younger task.
 
 use super::World;
+use std::sync::Arc;
+use std::time::Duration;
 use warren_core::State;
 use warren_core::assignment::Assignment;
 use warren_core::id::NodeId;
+use warren_core::objects::service::Revision;
+use warren_core::objects::task::Task;
 use warren_core::smoke::{Loaded, Outcome, PortRule, Report, Sockets, Speed};
 
 impl World {
@@ -46,6 +51,7 @@ fn report(state: &State, assignment: &Assignment) -> Report {
         revision.template.env.get("BACKEND_STATUS")
     });
     let status = assignment.template.env.get("FRONT_PAGE_STATUS").or(backend_status);
+    let status = status.map(String::as_str).or_else(|| status_of_database(state, assignment));
     let speed =
         if status.is_some_and(|status| status == "slow") { Speed::Slow } else { Speed::Fast };
     let outcome = match status.and_then(|status| status.parse().ok()) {
@@ -59,4 +65,24 @@ fn report(state: &State, assignment: &Assignment) -> Report {
         sockets: Some(Sockets { open, ..Sockets::default() }),
         pages: test.pages.iter().map(|page| (page.id(), outcome.clone())).collect(),
     }
+}
+
+/// The status of a task's pages if it can no longer use its database.
+fn status_of_database<'s>(state: &'s State, assignment: &Assignment) -> Option<&'s str> {
+    let own = state.task(assignment.task)?;
+    let is_younger = |task: &Arc<Task>| {
+        task.service != own.service && task.created > own.created.after(Duration::from_secs(10))
+    };
+    if assignment.template.env.contains_key("NEVER_RECONNECTS") && state.tasks().any(is_younger) {
+        return Some("500");
+    }
+
+    let service = state.service(own.service)?;
+    let has_run = |revision: &&Arc<Revision>| {
+        let mut rollouts = service.rollout.iter().chain(&service.past);
+        revision.number > own.revision
+            && rollouts.any(|rollout| rollout.to == revision.number && rollout.has_placed_task)
+    };
+    let mut newer = service.revisions.values().filter(has_run);
+    newer.find_map(|revision| revision.template.env.get("OLDER_STATUS")).map(String::as_str)
 }

@@ -27,4 +27,5 @@ mod runs;
 mod scenarios;
 mod smoke;
 mod verdicts;
+mod visitors;
 mod volumes;

@@ -1,0 +1,211 @@
+//! How long visitors suffer from a release, and what's true of the site afterwards (ADR-057).
+
+use crate::history::secs;
+use crate::releases::{accepting, deploy, finish, last, member, rollback};
+use serde_json::{Value, json};
+use std::time::Duration;
+use warren_core::command::Command;
+use warren_core::id::RevisionNumber;
+use warren_core::objects::app::Outcome;
+use warren_core::objects::service::{Actor, Service};
+use warren_core::rollout::{Back, Pause, Undo};
+use warren_sim::{Behaviour, Cluster};
+
+const V1: RevisionNumber = RevisionNumber(1);
+const V2: RevisionNumber = RevisionNumber(2);
+
+fn web(env: &Value) -> Value {
+    json!({ "name": "web", "image": "shop", "env": env, "publish": [{ "port": "8000", "to": "80" }] })
+}
+
+fn with_volume(mut manifest: Value) -> Value {
+    manifest["mounts"] = json!([{ "volume": manifest["name"], "target": "/data" }]);
+    manifest
+}
+
+/// A release in which `web` has this version, beside `others`.
+fn release(tag: u32, web: Value, others: &[Value]) -> Command {
+    let others = others.iter().map(|manifest| member(manifest.clone(), 1, &[]));
+    deploy(others.chain([member(web, tag, &[])]).collect())
+}
+
+/// An app that has had a request per second for two minutes.
+fn live(web: Value, others: &[Value], seed: u64) -> Cluster {
+    let mut cluster = Cluster::with_managers(3, 3, seed);
+    cluster.set_requests(1.0);
+    cluster.remember_requests();
+    cluster.request(release(1, web, others)).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(120));
+    cluster
+}
+
+fn service<'c>(cluster: &'c Cluster, name: &str) -> &'c Service {
+    cluster.state().service_named(&name.parse().unwrap()).unwrap()
+}
+
+/// Checks that `condition` comes true within this many seconds.
+#[track_caller]
+fn within(cluster: &mut Cluster, seconds: u64, condition: impl Fn(&Cluster) -> bool) {
+    let deadline = cluster.elapsed() + secs(seconds);
+    while !condition(cluster) {
+        let rollout = service(cluster, "web").latest_rollout();
+        assert!(cluster.elapsed() < deadline, "{:#?}", rollout.map(|rollout| &rollout.timeline));
+        cluster.advance(Duration::from_millis(500));
+    }
+}
+
+fn is_rolled_back(cluster: &Cluster) -> bool {
+    service(cluster, "web").current == V1
+}
+
+#[test]
+fn version_that_fails_while_visitors_wait_gets_a_quick_verdict() {
+    // One that has changed its data must also have been idle for a while.
+    for (converts_at, seconds) in [("never", 15), ("start", 22)] {
+        let mut cluster = live(with_volume(web(&json!({}))), &[], 1);
+        let env = json!({ "FRONT_PAGE_STATUS": "500", "CONVERTS_AT": converts_at });
+        cluster.request(release(2, with_volume(web(&env)), &[])).unwrap();
+
+        within(&mut cluster, 15, |cluster| {
+            cluster.state().tasks().any(|task| task.revision == V2 && task.is_routable())
+        });
+        within(&mut cluster, seconds, is_rolled_back);
+        assert_eq!(finish(&mut cluster), Outcome::RolledBack, "{converts_at}");
+    }
+}
+
+#[test]
+fn pages_that_have_only_failed_need_no_long_probation() {
+    for seed in 1..=10 {
+        let mut cluster = live(web(&json!({})), &[], seed);
+        for page in ["/products/42", "/search", "/checkout"] {
+            cluster.disturb(&format!("errors:v2:{page}=100%").parse().unwrap()).unwrap();
+        }
+        cluster.request(release(2, web(&json!({})), &[])).unwrap();
+
+        within(&mut cluster, 5, |cluster| service(cluster, "web").current == V2);
+        within(&mut cluster, 60, is_rolled_back);
+    }
+}
+
+#[test]
+fn old_version_that_a_migration_has_broken_only_returns_on_request() {
+    let mut cluster = live(web(&json!({ "DB_HOST": "db" })), &[], 1);
+    let migrating = web(&json!({ "DB_HOST": "db", "OLDER_STATUS": "500" }));
+    cluster.request(release(2, migrating, &[])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    cluster.request(rollback()).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+    assert_eq!(service(&cluster, "web").stable, Some(V2));
+    assert!(last(&cluster).failure.unwrap().1.contains("--accept older-image"));
+
+    let anyway = Command::RollbackService {
+        service: service(&cluster, "web").id,
+        rollout: None,
+        to: None,
+        back: Back::Immediate,
+        by: Actor::named("ann"),
+        reason: String::new(),
+    };
+    cluster.request(accepting("older-image", anyway)).unwrap();
+    within(&mut cluster, 120, |cluster| service(cluster, "web").rollout.is_none());
+    let web = service(&cluster, "web");
+    assert_eq!(web.stable, Some(V1));
+    assert!(web.past.last().unwrap().end.as_ref().unwrap().reason.contains("the site is down"));
+}
+
+#[test]
+fn broken_page_keeps_the_new_version_if_the_old_one_has_failed() {
+    for seed in 1..=5 {
+        let mut cluster = live(web(&json!({ "DB_HOST": "db" })), &[], seed);
+        cluster.disturb(&"errors:v2:/search=100%".parse().unwrap()).unwrap();
+        let migrating = web(&json!({ "DB_HOST": "db", "OLDER_STATUS": "500" }));
+        cluster.request(release(2, migrating, &[])).unwrap();
+
+        within(&mut cluster, 120, |cluster| {
+            let rollout = service(cluster, "web").rollout.as_ref();
+            rollout.is_some_and(|rollout| rollout.pauses.contains_key(&Pause::OldVersionFails))
+        });
+        assert_eq!(service(&cluster, "web").current, V2);
+    }
+}
+
+#[test]
+fn rollback_that_leaves_the_site_down_is_no_success() {
+    let mut cluster = live(web(&json!({ "DB_HOST": "db" })), &[], 1);
+    cluster.set_behaviour(V2, Behaviour::NeverReady);
+    cluster.request(release(2, web(&json!({ "OLDER_STATUS": "500" })), &[])).unwrap();
+
+    finish(&mut cluster);
+    assert!(last(&cluster).outage.unwrap().contains("returns 500"));
+}
+
+#[test]
+fn only_clients_that_fail_are_restarted_with_their_database() {
+    let db = with_volume(json!({ "name": "db", "image": "postgres" }));
+    let worker = json!({ "name": "worker", "image": "jobs", "env": { "URL": "pg://db:5432" } });
+
+    for (env, restarts) in [(json!({}), 0), (json!({ "NEVER_RECONNECTS": "1" }), 1)] {
+        let mut cluster = live(web(&env), &[db.clone(), worker.clone()], 1);
+        let id = service(&cluster, "db").id;
+        cluster.request(Command::RestartService { service: id, by: Actor::named("ann") }).unwrap();
+        within(&mut cluster, 30, |cluster| service(cluster, "web").round == restarts);
+
+        cluster.disturb(&"leader-change@1s".parse().unwrap()).unwrap();
+        cluster.advance(secs(300));
+        let rounds = ["web", "worker", "db"].map(|name| service(&cluster, name).round);
+        assert_eq!(rounds, [restarts, 0, 1]);
+        assert!(service(&cluster, "web").baseline.is_none());
+    }
+}
+
+#[test]
+fn old_task_serves_until_the_new_image_has_arrived() {
+    let mut cluster = live(with_volume(web(&json!({}))), &[], 1);
+    let serving = cluster.serving(service(&cluster, "web").id);
+    cluster.set_behaviour(V2, Behaviour::NoImage);
+    cluster.request(release(2, with_volume(web(&json!({}))), &[])).unwrap();
+
+    assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+    assert_eq!(cluster.serving(service(&cluster, "web").id), serving);
+}
+
+#[test]
+fn only_stateless_tasks_leave_a_machine_that_shuts_down() {
+    let db = with_volume(json!({ "name": "db", "image": "postgres" }));
+    let mut cluster = live(web(&json!({})), &[db], 1);
+    let home = |cluster: &Cluster, name: &str| {
+        let mut tasks = cluster.state().tasks_of(service(cluster, name).id);
+        tasks.find(|task| task.is_live()).unwrap().node
+    };
+    let (web_home, db_home) = (home(&cluster, "web"), home(&cluster, "db"));
+
+    cluster.announce_shutdown(web_home);
+    cluster.announce_shutdown(db_home);
+    within(&mut cluster, 30, |cluster| {
+        assert!(!cluster.serving(service(cluster, "web").id).is_empty());
+        home(cluster, "web") != web_home
+    });
+    assert_eq!(home(&cluster, "db"), db_home);
+}
+
+#[test]
+fn snapshot_that_a_new_leader_interrupts_is_repeated() {
+    for seed in 1..=10 {
+        let mut cluster = live(with_volume(web(&json!({}))), &[], seed);
+        let env = json!({ "FRONT_PAGE_STATUS": "500", "CONVERTS_AT": "start" });
+        cluster.request(release(2, with_volume(web(&env)), &[])).unwrap();
+
+        let undo = |cluster: &Cluster| Some(service(cluster, "web").rollout.as_ref()?.data.undo);
+        while undo(&cluster) != Some(Undo::Saving) {
+            assert!(cluster.elapsed() < secs(600), "seed {seed} takes no snapshot");
+            cluster.advance(Duration::from_millis(10));
+        }
+        cluster.disturb(&"leader-change@0s".parse().unwrap()).unwrap();
+
+        within(&mut cluster, 120, is_rolled_back);
+        assert_eq!(finish(&mut cluster), Outcome::RolledBack, "seed {seed}");
+    }
+}
