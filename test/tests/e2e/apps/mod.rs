@@ -30,6 +30,7 @@ mod sources;
 mod ssh;
 mod stock;
 mod tags;
+mod visitors;
 mod volumes;
 
 use anyhow::Context as _;
