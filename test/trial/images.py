@@ -13,6 +13,9 @@ PACKAGES = {
     "gitea": "git bash",
     "redis": "redis-server",
     "python": "python3",
+    "caddy": "",
+    "miniflux": "",
+    "postgres": "",
 }
 # APT is told that these are installed, since only maintainer scripts and unused features need them.
 OMITTED = """adduser debconf dpkg init-system-helpers iproute2 perl ucf systemd apache2 libapache2-mod-php php-gd
@@ -33,6 +36,13 @@ TAGS = {
     "redis:7": "redis",
     "acme/python-rq:1": "python",
     "acme/python-rq:2": "python-drifted",
+    "acme/python-flask:1": "python",
+    "caddy:2": "caddy",
+    "miniflux/miniflux:2.2.6": "miniflux",
+    # Debian testing's version, which was 2.3.3 when this was written.
+    "miniflux/miniflux:2.3": "miniflux-upgraded",
+    "postgres:15": "postgres",
+    "postgres:17": "postgres-next",
 }
 
 
@@ -62,17 +72,35 @@ def unpack(packages, directory):
 
 
 def add_programs(name, directory):
-    """Adds what Debian doesn't have."""
+    """Adds what Debian 12 doesn't have."""
     if name == "gitea":
         for version in ("1.25.4", "1.25.5"):
-            run("micromamba", "create", "--yes", "--no-deps", "--root-prefix", directory / "mamba", "--prefix",
-                directory / version, "--override-channels", "--channel", "conda-forge", f"gitea={version}")
+            install_conda(directory, version, "--no-deps", f"gitea={version}")
             run("install", "-D", directory / version / "bin/gitea", directory / f"tree/app/{version}/gitea")
 
     if name == "python":
         pip = [sys.executable, "-m", "pip", "install", "--no-cache-dir", "--target"]
         run(*pip, directory / "tree/opt/packages", *WHEELS.split())
         run(*pip, directory / "tree/opt/drifted", "--no-deps", "flask==2.1.3")
+
+    if name == "caddy":
+        install_conda(directory, "caddy", "--no-deps", "caddy=2.11.2")
+        run("install", directory / "caddy/bin/caddy", directory / "tree/usr/bin")
+
+    if name == "miniflux":
+        for suite in ("trixie", "forky"):
+            run(HERE.parent / "unpack", "--suite", suite, directory / "tree/opt" / suite, "miniflux")
+
+    if name == "postgres":
+        for version in ("15", "17"):
+            prefix = f"/opt/{version}"
+            install_conda(directory, f"tree{prefix}", "--relocate-prefix", prefix, f"postgresql={version}")
+
+
+def install_conda(directory, prefix, *arguments):
+    """Installs packages from conda-forge into `directory`/`prefix`."""
+    run("micromamba", "create", "--yes", "--root-prefix", directory / "mamba", "--prefix", directory / prefix,
+        "--override-channels", "--channel", "conda-forge", *arguments)
 
 
 def prepare(work):

@@ -1,8 +1,9 @@
-# The releases: b01 to b20 are bad, h01 to h20 are healthy. They were chosen before any was given to Warren.
+# The releases: those with b are bad, those with h are healthy. They were chosen before any was given to Warren.
 #
 #   edits   [file, old text, new text] in the app's directory; every occurrence is replaced, and "" appends
 #   sign    text that the running containers or the front page show only while this release is in place
-#   start   seconds that a control run with Compose waits for a slow start
+#   start   seconds that the site may need to come up after the deploy, if that's more than 30
+#   onset   seconds after the deploy until a late fault shows
 
 b01:
   app: wordpress
@@ -110,6 +111,13 @@ b20:
   what: Worker listens on a misspelled queue
   edits: [[compose.yaml, "6379 receipts", "6379 urgent receipt"]]
   sign: '"urgent"'
+b21:
+  app: bookings
+  what: Backend imports a package that isn't in its image
+  edits:
+    - [web.py, "from flask", "import icalendar\nfrom flask"]
+    - [Dockerfile, "EXPOSE", "ENV CALENDAR_NAME=Studio\nEXPOSE"]
+  sign: CALENDAR_NAME
 
 h01:
   app: wordpress
@@ -250,3 +258,112 @@ h20:
   edits: [[web.py, "", "\n\nimport time\ntime.sleep(20)\n"]]
   sign: time.sleep(20)
   start: 40
+h21:
+  app: miniflux
+  what: Upgrade from 2.2.6 to 2.3, which migrates the database as it starts
+  edits: [[compose.yaml, "2.2.6", "2.3"]]
+  sign: '"org.opencontainers.image.version": "2.3"'
+h22:
+  app: bookings
+  what: Backend adds a column as it starts, and fills it
+  edits:
+    - - web.py
+      - '(name TEXT)")'
+      - |-
+        (name TEXT)")
+        if not sql("SELECT 1 FROM pragma_table_info('bookings') WHERE name = 'booked_at'"):
+            sql("ALTER TABLE bookings ADD booked_at TEXT")
+    - [web.py, "(name) VALUES (?)", "(name, booked_at) VALUES (?, datetime())"]
+  sign: booked_at
+
+# Ten more, one bad and one healthy for each app. They too were chosen before any was given to Warren, by someone who
+# had read the results of the first 40, but not how Warren judges a release.
+
+b22:
+  app: wordpress
+  what: Plugin copied from an old blog post calls a function that PHP 8 removed
+  edits:
+    - - reading-time.php
+      - ""
+      - |
+        <?php
+        add_filter('the_content', function ($text) {
+            $minutes = create_function('$text', 'return ceil(str_word_count($text) / 200);');
+            return "<p>{$minutes($text)} min read</p>$text";
+        });
+    - - compose.yaml
+      - "    depends_on: [db]"
+      - "      - ./reading-time.php:/var/www/html/wp-content/mu-plugins/reading-time.php:ro\n    depends_on: [db]"
+  sign: reading-time.php
+b23:
+  app: gitea
+  what: Hardening drops all capabilities, which the entrypoint needs
+  edits:
+    - [compose.yaml, "restart: always", "restart: always\n    cap_drop: [ALL]"]
+    - [compose.yaml, "=sqlite3", "=sqlite3\n      - GITEA__security__MIN_PASSWORD_LENGTH=12"]
+  sign: MIN_PASSWORD_LENGTH
+b24:
+  app: queue
+  what: Rate limit of 100 a minute never resets its counter, so regular visitors end up with 429
+  edits:
+    - - web.py
+      - ""
+      - |
+
+        @app.before_request
+        def rate_limit():
+            key = f"hits:{request.remote_addr}"
+            hits = queue.connection.incr(key)
+            queue.connection.expire(key, 60)
+            if hits > 100:
+                return "Too many requests", 429
+  sign: rate_limit
+  onset: 110
+b25:
+  app: miniflux
+  what: PostgreSQL's tag bumped from 15 to 17, without upgrading the data directory
+  edits: [[compose.yaml, "postgres:15", "postgres:17"]]
+  sign: PG_MAJOR=17
+b26:
+  app: bookings
+  what: Database path from a developer's machine, so the site starts empty and writes outside its volume
+  edits: [[compose.yaml, "/data/bookings.db", "./dev.db"]]
+  sign: DATABASE=./dev.db
+
+h23:
+  app: wordpress
+  what: Log rotation for all three services, after the disk filled up
+  edits:
+    - [compose.yaml, "services:", "x-logging: &logging\n  options: {max-size: 25m, max-file: '4'}\n\nservices:"]
+    - [compose.yaml, "restart: always", "restart: always\n    logging: *logging"]
+  sign: '"max-size": "25m"'
+h24:
+  app: gitea
+  what: Registration closed after spam, and a legal notice added to the footer
+  edits:
+    - [footer.tmpl, "", '<a class="item" href="https://example.com/legal">Legal notice</a>']
+    - - compose.yaml
+      - "data:/data"
+      - "data:/data\n      - ./footer.tmpl:/data/gitea/templates/custom/extra_links_footer.tmpl:ro"
+    - [compose.yaml, "=sqlite3", "=sqlite3\n      - GITEA__service__DISABLE_REGISTRATION=true"]
+  sign: Legal notice
+h25:
+  app: queue
+  what: Containers stop running as root, and the migration job hands the volume over
+  edits:
+    - [Dockerfile, "", "USER nobody\n"]
+    - [compose.yaml, "python3 migrate.py", "sh -c 'python3 migrate.py && chown -R nobody /data'\n    user: root"]
+  sign: '"User": "nobody"'
+h26:
+  app: miniflux
+  what: PostgreSQL gets more memory and a slow query log, under an unchanged Miniflux
+  edits:
+    - - compose.yaml
+      - "postgres:15"
+      - "postgres:15\n    command: -c shared_buffers=256MB -c log_min_duration_statement=500\n    shm_size: 256m"
+  sign: shared_buffers=256MB
+h27:
+  app: bookings
+  what: Only the mounted Caddyfile changes, to add compression and HSTS
+  edits: [[Caddyfile, "tls internal", "tls internal\n\tencode gzip\n\theader Strict-Transport-Security max-age=86400"]]
+  sign: "Strict-Transport-Security: max-age"

@@ -3,13 +3,17 @@
 import contextlib
 import os
 import shutil
+import socket
 import subprocess
+import threading
 import time
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ADDRESS = "192.168.77.2"
 GATEWAY = "192.168.77.1"
+# QR, RD and RA are set, and RCODE is 3.
+NXDOMAIN_FLAGS = b"\x81\x83"
 
 
 def run(*command, **options):
@@ -27,6 +31,13 @@ def wait_until(what, seconds, condition):
         if time.time() > deadline:
             raise RuntimeError(f"waited {seconds} s in vain until {what}")
         time.sleep(1)
+
+
+def serve_nxdomain(listener):
+    """A name server that knows no names. It returns each query with the flags of an NXDOMAIN response (RFC 1035)."""
+    while True:
+        query, client = listener.recvfrom(4096)
+        listener.sendto(query[:2] + NXDOMAIN_FLAGS + query[4:], client)
 
 
 class Server:
@@ -84,8 +95,11 @@ class Server:
         run("ip", "-batch", "-", input=f"addr add {GATEWAY}/24 dev site\nlink set site up\nlink set lo up\n")
         self.run("ip", "-batch", "-",
                  input=f"addr add {ADDRESS}/24 dev eth0\nlink set eth0 up\nroute add default via {GATEWAY}\n")
-        # There is no name server. Look-ups of outside names should fail at once instead of timing out.
-        Path("/proc/sys/net/ipv4/icmp_ratemask").write_text("0")
+
+        # Docker forwards look-ups of a stopped service's name. Without a response, they'd stall requests for 10s.
+        listener = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        listener.bind((GATEWAY, 53))
+        threading.Thread(target=serve_nxdomain, args=(listener,), daemon=True).start()
 
     def save_logs(self, destination):
         """Copies the logs of Docker, of the containers that still exist, and of Warren."""

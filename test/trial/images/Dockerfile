@@ -76,3 +76,31 @@ ENV VARIANT=slim
 FROM wordpress AS wordpress-uploads
 RUN echo upload_max_filesize=64M >$PHP_INI_SCAN_DIR/uploads.ini
 ENV VARIANT=uploads
+
+FROM unpacked/caddy AS caddy
+ENV XDG_CONFIG_HOME=/config XDG_DATA_HOME=/data
+EXPOSE 80 443 443/udp 2019
+CMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile", "--adapter", "caddyfile"]
+
+FROM unpacked/miniflux AS miniflux
+ENV LISTEN_ADDR=0.0.0.0:8080
+EXPOSE 8080
+USER 65534
+CMD ["/opt/trixie/usr/bin/miniflux"]
+
+FROM miniflux AS miniflux-upgraded
+LABEL org.opencontainers.image.version=2.3
+CMD ["/opt/forky/usr/bin/miniflux"]
+
+FROM unpacked/postgres AS postgres
+COPY postgres-entrypoint /usr/local/bin/docker-entrypoint.sh
+RUN echo postgres:x:70:70::/var/lib/postgresql:/bin/sh >>/etc/passwd && echo postgres:x:70: >>/etc/group
+ENV PG_MAJOR=15 PGDATA=/var/lib/postgresql/data PATH=/opt/15/bin:/usr/local/bin:/usr/sbin:/usr/bin
+VOLUME /var/lib/postgresql/data
+EXPOSE 5432
+STOPSIGNAL SIGINT
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["postgres"]
+
+FROM postgres AS postgres-next
+ENV PG_MAJOR=17 PATH=/opt/17/bin:/usr/local/bin:/usr/sbin:/usr/bin
