@@ -12,7 +12,7 @@ const WATCH: &str = "warren rollout watch site-web";
 const SELDOM: Duration = Duration::from_millis(700);
 const OFTEN: Duration = Duration::from_millis(30);
 
-/// The site has no port of its own, and only the server in front of it shows whether it works.
+/// The site's port is neither published nor a usual web port, so only the server in front shows whether it works.
 const BEHIND_NGINX: &str = "
 name: site
 services:
@@ -20,7 +20,7 @@ services:
     image: node:${TAG}
     command: [node, /app/site.js]
     user: root
-    environment: {FAULT: '${FAULT}'}
+    environment: {FAULT: 'other-port ${FAULT}'}
     x-warren: {update: {min_ready: 2s, probation: 1m}}
   front:
     image: nginx:1
@@ -28,7 +28,7 @@ services:
     depends_on: [web]
     configs: [{source: front, target: /etc/nginx/conf.d/default.conf}]
 configs:
-  front: {content: 'server { listen 80; location / { proxy_pass http://web; } }'}
+  front: {content: 'server { listen 80; location / { proxy_pass http://web:81; } }'}
 ";
 
 #[tokio::test]
@@ -93,9 +93,8 @@ async fn broken_backend_is_rolled_back() {
         let why = "GET / on site-front returns 500";
         site.deploy("v2", "500", ROLLED_BACK, why).await?;
         site.serves("200 v1").await?;
-        site.project
-            .says(ROLLED_BACK, "warren service update site-web --env FAULT=500", why)
-            .await?;
+        let update = "warren service update site-web --env 'FAULT=other-port 500'";
+        site.project.says(ROLLED_BACK, update, why).await?;
         site.serves("200 v1").await?;
 
         site.deploy("v2", "404", ROLLED_BACK, "`--analysis off`").await?;
