@@ -64,8 +64,6 @@ pub struct Tally {
     pub requests: u64,
     /// The number of requests that didn't get a 200 response.
     pub failed: u64,
-    /// How many of these Warren refused because no task was ready. Only clients of published ports know this.
-    pub refused: u64,
     /// The first failures, as text.
     pub failures: Vec<String>,
     /// Unanswered DNS queries, for example while the node is down. Clients then keep using the last answer.
@@ -75,11 +73,6 @@ pub struct Tally {
     /// Only requests that started after this time count. With `None`, all do.
     since: Option<Instant>,
 }
-
-/// Warren refused a request, telling the client why and that it may retry.
-#[derive(Debug, thiserror::Error)]
-#[error("no task is ready")]
-struct NoReadyTask;
 
 impl Load {
     /// Starts clients for each service in `names`, and waits until each client has received a response.
@@ -212,7 +205,6 @@ impl Tally {
             }
             Err(error) => {
                 self.failed += 1;
-                self.refused += u64::from(error.is::<NoReadyTask>());
                 if self.failures.len() < WORDS_MAX {
                     self.failures.push(format!("begun at {}: {error:#}", wall_clock(began)));
                 }

@@ -1,7 +1,7 @@
 //! Clients of a published port: keep-alive requests, slow uploads, events, WebSockets and gRPC calls. None of them may
 //! notice what happens to Warren.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::DropGuard;
 
-use super::{CLIENTS, NoReadyTask, PACE, RESPONSE_TIME_MAX, Tally, run_apart};
+use super::{CLIENTS, PACE, RESPONSE_TIME_MAX, Tally, run_apart};
 use crate::http::{self, Client, Site};
 use crate::testbed::Namespace;
 use crate::{lock, wait};
@@ -74,6 +74,8 @@ struct Seen {
     open: usize,
     /// The streams that were closed: by which task, and when.
     closed: Vec<(String, Instant)>,
+    /// The tasks that don't drain their streams.
+    stopping_first: BTreeSet<String>,
 }
 
 impl PortLoad {
@@ -184,33 +186,30 @@ impl PortLoad {
     /// # Errors
     /// The message contains the first failures.
     pub fn nothing_lost(&self, when: &str) -> anyhow::Result<Tally> {
-        self.check(when, false)
-    }
-
-    /// Like [`Self::nothing_lost`], after a time without a ready task. Warren may have refused requests for this reason
-    /// only.
-    ///
-    /// # Errors
-    /// The same as for [`Self::nothing_lost`].
-    pub fn only_refused(&self, when: &str) -> anyhow::Result<Tally> {
-        self.check(when, true)
-    }
-
-    fn check(&self, when: &str, was_down: bool) -> anyhow::Result<Tally> {
         let mut seen = lock(&self.seen);
         let (requests, name) = (std::mem::take(&mut seen.requests), &self.name);
         let closed = seen.closed.len();
         crate::say(&format!("{name}: {when}: {requests}; {closed} streams were closed so far"));
-        let allowed = if was_down { requests.refused } else { 0 };
-        ensure!(requests.failed == allowed, "{name}: {when}: {requests}: {:#?}", requests.failures);
+        ensure!(requests.failed == 0, "{name}: {when}: {requests}: {:#?}", requests.failures);
         ensure!(requests.requests > 0, "{name}: {when}: no requests were sent");
         for (task, at) in &seen.closed {
+            if seen.stopping_first.contains(task) {
+                continue;
+            }
+
             // A task that still gets requests is not draining.
             let kept = seen.served.get(task).map(|last| at.saturating_duration_since(*last));
             let is_late = kept.is_none_or(|kept| kept > self.drain / 2);
             ensure!(is_late, "{name}: {when}: {task} closed a stream {kept:?} after a request");
         }
         Ok(requests)
+    }
+
+    /// Allows the tasks that have served so far to close their streams at once, because they'll stop before their
+    /// successors start.
+    pub fn expect_hold(&self) {
+        let mut seen = lock(&self.seen);
+        seen.stopping_first = seen.served.keys().cloned().collect();
     }
 }
 
@@ -252,18 +251,8 @@ async fn with_status(
     if response.status() == expected {
         return Ok(response);
     }
-    let is_refused = is_refused(&response);
     let (status, text) = http::read(response).await?;
-    if is_refused {
-        return Err(NoReadyTask.into());
-    }
     bail!("{status}: {text}")
-}
-
-/// Whether Warren refused a request because no task was ready, and told the client to retry.
-fn is_refused(response: &Response<Incoming>) -> bool {
-    let is_down = header(response, "x-warren-reason") == "no-ready-task";
-    response.status() == 503 && is_down && response.headers().contains_key("retry-after")
 }
 
 /// Uploads slowly, in a loop.

@@ -1,8 +1,7 @@
 //! Rollouts, route changes, a certificate renewal, killed node processes and an upgrade, all under continuous load:
 //! 1,000 WebSockets, keep-alive requests, events, gRPC calls, `wrk`, and a 2 GiB upload. Clients connect over HTTPS,
 //! through published ports and to virtual addresses. No request may fail, and a stream may only be closed when its task
-//! finishes draining. Only the `recreate` strategy has downtime, during which Warren may refuse requests if it says
-//! why.
+//! finishes draining. Only the `recreate` strategy has downtime, during which requests wait and streams end at once.
 //!
 //! This is tested with processes and with containers, on one node and on three. Only the first test has the full load.
 
@@ -313,12 +312,16 @@ impl Story {
         let match_rules = vec![rule];
         let config = Settings { steps, drain_ms, analysis, match_rules, ..Settings::default() };
         let change = Change { version: "v2", strategy: *strategy, config, ..Change::default() };
-        web.update(&change).await?;
-        employees_get_the_new_version(&sites[0]).await?;
         let is_down = *strategy == DeploymentStrategy::Recreate;
         if is_down {
+            load.expect_hold();
+        }
+
+        web.update(&change).await?;
+        employees_get_the_new_version(&sites[0]).await?;
+        if is_down {
             load.connected().await?;
-            load.only_refused("a downtime")?;
+            load.nothing_lost("a hold")?;
             load.answered(SOME).await?;
         }
         let rollout = web.end().await?;
