@@ -184,7 +184,7 @@ impl State {
     }
 
     /// The revisions with live tasks whose mounts are being watched.
-    pub(super) fn watched_revisions(&self, id: ServiceId) -> BTreeSet<RevisionNumber> {
+    pub(crate) fn watched_revisions(&self, id: ServiceId) -> BTreeSet<RevisionNumber> {
         let Some(service) = self.service(id) else { return BTreeSet::new() };
         let live = self.tasks_of(id).filter(|task| task.is_live());
         live.map(|task| task.revision).filter(|number| service.watches_mounts(*number)).collect()

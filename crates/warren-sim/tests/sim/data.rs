@@ -6,7 +6,7 @@ use crate::releases::{accepting, change, deploy, finish, last, member, refused_h
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
-use warren_core::objects::app::{AppChange, Condition, DataProgress, Outcome};
+use warren_core::objects::app::{AppChange, Condition, DataProgress, Member, Outcome};
 use warren_core::objects::service::Service;
 use warren_core::objects::volume_copy::CopyCause;
 use warren_core::split_mix::SplitMix;
@@ -149,6 +149,10 @@ fn pick<T: Copy>(rng: &mut SplitMix, choices: &[T]) -> T {
 
 /// A release whose job gets the volume while `web` is stopped. The job of version 13 fails.
 fn with_job(tag: u32, converts_at: &str) -> Command {
+    deploy(members_with_job(tag, converts_at))
+}
+
+fn members_with_job(tag: u32, converts_at: &str) -> Vec<Member> {
     let mut server = web("never");
     server["update"] = json!({ "order": "stop-first", "max_surge": "0", "max_unavailable": "1" });
     let job = json!({
@@ -159,7 +163,7 @@ fn with_job(tag: u32, converts_at: &str) -> Command {
         "env": { "CONVERTS_AT": converts_at },
         "mounts": server["mounts"],
     });
-    deploy(vec![member(server, tag, &[("migrate", Condition::Completed)]), member(job, tag, &[])])
+    vec![member(server, tag, &[("migrate", Condition::Completed)]), member(job, tag, &[])]
 }
 
 fn updating_with_job(tag: u32, converts_at: &str) -> Cluster {
@@ -186,6 +190,41 @@ fn old_image_does_not_start_on_what_a_failed_job_has_changed() {
         cluster.advance(secs(30));
         assert_eq!(cluster.report().services[&service(&cluster).id].ready, 1);
     }
+}
+
+#[test]
+fn stopped_service_returns_after_the_new_image_has_left_their_volume() {
+    let with_worker = |tag| {
+        let mut worker = web("never");
+        worker["name"] = json!("worker");
+        worker["publish"] = json!([]);
+        let mut members = members_with_job(tag, "never");
+        members.push(member(worker, tag, &[]));
+        deploy(members)
+    };
+
+    let mut has_overlapped = false;
+    for seed in 1..=10 {
+        let mut cluster = Cluster::with_managers(3, 3, seed);
+        cluster.request(with_worker(1)).unwrap();
+        assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+        cluster.request(with_worker(13)).unwrap();
+
+        while last(&cluster).outcome().is_none() {
+            cluster.advance(std::time::Duration::from_millis(10));
+            let state = cluster.state();
+            let worker = state.service_named(&"worker".parse().unwrap()).unwrap();
+            let is_new_worker_live =
+                state.tasks_of(worker.id).any(|task| task.revision == V2 && task.is_live());
+
+            if last(&cluster).failure.is_some() && is_new_worker_live {
+                has_overlapped = true;
+                assert_eq!(service(&cluster).spec.mode.replicas(), Some(0), "seed {seed}");
+            }
+        }
+        assert_eq!(finish(&mut cluster), Outcome::RolledBack, "seed {seed}");
+    }
+    assert!(has_overlapped, "the worker's new image never ran when the job failed");
 }
 
 #[test]

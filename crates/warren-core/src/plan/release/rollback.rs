@@ -45,12 +45,48 @@ impl ReleasePlanner<'_, '_> {
         }
 
         if is_busy.contains(&true) {
-            return transitions;
+            return self.delay_restarts(transitions);
         }
 
         let is_partial = steps.iter().any(|step| step.progress == Progress::Kept);
         let outcome = if is_partial { Outcome::PartlyRolledBack } else { Outcome::RolledBack };
         afterwards::end_release(self.planner, self.app, self.release, outcome)
+    }
+
+    /// Keeps a service that was stopped for a job down while a new image is leaving the data that they share. Its held
+    /// requests would write there at once, and the node can't tell that from a conversion by the new image.
+    fn delay_restarts(&mut self, planned: Vec<Transition>) -> Vec<Transition> {
+        let mut transitions = Vec::new();
+        for transition in &planned {
+            if let Transition::Step(index, Progress::Reverting) = *transition
+                && let step = &self.release.steps[index]
+                && step.progress == Progress::Stopped
+                && let Some(name) = self.leaving_writer(step, &planned)
+            {
+                self.wait(step, format!("waiting until the new image of {name} has stopped"));
+            } else {
+                transitions.push(transition.clone());
+            }
+        }
+        transitions
+    }
+
+    /// A sibling that's going back, and whose new tasks are still watched on the data of `step`.
+    fn leaving_writer(&self, step: &Step, planned: &[Transition]) -> Option<ServiceName> {
+        for (index, other) in self.release.steps.iter().enumerate() {
+            let is_leaving = other.progress == Progress::Reverting
+                || planned.contains(&Transition::Step(index, Progress::Reverting));
+            let shares_data =
+                other.member.spec.template.shares_data_with(&step.member.spec.template);
+            let is_watched = self.service(other).is_some_and(|service| {
+                !self.planner.state.watched_revisions(service.id).is_empty()
+            });
+
+            if is_leaving && shares_data && is_watched && other.progress != Progress::Stopped {
+                return Some(other.member.spec.name.clone());
+            }
+        }
+        None
     }
 
     /// Whether the release is undone, rather than left as it is.
