@@ -135,7 +135,11 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         healthy_deadline: service.spec.update.healthy_deadline,
         smoke,
         watches_mounts,
-        next_image: if task.slot.is_run() { None } else { service.next_image(task.revision) },
+        next_image: if task.slot.is_run() {
+            None
+        } else {
+            state.next_image(service, task.revision)
+        },
         address: task.address,
         want: want(task),
         existing: state.existing_volumes(task),

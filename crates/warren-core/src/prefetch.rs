@@ -1,10 +1,12 @@
 //! Has nodes fetch the image of a stop-first update while the old tasks still serve.
 
 use crate::id::RevisionNumber;
+use crate::objects::app::Progress;
 use crate::objects::service::Service;
 use crate::objects::task::Task;
 use crate::rollout::Phase;
 use crate::spec::{Image, PinnedImage, PullPolicy, Template};
+use crate::state::State;
 use crate::time::ClusterTime;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -13,7 +15,7 @@ use std::borrow::Cow;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NextImage {
-    /// When the rollout's attempt began. Each one fetches the image again.
+    /// When the rollout's attempt began, or the release. Each one fetches the image again.
     pub asked_at: ClusterTime,
     /// Its name.
     pub image: Image,
@@ -46,33 +48,65 @@ pub enum PrefetchOutcome {
     Failed,
 }
 
-impl Service {
+/// The template that will replace a service's running tasks, once their nodes have its image.
+struct Successor<'s> {
+    template: &'s Template,
+    asked_at: ClusterTime,
+}
+
+impl State {
     /// The image that the nodes with tasks of `revision` have to fetch before those stop.
     #[must_use]
-    pub fn next_image(&self, revision: RevisionNumber) -> Option<NextImage> {
-        let rollout = self.rollout.as_ref()?;
-        let is_due = rollout.phase == Phase::Updating && !rollout.has_placed_task;
-        if !is_due || rollout.from != Some(revision) || !self.spec.stops_first() {
-            return None;
-        }
-
-        let old = &self.revisions.get(&revision)?.template;
-        let new = &self.revisions.get(&rollout.to)?.template;
-        (!old.has_image_of(new)).then(|| NextImage {
-            asked_at: rollout.attempt_at,
-            image: new.image.clone(),
-            pinned: new.pinned.clone(),
-            pull: new.pull,
+    pub fn next_image(&self, service: &Service, revision: RevisionNumber) -> Option<NextImage> {
+        let Successor { template, asked_at } = self.successor(service, revision)?;
+        Some(NextImage {
+            asked_at,
+            image: template.image.clone(),
+            pinned: template.pinned.clone(),
+            pull: template.pull,
         })
     }
 
     /// The template whose image the node of `task` may fetch: its own, or else that of its successor.
     #[must_use]
     pub fn template_to_fetch(&self, task: &Task, is_next: bool) -> Option<Cow<'_, Template>> {
+        let service = self.service(task.service)?;
         if !is_next {
-            return self.template_of(task);
+            return service.template_of(task);
         }
-        self.next_image(task.revision)?;
-        Some(Cow::Borrowed(&self.revisions.get(&self.rollout.as_ref()?.to)?.template))
+        Some(Cow::Borrowed(self.successor(service, task.revision)?.template))
     }
+
+    fn successor<'s>(
+        &'s self,
+        service: &'s Service,
+        revision: RevisionNumber,
+    ) -> Option<Successor<'s>> {
+        let next = successor_in_rollout(service, revision)
+            .or_else(|| self.successor_after_job(service))?;
+        let old = &service.revisions.get(&revision)?.template;
+        (!old.has_image_of(next.template)).then_some(next)
+    }
+
+    /// A release stops a service for its job before the service has a rollout.
+    fn successor_after_job(&self, service: &Service) -> Option<Successor<'_>> {
+        let release = self.app(service.app.as_ref()?).ok()?.active_release()?;
+        let (_, step) = release.step(&service.spec.name)?;
+
+        let is_due = release.failure.is_none()
+            && step.progress == Progress::Pending
+            && release.steps.iter().any(|job| job.member.runs && step.stops_for(job));
+        is_due.then_some(Successor { template: &step.member.spec.template, asked_at: step.since })
+    }
+}
+
+fn successor_in_rollout(service: &Service, revision: RevisionNumber) -> Option<Successor<'_>> {
+    let rollout = service.rollout.as_ref()?;
+    let is_due = rollout.phase == Phase::Updating && !rollout.has_placed_task;
+    if !is_due || rollout.from != Some(revision) || !service.spec.stops_first() {
+        return None;
+    }
+
+    let template = &service.revisions.get(&rollout.to)?.template;
+    Some(Successor { template, asked_at: rollout.attempt_at })
 }

@@ -6,7 +6,7 @@ use crate::id::{CopyId, NodeId, RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
 use crate::objects::service::Service;
 use crate::spec::{
-    AppName, HostName, IngressRoute, Mode, Mount, MountKind, PublishedPort, SafetyChecks,
+    AppName, HostName, IngressRoute, Mode, Mount, MountKind, Order, PublishedPort, SafetyChecks,
     ServiceName, ServiceSpec, VolumeName,
 };
 use crate::time::{ClusterTime, WallTime};
@@ -489,6 +489,15 @@ impl Step {
     /// Whether it stops the tasks that `service` has now, which may be those of an unfinished release.
     pub(crate) fn replaces_tasks_of(&self, service: &Service) -> bool {
         self.is_restart || service.spec.loses_tasks_to(&self.member.spec)
+    }
+
+    /// Whether the service has to stop before `job` runs, because it can't run beside its successor.
+    pub(crate) fn stops_for(&self, job: &Self) -> bool {
+        let update = &self.member.spec.update;
+        self.member.depends_on(&job.member.spec.name)
+            && self.changes_template()
+            && update.order == Order::StopFirst
+            && update.approve.is_none()
     }
 
     /// Whether the service gets other tasks.

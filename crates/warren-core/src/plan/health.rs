@@ -124,7 +124,7 @@ pub(super) fn health(
     let in_slot = tasks.iter().filter(is_judged).filter(|task| Some(task.slot) == last_slot);
     let is_replacement = |task: &&TaskView<'_>| task.phase < TaskPhase::Running;
     health.trigger = in_slot.min_by_key(is_replacement).map(|task| trigger(service, rollout, task));
-    health.add_prefetches(Prefetches::of(service, tasks));
+    health.add_prefetches(Prefetches::of(planner.state, service, tasks));
     health
 }
 

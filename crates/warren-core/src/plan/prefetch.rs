@@ -4,6 +4,7 @@ use super::task_view::TaskView;
 use crate::id::Slot;
 use crate::objects::service::Service;
 use crate::prefetch::PrefetchOutcome;
+use crate::state::State;
 
 /// How far the nodes of the serving tasks are. A task that's down has no reason to wait.
 #[derive(Default)]
@@ -15,10 +16,10 @@ pub(super) struct Prefetches {
 }
 
 impl Prefetches {
-    pub(super) fn of(service: &Service, tasks: &[TaskView<'_>]) -> Self {
+    pub(super) fn of(state: &State, service: &Service, tasks: &[TaskView<'_>]) -> Self {
         let mut prefetches = Self::default();
         for task in tasks.iter().filter(|task| task.is_serving()) {
-            let Some(next) = service.next_image(task.revision) else { continue };
+            let Some(next) = state.next_image(service, task.revision) else { continue };
             let reported = task.status.and_then(|status| status.prefetch.as_ref());
             let Some(prefetch) = reported.filter(|known| known.asked_at == next.asked_at) else {
                 prefetches.pending.get_or_insert_default();

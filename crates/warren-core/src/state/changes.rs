@@ -2,6 +2,7 @@
 
 use super::State;
 use crate::id::{NodeId, ServiceId, TaskId};
+use crate::spec::AppName;
 use imbl::ordmap::DiffItem;
 use std::collections::BTreeSet;
 
@@ -16,6 +17,8 @@ pub struct Changes {
     pub tasks: BTreeSet<(TaskId, ServiceId, NodeId)>,
     /// The nodes with a volume whose record has changed.
     pub volumes: BTreeSet<NodeId>,
+    /// The apps whose record has changed, which includes their releases.
+    pub apps: BTreeSet<AppName>,
 }
 
 impl State {
@@ -27,6 +30,7 @@ impl State {
         let nodes = earlier.stored.nodes.diff(&self.stored.nodes).map(record);
         let tasks = earlier.stored.tasks.diff(&self.stored.tasks).map(record);
         let volumes = earlier.stored.volumes.diff(&self.stored.volumes).map(record);
+        let apps = earlier.stored.apps.diff(&self.stored.apps).map(record);
         // A volume may have left its node.
         let homes = volumes.flat_map(|(name, _)| [earlier.volume(name), self.volume(name)]);
         Changes {
@@ -34,6 +38,7 @@ impl State {
             nodes: nodes.map(|(id, _)| *id).collect(),
             tasks: tasks.map(|(id, task)| (*id, task.service, task.node)).collect(),
             volumes: homes.filter_map(|volume| volume?.node).collect(),
+            apps: apps.map(|(name, _)| name.clone()).collect(),
         }
     }
 }

@@ -27,7 +27,7 @@ impl State {
         task: &Task,
         is_next: bool,
     ) -> Option<(&RegistryPrefix, &RegistryLogin)> {
-        self.login_for(&self.service(task.service)?.template_to_fetch(task, is_next)?.image)
+        self.login_for(&self.template_to_fetch(task, is_next)?.image)
     }
 
     /// The logins that are sealed with a key other than the current one.

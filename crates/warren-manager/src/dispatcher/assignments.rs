@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use warren_core::assignment::{self, Assignments, Want};
 use warren_core::converge::stop_limit;
-use warren_core::id::{NodeId, TaskId};
+use warren_core::id::{NodeId, ServiceId, TaskId};
 use warren_core::objects::service::Service;
 use warren_core::timings::Timings;
 use warren_core::{Changes, State};
@@ -60,10 +60,14 @@ pub(crate) fn affected(
         affected.entry(task.node).or_default().insert(task.id);
     }
 
-    for id in &changes.services {
+    // A release asks for images before it changes their services.
+    let members = changes.apps.iter().flat_map(|app| new.services_of(app));
+    let members = members.map(|member| &member.id);
+    for id in changes.services.iter().chain(members) {
         if let Some(before) = old.service(*id)
             && let Some(after) = new.service(*id)
             && !affects_tasks(before, after, new.timings())
+            && !changes_next_image(old, new, *id)
         {
             continue;
         }
@@ -85,8 +89,14 @@ fn affects_tasks(old: &Service, new: &Service, timings: Timings) -> bool {
     new.revisions.keys().any(|&number| {
         old.smoke_test(number, timings) != new.smoke_test(number, timings)
             || old.needs_scans(number) != new.needs_scans(number)
-            || old.next_image(number) != new.next_image(number)
     })
+}
+
+/// Whether any of a service's tasks has another image to fetch.
+fn changes_next_image(old: &State, new: &State, id: ServiceId) -> bool {
+    let next_image = |state: &State, revision| state.next_image(state.service(id)?, revision);
+    let mut revisions = new.service(id).into_iter().flat_map(|service| service.revisions.keys());
+    revisions.any(|&revision| next_image(old, revision) != next_image(new, revision))
 }
 
 /// The change to the assignments of a node that is at `from` in `old`, given its [`affected`] tasks. `None` if they are

@@ -36,8 +36,7 @@ pub(super) fn permitted(
     let denied =
         || ApiError::new(Code::PermissionDenied, "no live task of this node has that blob");
     let task = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
-    let template =
-        task.and_then(|task| state.service(task.service)?.template_to_fetch(task, request.is_next));
+    let template = task.and_then(|task| state.template_to_fetch(task, request.is_next));
     let template = template.ok_or_else(denied)?;
     let image = state.image_of(&template).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("{} is missing: push it again", template.image))

@@ -585,7 +585,7 @@ fn has_changed(state: &State, node: NodeId, known: &Assignments) -> bool {
         let Some(service) = state.service(held.service) else { return true };
         if service.smoke_test(held.revision, state.timings()) != held.smoke
             || service.needs_scans(held.revision) != held.watches_mounts
-            || service.next_image(held.revision) != held.next_image
+            || state.next_image(service, held.revision) != held.next_image
         {
             return true;
         }

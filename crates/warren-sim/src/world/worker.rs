@@ -11,7 +11,7 @@ use warren_core::converge::{
     Check, ConvergeResult, Failure, FailureKind, Inputs, OrphanPolicy, RuntimeStep, TaskStatus,
     converge, last_known_statuses,
 };
-use warren_core::id::{NodeId, TaskId};
+use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::prefetch::{Prefetch, PrefetchOutcome};
 use warren_core::time::{Tick, millis};
 use warren_core::timings::LEASES;
@@ -84,7 +84,10 @@ impl World {
         for assignment in assignments.values() {
             let Some(next) = &assignment.next_image else { continue };
             let Some(service) = self.state.service(assignment.service) else { continue };
-            let successor = Assignment { revision: service.current, ..assignment.clone() };
+            // A service that will stop for a job gets its new revision afterwards.
+            let is_ahead = service.current == assignment.revision;
+            let revision = RevisionNumber(service.current.0 + u32::from(is_ahead));
+            let successor = Assignment { revision, ..assignment.clone() };
             let (outcome, detail) = if self.behaviour_of(&successor) == Behaviour::NoImage {
                 (PrefetchOutcome::Failed, "no such image")
             } else {

@@ -193,6 +193,16 @@ fn old_image_does_not_start_on_what_a_failed_job_has_changed() {
 }
 
 #[test]
+fn service_does_not_stop_for_a_job_without_its_new_image() {
+    let mut cluster = updating_with_job(2, "start");
+    let serving = cluster.serving(service(&cluster).id);
+    cluster.set_behaviour(V2, Behaviour::NoImage);
+
+    assert_eq!(finish(&mut cluster), Outcome::RolledBack);
+    assert_eq!(cluster.serving(service(&cluster).id), serving);
+}
+
+#[test]
 fn stopped_service_returns_after_the_new_image_has_left_their_volume() {
     let with_worker = |tag| {
         let mut worker = web("never");

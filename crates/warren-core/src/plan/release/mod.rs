@@ -6,6 +6,7 @@
 mod data;
 mod rollback;
 
+use super::prefetch::Prefetches;
 use super::slots::{count, is_done};
 use super::task_view::TaskView;
 use super::verify::verify;
@@ -19,8 +20,9 @@ use crate::objects::run::RunOutcome;
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::TaskPhase;
 use crate::rollout::{self, Phase};
-use crate::spec::{Mode, Order};
+use crate::spec::Mode;
 use crate::time::ClusterTime;
+use crate::units::Span;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -405,11 +407,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
 
         for (dependent_index, dependent) in self.release.steps.iter().enumerate() {
             let Some(service) = self.service(dependent) else { continue };
-            let update = &dependent.member.spec.update;
-            let must_stop = dependent.member.depends_on(&job.spec.name)
-                && dependent.changes_template()
-                && update.order == Order::StopFirst
-                && update.approve.is_none()
+            let must_stop = dependent.stops_for(step)
                 && matches!(service.spec.mode, Mode::Replicated { .. })
                 && !service.deleting;
             if !must_stop {
@@ -417,7 +415,7 @@ impl<'a> ReleasePlanner<'_, 'a> {
             }
 
             if dependent.progress == Progress::Pending {
-                return Some(Transition::Step(dependent_index, Progress::Stopped));
+                return self.stop_for_job(dependent_index, &service);
             }
             let is_stopping = service.spec.mode.replicas() == Some(0);
             if is_stopping && self.tasks(&service).iter().any(|task| task.is_live()) {
@@ -426,6 +424,27 @@ impl<'a> ReleasePlanner<'_, 'a> {
         }
 
         Some(Transition::Step(index, Progress::Running))
+    }
+
+    /// Stops a service for a job, as soon as its nodes have the image that it will start with afterwards.
+    fn stop_for_job(&mut self, index: usize, service: &Service) -> Option<Transition> {
+        let step = &self.release.steps[index];
+        let prefetches = Prefetches::of(self.planner.state, service, self.tasks(service));
+        if let Some((_, why)) = prefetches.failed.into_iter().next() {
+            return Some(Transition::Fail(index, why));
+        }
+        let Some(progress) = prefetches.pending else {
+            return Some(Transition::Step(index, Progress::Stopped));
+        };
+
+        let detail = if progress.is_empty() { progress } else { format!(": {progress}") };
+        let since = self.release.changed.max(self.planner.observed.since);
+        let timeout = step.member.spec.update.progress_deadline;
+        if self.has_passed(since.after(timeout)) {
+            let why = format!("its image didn't arrive within {}{detail}", Span(timeout));
+            return Some(Transition::Fail(index, why));
+        }
+        self.wait(step, format!("waiting for its image, while the old version serves{detail}"))
     }
 
     /// Ends a job's step once its latest run has ended.

@@ -99,7 +99,10 @@ impl World {
         let mut has_fetched = false;
         for task in self.feed.state.tasks() {
             let service = self.feed.state.service(task.service);
-            let Some(next) = service.and_then(|it| it.next_image(task.revision)) else { continue };
+            let Some(next) = service.and_then(|own| self.feed.state.next_image(own, task.revision))
+            else {
+                continue;
+            };
             let Some(heard) = self.observed.tasks.get_mut(&task.id) else { continue };
 
             let outcome = PrefetchOutcome::Fetched;
