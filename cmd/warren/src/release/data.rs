@@ -16,13 +16,12 @@ pub async fn preview_restore(
     rollback.expect_release = Some(response.last_release);
 
     let plan = response.release.unwrap_or_default();
-    let releases = super::get(client, &rollback.app).await?.releases;
     for volume in &plan.volumes {
         let name = &volume.name;
         match volume.taken_unix_ms {
             Some(taken) if volume.problem.is_empty() => {
                 output::say(format_args!("{name} returns to its snapshot from {} ago", age(taken)));
-                mention_later_snapshot(volume, &releases);
+                mention_later_snapshot(client, volume).await?;
             }
             Some(_) | None => {
                 output::say(format_args!("{name} stays as it is: {}", volume.problem))
@@ -38,20 +37,23 @@ pub async fn preview_restore(
 }
 
 /// Points out that a rollback passes over a later snapshot, which has more of the app's writes.
-fn mention_later_snapshot(volume: &v1::ReleaseVolume, releases: &[v1::Release]) {
+async fn mention_later_snapshot(client: &Client, volume: &v1::ReleaseVolume) -> Result {
     let name = &volume.name;
-    for release in releases.iter().rev().filter(|release| release.restores.is_none()) {
-        let Some(saved) = release.volumes.iter().find(|own| own.name == *name && own.done) else {
-            continue;
-        };
-        if saved.copy_id != volume.copy_id {
-            output::say(format_args!(
-                "  {name}@{} from before release {} is newer, but an earlier release may have changed its data",
-                saved.copy_id, release.number
-            ));
-        }
-        return;
+    let message = request(v1::ListCopiesRequest { name: name.clone(), ..Default::default() });
+    let oldest_first = client.volumes().list_all_copies(message).await?.into_inner().copies;
+
+    let is_automatic =
+        |copy: &&v1::VolumeCopy| copy.volume == *name && copy.cause() == v1::CopyCause::Release;
+    if let Some(newest) = oldest_first.iter().rfind(is_automatic)
+        && newest.id != volume.copy_id
+    {
+        output::say(format_args!(
+            "  {name}@{} from {} ago is newer, but a version in between may have changed its data",
+            newest.id,
+            age(newest.taken_unix_ms)
+        ));
     }
+    Ok(())
 }
 
 /// Adds `--with-data` to the refusal of a `rollback`, if that would avoid its hazards.
@@ -110,16 +112,8 @@ pub(super) async fn with_way_back(
 
 /// `None` until the volume's copy has ended.
 pub(super) fn describe(release: &v1::Release, volume: &v1::ReleaseVolume) -> Option<String> {
-    let v1::ReleaseVolume { name, copy_id, problem, .. } = volume;
     let verb = if release.restores.is_some() { "restored" } else { "saved" };
-
-    if volume.done {
-        Some(format!("  ✓ {verb} {name}@{copy_id}"))
-    } else if problem.is_empty() {
-        None
-    } else {
-        Some(format!("  warning: {name} wasn't {verb}: {problem}"))
-    }
+    crate::rollout::snapshots::describe(volume, verb)
 }
 
 async fn plan(

@@ -1,7 +1,7 @@
 //! Watches a rollout until it ends, and turns its outcome into an exit code.
 
 use super::migration::{self, MigrationLog};
-use super::{explain, page, span, view};
+use super::{explain, page, snapshots, span, view};
 use crate::client::{Client, Update, request, service_error};
 use crate::error::{Error, Exit, Result};
 use crate::output;
@@ -96,7 +96,7 @@ pub async fn follow(
     Ok(())
 }
 
-/// Adds the request figures and the task output that explain a rollback.
+/// Adds the request figures and the task output that explain a rollback, and the way back for the data.
 async fn with_evidence(client: &Client, rollout: &v1::Rollout, mut error: Error) -> Error {
     if let Some(figures) = explain::figures(rollout) {
         error.message += &format!("\n{figures}");
@@ -104,7 +104,7 @@ async fn with_evidence(client: &Client, rollout: &v1::Rollout, mut error: Error)
     if let Some(output) = explain::blamed_output(client, rollout).await {
         error.message += &format!("\n{output}");
     }
-    error
+    snapshots::with_way_back(client, rollout, error).await
 }
 
 async fn expire_after(timeout: Option<Duration>) {
@@ -195,7 +195,7 @@ async fn until_end(
                 if screen.show == Show::Stderr
                     && let Some(error) = migration::data_hold_error(client, &rollout).await
                 {
-                    return Err(error);
+                    return Err(snapshots::with_way_back(client, &rollout, error).await);
                 }
                 screen.show(&rollout)?;
             }
@@ -489,6 +489,11 @@ impl Screen {
     fn end(&self) {
         if let Some(live) = &self.live {
             live.end();
+        }
+
+        let volumes = self.last.iter().flat_map(|last| &last.volumes);
+        for line in volumes.filter_map(|volume| snapshots::describe(volume, "saved")) {
+            output::say(line);
         }
     }
 }

@@ -7,6 +7,7 @@ mod metrics;
 pub mod migration;
 mod page;
 mod requests;
+pub mod snapshots;
 mod view;
 
 pub use args::RolloutArgs;

@@ -371,6 +371,7 @@ fn describe_transition(transition: &Transition, rollout: Option<&Rollout>) -> Op
         | Transition::SmokeTested { .. }
         | Transition::Unpause { .. }
         | Transition::MountsChanged
+        | Transition::TakeSnapshots
         | Transition::SaveMounts
         | Transition::RestoreMounts
         | Transition::ForgoUndo

@@ -123,7 +123,7 @@ pub struct Release {
     pub end: Option<(Outcome, WallTime)>,
 }
 
-/// What a release does with one volume.
+/// What a release, or an update outside of one, does with one volume.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataStep {
@@ -466,6 +466,13 @@ impl Member {
             && old.after == self.after
             && old.added_routes == self.added_routes
             && old.external_volumes == self.external_volumes
+    }
+}
+
+impl DataStep {
+    /// Whether its copy has yet to end.
+    pub(crate) const fn is_open(&self) -> bool {
+        matches!(self.progress, DataProgress::Pending | DataProgress::Copying(_))
     }
 }
 

@@ -66,6 +66,8 @@ pub enum Parent {
     Release(AppName, u32),
     /// A rollout that can restore its data.
     Rollout(ServiceId, RolloutId),
+    /// An update outside a release, which saves the volumes of its app first.
+    Update(ServiceId, RolloutId),
 }
 
 /// What a transfer is for.

@@ -1,6 +1,7 @@
 //! Notices that a new image has changed its mounts, and saves and restores them on request.
 
 use super::task_view::TaskView;
+use super::transfers::awaited_by_release;
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
@@ -26,6 +27,12 @@ pub(super) fn sees_change(
 
     // A sibling with the same new image may have converted a shared volume before this service's task first saw it.
     service.revisions.get(&rollout.to).is_some_and(|new| state.has_written(&new.template))
+}
+
+/// Whether the snapshots that an update takes first have to wait for a transfer.
+pub(super) fn are_volumes_busy(state: &State, service: &Service, rollout: &Rollout) -> bool {
+    let Some(app) = &service.app else { return false };
+    !rollout.snapshots.is_empty() && awaited_by_release(state, app).is_some()
 }
 
 /// The next step of a rollout's [`Undo`], if one is due.

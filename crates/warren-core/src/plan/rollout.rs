@@ -467,6 +467,7 @@ pub(super) fn facts<'a>(
         split_since: split.since,
         settled_at,
         unacked: unacked_nodes(planner, split.epoch, settled_at),
+        are_volumes_busy: data::are_volumes_busy(planner.state, service, rollout),
         pre_start: super::runs::pre_start(service, rollout),
         baseline_until: baseline_until(planner, service, rollout, tasks),
         old_page_failure: old_pages::failure(service, rollout, tasks),

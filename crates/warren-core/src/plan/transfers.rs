@@ -105,8 +105,8 @@ fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferS
 }
 
 fn time_out_optional(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferStep> {
-    let release = planner.state.parent_release(transfer)?;
-    if transfer.volumes().any(|name| release.data.get(name).is_some_and(|step| step.is_required)) {
+    let steps = planner.state.parent_steps(transfer)?;
+    if transfer.volumes().any(|name| steps.get(name).is_some_and(|step| step.is_required)) {
         return None;
     }
 

@@ -85,6 +85,8 @@ pub struct Facts<'a> {
     pub settled_at: ClusterTime,
     /// The names of the nodes whose DNS servers have not acknowledged the split. Empty once it has settled.
     pub unacked: Vec<String>,
+    /// Whether a transfer is using the volumes of the service's app, so that its snapshots have to wait.
+    pub are_volumes_busy: bool,
     /// The progress of the `pre_start` steps.
     pub pre_start: PreStart,
     /// Until when to wait for the smoke test of an old task. Absent if that isn't needed, or no longer.

@@ -1,6 +1,7 @@
 //! Decides when a rollout has failed.
 
 use super::{Facts, Kind, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
+use crate::objects::app::DataStep;
 use crate::spec::{Analysis, FailureAction, Strategy};
 use crate::time::ClusterTime;
 
@@ -134,6 +135,7 @@ pub(super) fn deadline(rollout: &Rollout, frozen: bool) -> Option<ClusterTime> {
                 && !awaits_hooks
                 && !frozen
                 && !rollout.awaits_pre_start
+                && !rollout.snapshots.values().any(DataStep::is_open)
         }
         Phase::Queued
         | Phase::Gating

@@ -7,9 +7,10 @@ use super::{
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
 use crate::objects::actor::Actor;
+use crate::objects::app::DataStep;
 use crate::spec::{
     Analysis, ApprovalRule, FailureAction, HookPoint, Image, PinnedImage, RoleName, Step, Strategy,
-    UpdateSettings,
+    UpdateSettings, VolumeName,
 };
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Weight;
@@ -198,6 +199,9 @@ pub struct Rollout {
     pub stopped_at: Option<ClusterTime>,
     /// The data that its new image may convert.
     pub data: DataRisk,
+    /// The volumes of its app that it saves first. A release does that for its own rollouts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub snapshots: BTreeMap<VolumeName, DataStep>,
     /// The approvals so far.
     pub approvals: Vec<Approval>,
     /// The hooks of the current gate.

@@ -8,6 +8,7 @@ use super::{
     rolling, stand_in, traffic_split,
 };
 use crate::id::RevisionNumber;
+use crate::objects::app::DataProgress;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
 use crate::units::Weight;
 
@@ -328,13 +329,20 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     }
 }
 
-/// Waits for approvals, hooks and `pre_start` steps. If an earlier rollout left traffic or tasks on other revisions,
-/// they then return to the stable revision.
+/// Waits for approvals, hooks, snapshots and `pre_start` steps. If an earlier rollout left traffic or tasks on other
+/// revisions, they then return to the stable revision.
 fn prepare(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     match gate::pass(rollout, facts, 0) {
         Passage::Open => {}
         Passage::Wait(wait) => return Next::default().wait(wait),
         Passage::Act(to) => return Next::one(to),
+    }
+
+    if let Some((volume, step)) = rollout.snapshots.iter().find(|(_, step)| step.is_open()) {
+        if step.progress == DataProgress::Pending && !facts.are_volumes_busy {
+            return Next::one(Transition::TakeSnapshots);
+        }
+        return Next::default().wait(RolloutWait::Snapshot { volume: volume.clone() });
     }
 
     match facts.pre_start {

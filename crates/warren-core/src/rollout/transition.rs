@@ -84,6 +84,8 @@ pub enum Transition {
     },
     /// Record that the new image has changed its mounts.
     MountsChanged,
+    /// Start the snapshots of the app's volumes, while the old revision serves.
+    TakeSnapshots,
     /// Start the snapshot between the old task and the new one.
     SaveMounts,
     /// Start to restore that snapshot.

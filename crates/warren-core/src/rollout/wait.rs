@@ -3,7 +3,7 @@
 use super::{Pause, Pending, Phase};
 use crate::id::{RevisionNumber, RolloutId};
 use crate::objects::service::Actor;
-use crate::spec::{Advance, HookPoint};
+use crate::spec::{Advance, HookPoint, VolumeName};
 use crate::time::ClusterTime;
 use crate::units::counted;
 use std::fmt;
@@ -51,6 +51,11 @@ pub enum RolloutWait {
         on: HookPoint,
         /// The number of missing responses.
         pending: u32,
+    },
+    /// A volume that the new revision may convert must be saved.
+    Snapshot {
+        /// The first such volume.
+        volume: VolumeName,
     },
     /// A `pre_start` step must succeed.
     PreStart {
@@ -210,6 +215,7 @@ impl fmt::Display for RolloutWait {
             }
             Self::Hooks { on, pending: 1 } => write!(f, "the response of 1 hook at {on}"),
             Self::Hooks { on, pending } => write!(f, "the responses of {pending} hooks at {on}"),
+            Self::Snapshot { volume } => write!(f, "the snapshot of volume {volume}"),
             Self::PreStart { run } => write!(f, "a pre_start step (run {run})"),
             Self::NewTasks { revision, have, need } => {
                 let tasks = counted(*need, "task");
@@ -312,6 +318,7 @@ impl RolloutWait {
             Self::Stalled { .. } => Some(ActionNeeded::Repair),
             Self::Frozen { .. }
             | Self::Hooks { .. }
+            | Self::Snapshot { .. }
             | Self::PreStart { .. }
             | Self::NewTasks { .. }
             | Self::StableTasks { .. }
@@ -353,6 +360,7 @@ impl RolloutWait {
             | Self::Declared(_)
             | Self::Approval { .. }
             | Self::Hooks { .. }
+            | Self::Snapshot { .. }
             | Self::PreStart { .. }
             | Self::NewTasks { .. }
             | Self::StableTasks { .. }

@@ -53,6 +53,7 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
         has_placed_task: false,
         stopped_at: None,
         data: DataRisk::default(),
+        snapshots: BTreeMap::new(),
         approvals: Vec::new(),
         called: None,
         hook_responses: Vec::new(),

@@ -50,6 +50,7 @@ impl State {
         // Don't compare after a stop either: that would start the old version again.
         let skips_comparison = is_fix || self.is_resuming(id);
         self.expand_templates(&mut begin.settings);
+        let snapshots = self.draft_update_snapshots(id, begin.kind, begin.to);
 
         let Ok(service) = self.service_mut(id) else { return rollout_id };
         service.moves.clear();
@@ -68,7 +69,8 @@ impl State {
         let awaits_pre_start =
             begin.kind != Kind::Rollback && service.next_step(begin.to).is_some();
         let phase = first_phase(service, &begin, compares, frozen);
-        let phase = if awaits_pre_start { phase.min(Phase::Preparing) } else { phase };
+        let must_prepare = awaits_pre_start || !snapshots.is_empty();
+        let phase = if must_prepare { phase.min(Phase::Preparing) } else { phase };
 
         let by = begin.by.clone();
         let rollout = Rollout {
@@ -78,6 +80,7 @@ impl State {
             awaits_pre_start,
             must_run,
             data,
+            snapshots,
             ..new_rollout(rollout_id, service, begin, now)
         };
         let Rollout { kind, to, .. } = rollout;
@@ -227,6 +230,7 @@ impl State {
             }
             Transition::Unpause { pause, reason } => self.unpause(now, id, pause, reason),
             Transition::MountsChanged => self.note_changed_mounts(id, rollout),
+            Transition::TakeSnapshots => self.take_update_snapshots(now, id, rollout),
             Transition::SaveMounts => self.save_mounts(now, id, rollout)?,
             Transition::RestoreMounts => self.restore_mounts(now, id, rollout),
             Transition::ForgoUndo => self.forgo_undo(id),

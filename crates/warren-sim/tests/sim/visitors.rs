@@ -209,3 +209,38 @@ fn snapshot_that_a_new_leader_interrupts_is_repeated() {
         assert_eq!(finish(&mut cluster), Outcome::RolledBack, "seed {seed}");
     }
 }
+
+#[test]
+fn update_of_a_client_saves_its_database_first() {
+    for (volume, when, is_released) in
+        [("data", "auto", true), ("huge", "auto", true), ("huge", "always", false)]
+    {
+        let db = json!({
+            "name": "db",
+            "image": "postgres",
+            "mounts": [{ "volume": volume, "target": "/data" }],
+            "volume_settings": [{ "volume": volume, "before_release": when }],
+        });
+        let manifest = web(&json!({ "DB_HOST": "db" }));
+        let mut cluster = live(manifest.clone(), &[db], 1);
+
+        let current = service(&cluster, "web");
+        let update = Command::UpdateService {
+            service: current.id,
+            expect: current.generation,
+            spec: Box::new(member(manifest, 2, &[]).spec),
+            by: Actor::named("ann"),
+            cause: String::new(),
+        };
+        cluster.request(update).unwrap();
+
+        let has_new_task =
+            |cluster: &Cluster| cluster.state().tasks().any(|task| task.revision == V2);
+        within(&mut cluster, 60, |cluster| has_new_task(cluster) || is_rolled_back(cluster));
+        assert_eq!(has_new_task(&cluster), is_released, "{volume}, {when}");
+
+        // The simulator fails to copy a volume named `huge`.
+        let is_saved = cluster.state().copies().any(|copy| copy.is_kept());
+        assert_eq!(is_saved, volume == "data", "{volume}, {when}");
+    }
+}

@@ -108,7 +108,7 @@ impl Sources<'_> {
         }
     }
 
-    fn release_volume(&self, name: &VolumeName, step: &DataStep) -> v1::ReleaseVolume {
+    pub(super) fn release_volume(&self, name: &VolumeName, step: &DataStep) -> v1::ReleaseVolume {
         let copy = step.snapshot.and_then(|id| self.state.kept_copy(name, id).ok());
         v1::ReleaseVolume {
             name: name.to_string(),

@@ -90,6 +90,7 @@ impl Sources<'_> {
         let plan = rollout.steps.iter().map(|step| self.step(step)).collect();
         let hook_responses = if self.may_deploy { rollout.hook_responses.as_slice() } else { &[] };
         let untested = self.untested_task(service, rollout);
+        let snapshots = rollout.snapshots.iter();
 
         v1::Rollout {
             id: rollout.id.to_string(),
@@ -134,6 +135,7 @@ impl Sources<'_> {
             awaits_port: untested.is_some_and(|task| task.smoke.awaits_port),
             has_unwatched_data: rollout.data.is_elsewhere,
             data_restored: rollout.data.undo == Undo::Restored,
+            volumes: snapshots.map(|(name, step)| self.release_volume(name, step)).collect(),
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
             probation: Self::probation(rollout),
             probation_status: probation_status(rollout).into(),

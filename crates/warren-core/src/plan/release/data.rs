@@ -12,10 +12,7 @@ impl ReleasePlanner<'_, '_> {
         }
 
         let release = self.release;
-        let is_open = |progress: &DataProgress| {
-            matches!(progress, DataProgress::Pending | DataProgress::Copying(_))
-        };
-        let (name, open) = release.data.iter().find(|(_, step)| is_open(&step.progress))?;
+        let (name, open) = release.data.iter().find(|(_, step)| step.is_open())?;
 
         let transfer =
             awaited_by_release(self.planner.state, &self.app.name).map(|reason| reason.to_string());

@@ -6,6 +6,7 @@ mod handover;
 mod pins;
 mod snapshots;
 mod stop;
+mod update_snapshots;
 mod volumes;
 mod with_data;
 

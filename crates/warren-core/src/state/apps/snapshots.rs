@@ -58,7 +58,7 @@ impl State {
 
     /// Starts a transfer on each node for the pending volumes of a release.
     pub(super) fn copy_data(&mut self, now: Now, app: &AppName, release: &mut Release) {
-        for volumes in self.pending_by_node(release) {
+        for volumes in self.pending_by_node(&release.data) {
             let request = self.data_request(release, &volumes);
             let parent = Parent::Release(app.clone(), release.number);
             let progress = match self.start_child_transfer(now, request, release.by.clone(), parent)
@@ -75,18 +75,7 @@ impl State {
 
     pub(in crate::state) fn record_release_data(&mut self, app: &AppName, transfer: &Transfer) {
         let Some(release) = self.last_release_mut(app) else { return };
-        for step in release
-            .data
-            .values_mut()
-            .filter(|step| step.progress == DataProgress::Copying(transfer.id))
-        {
-            if transfer.phase == TransferPhase::Succeeded {
-                step.progress = DataProgress::Done;
-                step.snapshot.get_or_insert(transfer.id);
-            } else {
-                step.progress = DataProgress::Skipped(transfer.failure.clone());
-            }
-        }
+        record_copy(&mut release.data, transfer);
     }
 
     pub(in crate::state) fn expire_release_snapshots(&mut self, name: &VolumeName) {
@@ -111,6 +100,9 @@ impl State {
     /// a series of failed fixes may all have ruined data.
     fn pinned_snapshots(&self, name: &VolumeName) -> BTreeSet<CopyId> {
         let mut pinned = BTreeSet::new();
+        pinned.extend(
+            self.services().filter_map(|service| service.first_snapshot_since_success(name)),
+        );
         for app in self.apps() {
             let Some(good) = app.succeeded().next() else { continue };
             let mut later = app.releases.iter().filter(|release| release.number > good.number);
@@ -124,11 +116,12 @@ impl State {
         pinned
     }
 
-    fn pending_by_node(&self, release: &Release) -> Vec<BTreeSet<VolumeName>> {
+    pub(super) fn pending_by_node(
+        &self,
+        steps: &BTreeMap<VolumeName, DataStep>,
+    ) -> Vec<BTreeSet<VolumeName>> {
         let mut groups: BTreeMap<Option<NodeId>, BTreeSet<VolumeName>> = BTreeMap::new();
-        for (name, _) in
-            release.data.iter().filter(|(_, step)| step.progress == DataProgress::Pending)
-        {
+        for (name, _) in steps.iter().filter(|(_, step)| step.progress == DataProgress::Pending) {
             let node = self.volume(name).and_then(|volume| volume.node);
             groups.entry(node).or_default().insert(name.clone());
         }
@@ -185,9 +178,9 @@ impl State {
 
     fn runs_migration(&self, step: &Step) -> bool {
         let spec = &step.member.spec;
-        let is_changed = self
-            .service_named(&spec.name)
-            .is_none_or(|service| service.spec.template != spec.template);
+        let service = self.service_named(&spec.name);
+        let is_changed = Self::gets_new_image(step)
+            || service.is_none_or(|service| service.spec.template != spec.template);
         step.member.runs
             || (is_changed && (spec.is_one_off() || !spec.template.pre_start.is_empty()))
     }
@@ -205,6 +198,22 @@ impl State {
             before_release(steps, &volume.name) == BeforeRelease::Auto
                 && volume.size.is_some_and(|recorded| recorded.size.bytes > AUTO_SIZE_MAX)
         })
+    }
+}
+
+/// Records the end of a transfer in the steps that it was for.
+pub(super) fn record_copy(steps: &mut BTreeMap<VolumeName, DataStep>, transfer: &Transfer) {
+    for step in steps.values_mut() {
+        if step.progress != DataProgress::Copying(transfer.id) {
+            continue;
+        }
+
+        if transfer.phase == TransferPhase::Succeeded {
+            step.progress = DataProgress::Done;
+            step.snapshot.get_or_insert(transfer.id);
+        } else {
+            step.progress = DataProgress::Skipped(transfer.failure.clone());
+        }
     }
 }
 

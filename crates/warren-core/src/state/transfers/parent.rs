@@ -2,12 +2,14 @@
 
 use crate::command::Rejection;
 use crate::id::CopyId;
-use crate::objects::app::{DataProgress, Release};
+use crate::objects::app::{DataProgress, DataStep, Release};
 use crate::objects::service::Actor;
 use crate::objects::task::Task;
 use crate::objects::transfer::{Parent, Transfer, TransferKind, TransferPhase, TransferRequest};
 use crate::rollout::Undo;
+use crate::spec::VolumeName;
 use crate::state::{Now, State};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl State {
@@ -31,6 +33,18 @@ impl State {
         (release.number == *number && release.failure.is_none()).then_some(release)
     }
 
+    /// What the release or the update that a transfer is a part of does with each volume, while it's going forward.
+    pub(crate) fn parent_steps(
+        &self,
+        transfer: &Transfer,
+    ) -> Option<&BTreeMap<VolumeName, DataStep>> {
+        let Some(Parent::Update(service, id)) = transfer.parent else {
+            return Some(&self.parent_release(transfer)?.data);
+        };
+        let rollout = self.service(service)?.rollout.as_ref()?;
+        (rollout.id == id && !rollout.phase.is_back()).then_some(&rollout.snapshots)
+    }
+
     /// An error says why the transfer is no longer wanted.
     pub(crate) fn check_parent(&self, transfer: &Transfer) -> Result<(), String> {
         let is_wanted = match &transfer.parent {
@@ -42,11 +56,13 @@ impl State {
                         && matches!(rollout.data.undo, Undo::Saving | Undo::Restoring(_))
                 })
             }
-            Some(Parent::Release(..)) => self.parent_release(transfer).is_some_and(|release| {
-                !release.data.values().any(|step| {
-                    step.is_required && matches!(step.progress, DataProgress::Skipped(_))
+            Some(Parent::Release(..) | Parent::Update(..)) => {
+                self.parent_steps(transfer).is_some_and(|steps| {
+                    !steps.values().any(|step| {
+                        step.is_required && matches!(step.progress, DataProgress::Skipped(_))
+                    })
                 })
-            }),
+            }
         };
         if is_wanted { Ok(()) } else { Err("the change that it was for has ended".to_owned()) }
     }
@@ -81,6 +97,9 @@ impl State {
                 }
             }
             Some(Parent::Release(app, _)) => self.record_release_data(app, transfer),
+            Some(Parent::Update(service, _)) => {
+                self.record_update_snapshot(now, *service, transfer)
+            }
         }
 
         if transfer.kind == TransferKind::Snapshot && transfer.phase == TransferPhase::Succeeded {

@@ -170,6 +170,7 @@ fn ends_hold(old: &Rollout, to: &Transition) -> bool {
         | Transition::SmokeTested { .. }
         | Transition::Unpause { .. }
         | Transition::MountsChanged
+        | Transition::TakeSnapshots
         | Transition::SaveMounts
         | Transition::RestoreMounts
         | Transition::ForgoUndo
