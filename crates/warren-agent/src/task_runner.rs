@@ -65,6 +65,13 @@ pub(crate) enum Progress {
     Prefetch(TaskId, Prefetch),
 }
 
+/// Whether a task had no connections at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IsolationCheck {
+    pub(crate) at: Instant,
+    pub(crate) is_isolated: bool,
+}
+
 /// A task runner's result.
 #[derive(Debug)]
 pub(crate) struct Done {
@@ -73,8 +80,8 @@ pub(crate) struct Done {
     pub(crate) image: Option<PinnedImage>,
     /// The result of each scan of the task's mounts.
     pub(crate) scans: Vec<Scan>,
-    /// Whether the task had no connection while it was being stopped, if that was watched.
-    pub(crate) was_isolated: Option<bool>,
+    /// The checks of the task's connections while it was being stopped, oldest first.
+    pub(crate) isolation: Vec<IsolationCheck>,
     pub(crate) result: Result<(), (RuntimeStep, Failure)>,
 }
 
@@ -84,7 +91,7 @@ struct StepResults {
     image: Option<PinnedImage>,
     created: Option<ContainerKey>,
     scans: Vec<Scan>,
-    was_isolated: Option<bool>,
+    isolation: Vec<IsolationCheck>,
 }
 
 impl TaskRunner {
@@ -113,8 +120,8 @@ impl TaskRunner {
             tracing::debug!(task = %self.task, step = step.name(), "step done");
         }
 
-        let StepResults { image, scans, was_isolated, .. } = results;
-        Done { task: self.task, image, scans, was_isolated, result }
+        let StepResults { image, scans, isolation, .. } = results;
+        Done { task: self.task, image, scans, isolation, result }
     }
 
     async fn step(&self, step: &RuntimeStep, results: &mut StepResults) -> Result<(), Failure> {
@@ -167,7 +174,7 @@ impl TaskRunner {
                 let work = runtime.stop(key, stop.signal, stop.timeout);
                 tokio::select! {
                     stopped = call_with_timeout("stopping the container", limit, work) => stopped,
-                    never = self.watch_isolation(&mut results.was_isolated) => match never {},
+                    never = self.watch_isolation(&mut results.isolation) => match never {},
                 }
             }
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
@@ -217,7 +224,7 @@ impl TaskRunner {
     }
 
     /// Keeps checking that a task on trial has no connections. Its stop may take longer than the kernel remembers them.
-    async fn watch_isolation(&self, was_isolated: &mut Option<bool>) -> Infallible {
+    async fn watch_isolation(&self, checks: &mut Vec<IsolationCheck>) -> Infallible {
         let is_watched =
             |assigned: &&Assignment| assigned.watches_mounts && assigned.smoke.trial.is_some();
         let Some(assignment) = self.assignment.as_ref().filter(is_watched) else {
@@ -228,7 +235,7 @@ impl TaskRunner {
             let check = conntrack::is_isolated(assignment.address, self.membership.gateway());
             let is_isolated = timeout(ISOLATION_CHECK_TIMEOUT, check).await;
             let is_isolated = matches!(is_isolated, Ok(Ok(true)));
-            *was_isolated = Some(is_isolated && *was_isolated != Some(false));
+            checks.push(IsolationCheck { at: Instant::now(), is_isolated });
             sleep(ISOLATION_CHECK_INTERVAL).await;
         }
     }

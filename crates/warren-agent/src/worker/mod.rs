@@ -37,7 +37,7 @@ use warren_core::converge::{
 };
 use warren_core::id::TaskId;
 use warren_core::spec::PinnedImage;
-use warren_core::time::Tick;
+use warren_core::time::{Tick, millis};
 use warren_drivers::runtime::{BoxStream, Container, ContainerRuntime, NetworkSpec, RuntimeError};
 
 /// How often containers are listed even without an event, which bounds the delay from a lost one.
@@ -301,7 +301,7 @@ impl Worker {
     }
 
     fn handle_done(&mut self, done: Done, now: Tick) {
-        let Done { task, image, scans, was_isolated, result } = done;
+        let Done { task, image, scans, isolation, result } = done;
         self.busy.remove(&task);
         self.stale.insert(task);
         self.list_soon(now);
@@ -310,8 +310,9 @@ impl Worker {
         }
 
         let state = self.task_states.entry(task).or_default();
-        if let Some(was_isolated) = was_isolated {
-            state.record_isolation(was_isolated, now);
+        for check in isolation {
+            let at = Tick::from_ms(now.as_ms().saturating_sub(millis(check.at.elapsed())));
+            state.record_isolation(check.is_isolated, at);
         }
         for found in scans {
             state.record_scan(found, now);

@@ -156,10 +156,11 @@ impl MountWatch {
         self.is_stale = false;
     }
 
-    /// Records whether the task has stayed isolated until `now`.
-    pub(super) const fn record_isolation(&mut self, is_isolated: bool, now: Tick) {
-        self.is_exposed |= !is_isolated;
-        self.checked_at = Some(now);
+    /// Records whether a check at this time has found the task isolated.
+    pub(super) fn record_isolation(&mut self, is_isolated: bool, at: Tick) {
+        let has_gap = self.checked_at.is_some_and(|last| at.since(last) > CONNECTIONS_REMEMBERED);
+        self.is_exposed |= !is_isolated || has_gap;
+        self.checked_at = Some(at);
     }
 
     /// Records the result of a scan.
@@ -174,8 +175,7 @@ impl MountWatch {
             return;
         };
 
-        let has_gap = self.checked_at.is_some_and(|at| now.since(at) > CONNECTIONS_REMEMBERED);
-        self.record_isolation(scan.is_isolated && !has_gap, now);
+        self.record_isolation(scan.is_isolated, now);
 
         let sample = Sample { at: now, without_logs: files.without_logs, cpu: scan.cpu };
         if self.latest.is_none_or(|last| sample.shows_work_since(last)) {
@@ -244,6 +244,17 @@ mod tests {
         let mut with_journal = scan(&[1, 2, 3]);
         with_journal.files.as_mut().unwrap().has_database = true;
         assert!(has_changed(scan(&[1, 2]), with_journal));
+    }
+
+    #[test]
+    fn late_check_during_the_stop_may_have_missed_a_connection() {
+        for (checked_at_ms, is_exposed) in [(9_000, false), (11_000, true)] {
+            let mut watch = MountWatch::default();
+            watch.record(scan(&[1]), Tick::from_ms(0));
+            watch.record_isolation(true, Tick::from_ms(checked_at_ms));
+            watch.record(scan(&[1]), Tick::from_ms(checked_at_ms + 1_000));
+            assert_eq!(watch.is_exposed(), is_exposed);
+        }
     }
 
     #[test]

@@ -274,9 +274,9 @@ impl TaskState {
         self.mounts.record(scan, now);
     }
 
-    /// Records whether the task has had no connection during a stop that ended at `now`. No scan runs meanwhile.
-    pub const fn record_isolation(&mut self, is_isolated: bool, now: Tick) {
-        self.mounts.record_isolation(is_isolated, now);
+    /// Records whether a check during the task's stop has found no connection. No scan runs meanwhile.
+    pub fn record_isolation(&mut self, is_isolated: bool, at: Tick) {
+        self.mounts.record_isolation(is_isolated, at);
     }
 
     /// Whether the node has yet to fetch the image of the task's successor.
