@@ -494,3 +494,24 @@ fn mistakes_in_the_settings_of_a_volume_are_reported_there() {
         assert!(error.contains("volumes.data.x-warren"), "{invalid}: {error}");
     }
 }
+
+#[test]
+fn shared_volumes_do_not_waive_other_reasons_to_stop_first() {
+    for (setting, order) in
+        [("ports: ['80:80']", "start-first"), ("network_mode: host", "stop-first")]
+    {
+        let yaml = format!(
+            "
+services:
+  web:
+    image: shop
+    volumes: ['data:/data']
+    x-warren: {{update: {{share_volumes: true}}}}
+    {setting}
+volumes: {{data: }}
+"
+        );
+        let plan = plan(&yaml, "").unwrap();
+        assert_eq!(warren_manifest::document(&plan.members[0].spec)["update"]["order"], order);
+    }
+}

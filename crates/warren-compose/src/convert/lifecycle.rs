@@ -114,9 +114,8 @@ impl ServiceReader<'_, '_> {
             .or_else(|| self.value("deploy.update_config.order"));
         let shares_volumes = self.value("x-warren.update.share_volumes") == Some(true);
         match order {
-            Some(Order::StartFirst) | None if shares_volumes => return,
             Some(Order::StartFirst) => {
-                if has_exclusive_volume(spec) {
+                if has_exclusive_volume(spec) && !shares_volumes {
                     let why = format!(
                         "stops first in spite of `order: start-first`, because {ONE_WRITER}: {SHARE_VOLUMES}"
                     );
@@ -126,7 +125,7 @@ impl ServiceReader<'_, '_> {
             }
             Some(Order::StopFirst) => {}
             None => {
-                let Some(why) = self.reason_to_stop_first(spec) else { return };
+                let Some(why) = self.reason_to_stop_first(spec, shares_volumes) else { return };
                 self.note(
                     self.node,
                     "",
@@ -140,8 +139,8 @@ impl ServiceReader<'_, '_> {
         spec.update.max_unavailable = Quantity::Count(1);
     }
 
-    fn reason_to_stop_first(&self, spec: &ServiceSpec) -> Option<String> {
-        if has_exclusive_volume(spec) {
+    fn reason_to_stop_first(&self, spec: &ServiceSpec, shares_volumes: bool) -> Option<String> {
+        if has_exclusive_volume(spec) && !shares_volumes {
             return Some(ONE_WRITER.to_owned());
         }
         if spec.template.container.network_mode == Some(NetworkMode::Host) {
@@ -150,7 +149,7 @@ impl ServiceReader<'_, '_> {
         if self.network_owner().is_some() || self.is_network_owner() {
             return Some("it shares its ports with another service".to_owned());
         }
-        if spec.template.writes_data() {
+        if spec.template.writes_data() && !shares_volumes {
             return Some(format!("it writes to a mount: {START_FIRST}"));
         }
 
