@@ -81,13 +81,20 @@ impl Facts<'_> {
         let release = self.state.last_release_of(service)?;
         let why = release.outage.as_ref()?;
 
-        let (blamed, _) = release.failure.as_ref()?;
+        // A rollback that a user has asked for blames nobody, so the last of the app's dependents stands for it.
+        let blamed = match &release.failure {
+            Some((failed, _)) => failed,
+            None => &release.steps.last()?.member.spec.name,
+        };
         if blamed != name || self.now > release.changed.after(MENTIONED_FOR) {
             return None;
         }
 
-        let text =
-            format!("Rolling back release {} has left the site down: {why}.", release.number);
+        let rollback = match release.restores {
+            Some(target) => format!("Returning to release {target}"),
+            None => format!("Rolling back release {}", release.number),
+        };
+        let text = format!("{rollback} has left the site down: {why}.");
         let problem = Problem::of_service(ProblemKind::ReleaseDegraded, name, text);
         Some(Problem { urgency: Urgency::Announced, ..problem })
     }
