@@ -18,8 +18,8 @@ pub(super) struct Limits {
     pub(super) held_wait: Duration,
     /// How long such a hold lasts at most.
     pub(super) hold: Duration,
-    /// Maximum number of requests and connections that wait for one service. It's half of `requests`, so that other
-    /// services keep theirs.
+    /// Maximum number of requests and connections that wait for one service. It's half of `requests`, and all
+    /// waiters together get three quarters, so that the services that work keep the rest.
     pub(super) waiters: usize,
     /// Timeout for the whole request head, measured from its first byte. Also applies to the TLS handshake.
     pub(super) request_head: Duration,

@@ -37,6 +37,7 @@ impl WaitingRoom {
     /// Takes one of a service's `capacity` places. `None` if there's none left for this client.
     ///
     /// A CDN or a NAT may stand for all visitors, so one address gets most of the places. It never gets all of them.
+    /// All services together have one and a half times `capacity`.
     pub(super) fn enter(
         &self,
         service: &ServiceName,
@@ -45,8 +46,12 @@ impl WaitingRoom {
     ) -> Option<Ticket<'_>> {
         let client = network(client);
         let mut queues = self.queues.borrow_mut();
-        let queue = queues.entry(service.clone()).or_default();
+        let total: usize = queues.values().map(|queue| queue.length).sum();
+        if total >= capacity + capacity / 2 {
+            return None;
+        }
 
+        let queue = queues.entry(service.clone()).or_default();
         let own = queue.by_client.get(&client).copied().unwrap_or_default();
         if queue.length >= capacity || own >= capacity - capacity / 4 {
             return None;
@@ -102,9 +107,11 @@ mod tests {
         let greedy: Vec<_> = (0..20).filter_map(|_| enter("web", 1)).collect();
         let others: Vec<_> = (2..20).filter_map(|client| enter("web", client)).collect();
         assert_eq!((greedy.len(), others.len()), (6, 2));
-        assert!(enter("api", 1).is_some());
 
-        drop((greedy, others));
+        let api: Vec<_> = (1..20).filter_map(|client| enter("api", client)).collect();
+        assert_eq!(api.len(), 4);
+
+        drop((greedy, others, api));
         assert!(room.queues.borrow().is_empty());
     }
 }
