@@ -4,6 +4,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::id::TaskId;
+use warren_core::prefetch::WhichImage;
 use warren_drivers::runtime::{BlobSource, BlobStream};
 use warren_wire::channel::{Dialer, Target};
 use warren_wire::internal::FetchBlobRequest;
@@ -24,8 +25,7 @@ pub(crate) struct Managers {
 pub(crate) struct TaskImage {
     pub(crate) managers: Managers,
     pub(crate) task: TaskId,
-    /// Whether it's the image of that task's successor instead.
-    pub(crate) is_next: bool,
+    pub(crate) which: WhichImage,
 }
 
 impl BlobSource for TaskImage {
@@ -34,7 +34,7 @@ impl BlobSource for TaskImage {
         let request = FetchBlobRequest {
             task_id: self.task.to_string(),
             digest: digest.to_owned(),
-            is_next: self.is_next,
+            is_next: self.which == WhichImage::Next,
         };
 
         let opened = async move {

@@ -6,6 +6,7 @@ use crate::task_files::TaskFiles;
 use std::sync::Arc;
 use tokio::sync::watch;
 use warren_core::id::TaskId;
+use warren_core::prefetch::WhichImage;
 use warren_core::spec::{Image, PinnedImage, PullPolicy};
 use warren_drivers::runtime::{ContainerRuntime, PullProgress, RuntimeError};
 
@@ -13,8 +14,7 @@ use warren_drivers::runtime::{ContainerRuntime, PullProgress, RuntimeError};
 pub(crate) struct ImageFetch<'a> {
     /// The task on whose behalf the managers hand out logins and blobs.
     pub(crate) task: TaskId,
-    /// Whether it's the image of that task's successor.
-    pub(crate) is_next: bool,
+    pub(crate) which: WhichImage,
     pub(crate) image: &'a Image,
     pub(crate) pinned: Option<&'a PinnedImage>,
     pub(crate) pull: PullPolicy,
@@ -28,7 +28,7 @@ impl ImageFetch<'_> {
         &self,
         progress: &watch::Sender<PullProgress>,
     ) -> Result<PinnedImage, RuntimeError> {
-        let login = self.task_files.login(self.task, self.is_next).await;
+        let login = self.task_files.login(self.task, self.which).await;
         let runtime = logged_in(self.runtime, login.clone().unwrap_or_default()).await?;
         match (self.pull(&*runtime, progress).await, login) {
             // The registry may only be refusing because the login is missing.
@@ -51,7 +51,7 @@ impl ImageFetch<'_> {
 
         if self.image.is_pushed() {
             let managers = self.task_files.managers.clone();
-            let source = Arc::new(TaskImage { managers, task: self.task, is_next: self.is_next });
+            let source = Arc::new(TaskImage { managers, task: self.task, which: self.which });
             runtime.pull_from(source, &pinned, self.image, progress).await?;
         } else if self.pull != PullPolicy::Never {
             runtime.pull(&pinned, self.image, progress).await?;

@@ -9,6 +9,7 @@ use tonic::transport::Channel;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{Failure, FailureKind};
 use warren_core::id::TaskId;
+use warren_core::prefetch::WhichImage;
 use warren_core::spec::{ALL_VARIABLES, FileKind, FileRef};
 use warren_drivers::files::{FileError, FileStore, TaskFile};
 use warren_drivers::runtime::{FileSet, process};
@@ -156,10 +157,11 @@ impl TaskFiles {
     pub(crate) async fn login(
         &self,
         task: TaskId,
-        is_next: bool,
+        which: WhichImage,
     ) -> Result<Option<internal::Credentials>, String> {
         let channel = self.link.borrow().clone().ok_or("no manager responds")?;
         let mut client = SessionsClient::new(channel);
+        let is_next = which == WhichImage::Next;
         let request = internal::FetchRegistryLoginRequest { task_id: task.to_string(), is_next };
         let response = timeout(LOGIN_TIMEOUT, client.fetch_registry_login(request)).await;
         let response = response.map_err(|_| "the leader did not respond in time")?;

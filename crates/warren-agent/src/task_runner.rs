@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{ContainerKey, Failure, FailureKind, RuntimeStep, Scan};
 use warren_core::id::TaskId;
-use warren_core::prefetch::Prefetch;
+use warren_core::prefetch::{Prefetch, WhichImage};
 use warren_core::spec::{PULL_TIMEOUT, PinnedImage};
 use warren_drivers::network::kernel::conntrack;
 use warren_drivers::runtime::{
@@ -256,7 +256,7 @@ impl TaskRunner {
         let template = &assignment.template;
         let fetch = ImageFetch {
             task: self.task,
-            is_next: false,
+            which: WhichImage::Own,
             image: &template.image,
             pinned: template.pinned.as_ref(),
             pull: template.pull,

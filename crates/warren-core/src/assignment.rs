@@ -50,7 +50,7 @@ pub struct Assignment {
     pub healthy_deadline: Duration,
     /// What it must do after each start to be ready, besides passing its own checks.
     pub smoke: SmokeTest,
-    /// Whether the node must report if the task changes its mounts.
+    /// Whether the node must scan its mounts and, while it's on trial, its CPU time and its connections.
     pub watches_mounts: bool,
     /// The image of its successor, which the node must fetch while this task runs.
     pub next_image: Option<NextImage>,

@@ -25,6 +25,23 @@ pub struct NextImage {
     pub pull: PullPolicy,
 }
 
+/// The image that a node asks for on behalf of a task.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WhichImage {
+    /// The one that the task runs.
+    Own,
+    /// Its [`NextImage`].
+    Next,
+}
+
+impl WhichImage {
+    /// Decodes the flag of a node's request.
+    #[must_use]
+    pub const fn from_is_next(is_next: bool) -> Self {
+        if is_next { Self::Next } else { Self::Own }
+    }
+}
+
 /// How far a node is with a [`NextImage`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -69,9 +86,9 @@ impl State {
 
     /// The template whose image the node of `task` may fetch: its own, or else that of its successor.
     #[must_use]
-    pub fn template_to_fetch(&self, task: &Task, is_next: bool) -> Option<Cow<'_, Template>> {
+    pub fn template_to_fetch(&self, task: &Task, which: WhichImage) -> Option<Cow<'_, Template>> {
         let service = self.service(task.service)?;
-        if !is_next {
+        if which == WhichImage::Own {
             return service.template_of(task);
         }
         Some(Cow::Borrowed(self.successor(service, task.revision)?.template))

@@ -132,6 +132,11 @@ impl Service {
         report.is_some_and(|report| report.pages.values().any(Outcome::is_success))
     }
 
+    /// The same for its stable revision.
+    pub(crate) fn serves_pages(&self) -> bool {
+        self.stable.is_some_and(|stable| self.has_served_pages(stable))
+    }
+
     /// Whether it's meant to run, and has pages that worked before its app was changed.
     pub(crate) fn has_working_baseline(&self) -> bool {
         let report = self.baseline.as_ref().and_then(|baseline| baseline.pages.as_ref());

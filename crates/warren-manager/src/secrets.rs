@@ -8,6 +8,7 @@ use warren_core::objects::backup::BackupTarget;
 use warren_core::objects::notification::Channel;
 use warren_core::objects::registry::{RegistryLogin, RegistryPrefix};
 use warren_core::objects::secret::{StoredContent, StoredFile};
+use warren_core::prefetch::WhichImage;
 use warren_core::spec::{ChannelName, FileKind, FileName, FileVersion};
 use warren_outbound::notify::Destination;
 use warren_wire::backup::{BucketAccess, BucketSecrets};
@@ -138,14 +139,14 @@ impl Secrets {
         principal: Option<&Principal>,
         own: NodeId,
         task: TaskId,
-        is_next: bool,
+        which: WhichImage,
     ) -> Result<Option<internal::Credentials>, ApiError> {
         let node = node_of(state, principal, own);
         let found = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
         let found = found.ok_or_else(|| {
             ApiError::new(Code::PermissionDenied, format!("this node has no live task {task}"))
         })?;
-        state.login_of(found, is_next).map(|login| self.credentials(login)).transpose()
+        state.login_of(found, which).map(|login| self.credentials(login)).transpose()
     }
 
     /// Re-encrypts other sealed data with the current key.

@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use warren_core::converge::FailureKind;
 use warren_core::id::TaskId;
-use warren_core::prefetch::{NextImage, Prefetch, PrefetchOutcome};
+use warren_core::prefetch::{NextImage, Prefetch, PrefetchOutcome, WhichImage};
 use warren_core::spec::PULL_TIMEOUT;
 use warren_drivers::runtime::{ContainerRuntime, PullProgress};
 
@@ -71,7 +71,7 @@ async fn fetch(task: TaskId, next: NextImage, tools: Tools) {
     };
     let image_fetch = ImageFetch {
         task,
-        is_next: true,
+        which: WhichImage::Next,
         image: &next.image,
         pinned: next.pinned.as_ref(),
         pull: next.pull,

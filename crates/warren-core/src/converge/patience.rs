@@ -113,7 +113,7 @@ pub(super) struct Trouble {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Silence {
     /// There is none, and the last one ended at this time.
-    Over(Tick),
+    Probing(Tick),
     /// There's no attempt before this time.
     Until(Tick),
     /// The task has been idle, and the next attempt decides.
@@ -128,7 +128,7 @@ impl Trouble {
         let is_port = |fault| fault == Fault::WrongPort;
         match earlier.filter(|earlier| is_port(earlier.fault) == is_port(fault)) {
             Some(earlier) => Self { fault, ..earlier },
-            None => Self { fault, since: now, silence: Silence::Over(now) },
+            None => Self { fault, since: now, silence: Silence::Probing(now) },
         }
     }
 
@@ -156,32 +156,17 @@ impl Trouble {
         let activity = Activity::of(mounts, &limits);
         let lasted = now.since(self.since);
 
-        self.silence = match self.silence {
-            Silence::Until(_) if activity == Activity::Idle => Silence::FoundIdle,
-            Silence::Until(until) if until <= now => Silence::Over(now),
-            Silence::Over(since)
-                if activity == Activity::Migrating
-                    && self.fault == Fault::ServerError
-                    && lasted >= limits.silence_after
-                    && now.since(since) >= limits.broken_page =>
-            {
-                Silence::Until(now.after(limits.silence))
-            }
-            silence @ (Silence::Over(_)
-            | Silence::Until(_)
-            | Silence::FoundIdle
-            | Silence::Confirmed) => silence,
-        };
+        self.advance_silence(activity, &limits, now);
         let activity = match self.silence {
-            Silence::Over(_) => activity,
+            Silence::Probing(_) => activity,
             // The latest report is too old, because a migration may have ended since.
             Silence::Until(_) | Silence::FoundIdle => return false,
             Silence::Confirmed => Activity::Idle,
         };
 
         // A failure doesn't stop a task that's the only choice, and its visitors may be what keeps it writing.
-        let may_be_interrupted = trial.withholds || self.fault == Fault::ServerError;
-        if activity == Activity::Migrating && may_be_interrupted {
+        let failure_would_interrupt = trial.withholds || self.fault == Fault::ServerError;
+        if activity == Activity::Migrating && failure_would_interrupt {
             return false;
         }
 
@@ -197,6 +182,27 @@ impl Trouble {
 
         // Otherwise, a closed port has until the healthy deadline.
         self.fault != Fault::WrongPort && lasted >= trial.timeout
+    }
+
+    /// Begins or ends a pause in the attempts.
+    fn advance_silence(&mut self, activity: Activity, limits: &Limits, now: Tick) {
+        let lasted = now.since(self.since);
+        self.silence = match self.silence {
+            Silence::Until(_) if activity == Activity::Idle => Silence::FoundIdle,
+            Silence::Until(until) if until <= now => Silence::Probing(now),
+            Silence::Probing(since)
+                if activity == Activity::Migrating
+                    && self.fault == Fault::ServerError
+                    && lasted >= limits.silence_after
+                    && now.since(since) >= limits.broken_page =>
+            {
+                Silence::Until(now.after(limits.silence))
+            }
+            silence @ (Silence::Probing(_)
+            | Silence::Until(_)
+            | Silence::FoundIdle
+            | Silence::Confirmed) => silence,
+        };
     }
 }
 

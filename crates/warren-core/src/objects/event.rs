@@ -251,7 +251,7 @@ pub enum ServiceChange {
     /// Its tasks will be replaced by identical ones.
     Restarted,
     /// The same, by Warren and for this reason, because it may not have reconnected to its database.
-    Reconnected(String),
+    RestartedToReconnect(String),
     /// It was stopped with its app.
     Stopped,
     /// It was started again.
@@ -402,7 +402,9 @@ impl ServiceChange {
             Self::Stopped => write!(f, "service {name} stopped by {by}"),
             Self::Started => write!(f, "service {name} started by {by}"),
             Self::Restarted => write!(f, "service {name} restarted by {by}"),
-            Self::Reconnected(cause) => write!(f, "service {name} restarted, because {cause}"),
+            Self::RestartedToReconnect(cause) => {
+                write!(f, "service {name} restarted, because {cause}")
+            }
             Self::Deleted => write!(f, "service {name} deleted by {by}"),
             Self::Removed => write!(f, "service {name} is gone"),
             Self::Queued => write!(f, "an update of service {name} by {by} is queued"),

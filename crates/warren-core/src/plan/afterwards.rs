@@ -66,7 +66,7 @@ pub(super) fn check_rollback(
     }
     match check_pages(planner, services, rollout.progress_at) {
         SiteHealth::Works => Next::one(Transition::Finish),
-        SiteHealth::Waiting(_, why) => next.wait(RolloutWait::Stopped { why }),
+        SiteHealth::Waiting(_, why) => next.wait(RolloutWait::Pages { why }),
         SiteHealth::Down(why) => Next::one(Transition::FinishDown { why }),
     }
 }

@@ -1,4 +1,4 @@
-//! Notices that a new image has changed its mounts, and saves and restores them on request.
+//! Notices that a new image has changed its mounts, and saves and restores them.
 
 use super::task_view::TaskView;
 use super::transfers::awaited_by_release;
@@ -63,18 +63,18 @@ pub(super) fn undo_step(
         return None;
     }
 
-    let is_possible = volumes.iter().all(|name| state.transfer_of(name).is_none());
+    let are_volumes_free = volumes.iter().all(|name| state.transfer_of(name).is_none());
 
     if undo == Undo::Wanted {
         // Without pages, Warren can hardly tell a broken version before its first client. And visitors shouldn't wait
         // for somebody else's transfer.
         let serves_pages = rollout.from.is_some_and(|from| service.has_served_pages(from));
-        if rollout.data.is_undo_optional && !(serves_pages && is_possible) {
+        if rollout.data.is_undo_optional && !(serves_pages && are_volumes_free) {
             return Some(Transition::ForgoUndo);
         }
-        return is_possible.then_some(Transition::SaveMounts);
+        return are_volumes_free.then_some(Transition::SaveMounts);
     }
-    (is_possible && rollout.phase.is_back() && rollout.data.mounts == Mounts::Changed)
+    (are_volumes_free && rollout.phase.is_back() && rollout.data.mounts == Mounts::Changed)
         .then_some(Transition::RestoreMounts)
 }
 

@@ -3,7 +3,7 @@
 //! A client with pages is restarted if those still fail. Nothing shows how a worker does, so it's only restarted when
 //! it can hardly have coped: a lost node leaves its connections hanging, and a restore outdates what it has cached.
 
-use super::store_restart::{StoreRestart, has_pages, is_store, last_start, latest_restart};
+use super::store_restart::{StoreRestart, is_store, last_start, latest_restart};
 use super::{Planner, baseline};
 use crate::command::Command;
 use crate::objects::baseline::BaselineChange;
@@ -23,7 +23,7 @@ pub(super) fn plan<'a>(planner: &mut Planner<'a>, services: &[&'a Service]) {
             continue;
         }
 
-        if !has_pages(service) {
+        if !service.serves_pages() {
             let reset_at = restart.store.reset_at.filter(|at| service.changed < *at);
             let was_reset = reset_at.is_some_and(|at| has_run_before(planner, service, at));
             if was_reset && uses(planner, service, restart.store) {

@@ -25,9 +25,10 @@ pub(super) fn latest_restart<'a>(
     let mut latest: Option<StoreRestart<'a>> = None;
     for store in services.iter().filter(|service| is_store(service)) {
         let tasks = planner.tasks_of(store);
-        let Some(ready_at) =
-            tasks.iter().filter(|task| task.is_serving()).filter_map(TaskView::ready_since).min()
-        else {
+        let serving = || tasks.iter().filter(|task| task.is_serving());
+        let ready_at = serving().filter_map(TaskView::ready_since).min();
+        let restarted_at = serving().map(last_start).min();
+        let (Some(ready_at), Some(restarted_at)) = (ready_at, restarted_at) else {
             if tasks.iter().any(|task| task.is_wanted()) {
                 return None;
             }
@@ -35,12 +36,6 @@ pub(super) fn latest_restart<'a>(
         };
 
         let until = ready_at.after(planner.state.timings().smoke);
-        let Some(restarted_at) =
-            tasks.iter().filter(|task| task.is_serving()).map(last_start).min()
-        else {
-            continue;
-        };
-
         // A new leader dates every task's readiness to its election.
         let is_recent = until > planner.now
             && ready_at.since(restarted_at) < store.spec.update.healthy_deadline;
@@ -62,9 +57,5 @@ pub(super) fn last_start(task: &TaskView<'_>) -> ClusterTime {
 
 /// Whether a service keeps data for others, as far as Warren can tell.
 pub(super) fn is_store(service: &Service) -> bool {
-    service.spec.template.writes_data() && service.spec.mode != Mode::Job && !has_pages(service)
-}
-
-pub(super) fn has_pages(service: &Service) -> bool {
-    service.stable.is_some_and(|stable| service.has_served_pages(stable))
+    service.spec.template.writes_data() && service.spec.mode != Mode::Job && !service.serves_pages()
 }

@@ -177,6 +177,11 @@ pub enum RolloutWait {
         /// When the probation ends with an alert.
         until: ClusterTime,
     },
+    /// The app's pages must work again before a rollback ends.
+    Pages {
+        /// What's wrong with them. It may be empty.
+        why: String,
+    },
     /// The next cut of a gradual rollback.
     NextCut {
         /// When the cut happens.
@@ -258,6 +263,7 @@ impl fmt::Display for RolloutWait {
             }
             Self::Probation { revision, .. } => write!(f, "{revision} is live, and on probation"),
             Self::Doubt { why, .. } => write!(f, "on probation, and {why}"),
+            Self::Pages { why } => f.write_str(&with_detail("the site must work again", why)),
             Self::NextCut { .. } => f.write_str("the next traffic cut of the gradual rollback"),
             Self::Failed { why } => write!(
                 f,
@@ -330,6 +336,7 @@ impl RolloutWait {
             | Self::Acks { .. }
             | Self::Hold { .. }
             | Self::Stopped { .. }
+            | Self::Pages { .. }
             | Self::Signs { .. }
             | Self::Verdict { .. }
             | Self::Metrics { .. }
@@ -368,6 +375,7 @@ impl RolloutWait {
             | Self::Leftovers { .. }
             | Self::Hold { .. }
             | Self::Stopped { .. }
+            | Self::Pages { .. }
             | Self::Verdict { .. }
             | Self::Metrics { .. }
             | Self::Leaving { .. }
@@ -397,8 +405,11 @@ pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
 }
 
 fn image(revision: RevisionNumber, detail: &str) -> String {
-    let colon = if detail.is_empty() { "" } else { ": " };
-    format!("the image of {revision}, while the old version serves{colon}{detail}")
+    with_detail(&format!("the image of {revision}, while the old version serves"), detail)
+}
+
+fn with_detail(text: &str, detail: &str) -> String {
+    if detail.is_empty() { text.to_owned() } else { format!("{text}: {detail}") }
 }
 
 fn dns_servers(nodes: &[String]) -> String {

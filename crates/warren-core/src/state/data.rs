@@ -136,9 +136,8 @@ impl State {
     #[must_use]
     pub fn would_restore(&self, spec: &ServiceSpec) -> bool {
         let Some(service) = self.service_named(&spec.name) else { return false };
-        let has_pages = service.stable.is_some_and(|stable| service.has_served_pages(stable));
         let is_asked_for = spec.update.on_changed_data == OnChangedData::Restore;
-        self.can_restore(service, spec) && (has_pages || is_asked_for)
+        self.can_restore(service, spec) && (service.serves_pages() || is_asked_for)
     }
 
     /// The same, as far as that's known before the old task's smoke test.

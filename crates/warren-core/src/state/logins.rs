@@ -5,6 +5,7 @@ use crate::command::{Applied, Rejection};
 use crate::objects::registry::{LOGINS_MAX, LoginChange, RegistryLogin, RegistryPrefix};
 use crate::objects::service::Actor;
 use crate::objects::task::Task;
+use crate::prefetch::WhichImage;
 use crate::spec::Image;
 
 impl State {
@@ -25,9 +26,9 @@ impl State {
     pub fn login_of(
         &self,
         task: &Task,
-        is_next: bool,
+        which: WhichImage,
     ) -> Option<(&RegistryPrefix, &RegistryLogin)> {
-        self.login_for(&self.template_to_fetch(task, is_next)?.image)
+        self.login_for(&self.template_to_fetch(task, which)?.image)
     }
 
     /// The logins that are sealed with a key other than the current one.

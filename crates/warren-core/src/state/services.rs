@@ -280,7 +280,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         self.service_for_plan(id, expect)?;
         self.service_mut(id)?.round += 1;
-        self.service_changed(now, id, Actor::warren(), ServiceChange::Reconnected(cause))
+        self.service_changed(now, id, Actor::warren(), ServiceChange::RestartedToReconnect(cause))
     }
 
     pub(super) fn delete_service(

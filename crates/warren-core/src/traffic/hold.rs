@@ -51,11 +51,11 @@ pub(super) fn is_held(
 
     // A task that has served and is down now has crashed, or its node has.
     let mut wanted = state.tasks_of(service.id).filter(|task| task.is_wanted());
-    let has_served =
+    let has_lapsed =
         |task: &Task| observed.tasks.get(&task.id).is_some_and(|report| report.lapses.total() > 0);
     let is_rolled_back =
         |task: &Task| rollout.is_some_and(|live| live.phase.is_back() && live.to == task.revision);
-    if wanted.any(|task| !state.is_up(task.node) || (has_served(task) && !is_rolled_back(task))) {
+    if wanted.any(|task| !state.is_up(task.node) || (has_lapsed(task) && !is_rolled_back(task))) {
         return false;
     }
 

@@ -8,6 +8,7 @@ use v1::registries_server::Registries;
 use warren_core::command::Command;
 use warren_core::objects::registry::{LoginChange, RegistryLogin, RegistryPrefix};
 use warren_core::objects::task::Task;
+use warren_core::prefetch::WhichImage;
 use warren_core::time::millis;
 use warren_wire::convert::{text, validate_text};
 use warren_wire::status::{ApiError, Code};
@@ -102,7 +103,7 @@ fn render_login(
     let was_rejected = |task: &Task| {
         task.changed >= login.since
             && task.end.as_ref().is_some_and(|end| end.login_rejected)
-            && state.login_of(task, false).is_some_and(|(used, _)| used == prefix)
+            && state.login_of(task, WhichImage::Own).is_some_and(|(used, _)| used == prefix)
     };
     let rejected = state.tasks().filter(|task| was_rejected(task)).map(|task| task.changed).max();
     v1::RegistryLogin {

@@ -7,6 +7,7 @@ use std::io::Read as _;
 use warren_core::State;
 use warren_core::id::NodeId;
 use warren_core::objects::image::{Blob, Digest, PushedImage};
+use warren_core::prefetch::WhichImage;
 use warren_wire::convert::text;
 use warren_wire::internal::FetchBlobRequest;
 use warren_wire::status::{ApiError, Code};
@@ -36,7 +37,8 @@ pub(super) fn permitted(
     let denied =
         || ApiError::new(Code::PermissionDenied, "no live task of this node has that blob");
     let task = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
-    let template = task.and_then(|task| state.template_to_fetch(task, request.is_next));
+    let which = WhichImage::from_is_next(request.is_next);
+    let template = task.and_then(|task| state.template_to_fetch(task, which));
     let template = template.ok_or_else(denied)?;
     let image = state.image_of(&template).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("{} is missing: push it again", template.image))

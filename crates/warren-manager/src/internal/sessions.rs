@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
+use warren_core::prefetch::WhichImage;
 use warren_raft::Leadership;
 use warren_wire::channel::{AGENT_BYTES_MAX, SESSION_BYTES_MAX};
 use warren_wire::convert::node::check_size;
@@ -154,8 +155,8 @@ impl internal::sessions_server::Sessions for Sessions {
         let raft = &self.manager.raft;
         let state = Arc::clone(&raft.state().borrow());
         let own = raft.status().node;
-        let is_next = request.get_ref().is_next;
-        let login = self.manager.secrets.login_for_node(&state, principal, own, task, is_next)?;
+        let which = WhichImage::from_is_next(request.get_ref().is_next);
+        let login = self.manager.secrets.login_for_node(&state, principal, own, task, which)?;
         Ok(Response::new(internal::FetchRegistryLoginResponse { login }))
     }
 

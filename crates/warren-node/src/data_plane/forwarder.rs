@@ -22,7 +22,9 @@ use warren_core::spec::Protocol;
 use warren_core::traffic::{
     Endpoint, Isolation, PublishedTraffic, ServiceTraffic, TRAFFIC_LEASE, TrafficView, forwarded,
 };
-use warren_drivers::network::kernel::nat::{Hold, Nat, VirtualService, VirtualServices};
+use warren_drivers::network::kernel::nat::{
+    Hold, Nat, ProxiedPort, VirtualService, VirtualServices,
+};
 use warren_drivers::network::kernel::{SourceFilter, conntrack};
 use warren_drivers::network::{Backend, NetworkError, Owner};
 use warren_proxy::control::SocketName;
@@ -367,13 +369,13 @@ fn proxied(
     service: &ServiceTraffic,
     open: &OpenSockets,
     is_selected: fn(&PublishedTraffic) -> bool,
-) -> Vec<(u16, u16)> {
+) -> Vec<ProxiedPort> {
     let ports = service.published.iter().filter_map(|published| {
         let address = published.virtual_address()?;
         let port = published.port.port;
         let socket = open.get(&SocketName::published((address, port).into(), Protocol::Tcp))?;
-        let listens_on = SockRef::from(socket).local_addr().ok()?.as_socket()?.port();
-        is_selected(published).then_some((port, listens_on))
+        let proxy_port = SockRef::from(socket).local_addr().ok()?.as_socket()?.port();
+        is_selected(published).then_some(ProxiedPort { port, proxy_port })
     });
     ports.collect()
 }

@@ -21,7 +21,7 @@ type Tasks = BTreeMap<TaskId, EndpointCounts>;
 #[derive(Default)]
 pub(crate) struct Endpoints {
     services: BTreeMap<ServiceName, BTreeMap<HttpEndpoint, Tasks>>,
-    /// The failures that the judges shouldn't see, by task.
+    /// Repeated failures and held requests, which the judges shouldn't see, by task.
     pub(crate) repeats: BTreeMap<TaskId, Counts>,
     /// A scratch buffer, so that requests don't allocate.
     name: String,

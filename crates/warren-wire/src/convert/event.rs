@@ -105,7 +105,7 @@ fn service_action(change: &ServiceChange) -> String {
         ServiceChange::Autoscaled { .. } => "autoscaled",
         ServiceChange::Stopped => "stopped",
         ServiceChange::Started => "started",
-        ServiceChange::Restarted | ServiceChange::Reconnected(_) => "restarted",
+        ServiceChange::Restarted | ServiceChange::RestartedToReconnect(_) => "restarted",
         ServiceChange::Moved(_) => "rebalanced",
         ServiceChange::Deleted => "deleted",
         ServiceChange::Removed => "removed",

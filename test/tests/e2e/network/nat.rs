@@ -9,7 +9,9 @@ use warren_core::id::NodeId;
 use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::traffic::{Forwarded, HOLD_MAX};
 use warren_drivers::network::Owner;
-use warren_drivers::network::kernel::nat::{Hold, Nat, VirtualService, VirtualServices};
+use warren_drivers::network::kernel::nat::{
+    Hold, Nat, ProxiedPort, VirtualService, VirtualServices,
+};
 use warren_test::testbed::{self, Plan, Testbed};
 use warren_test::wait;
 
@@ -25,7 +27,7 @@ async fn one_of_a_thousand_services_is_updated_alone() -> anyhow::Result<()> {
     let own = ("10.210.1.0/24".parse()?, Ipv4Addr::new(10, 210, 1, 1));
     let service = |tasks: u8| VirtualService {
         hold: None,
-        proxied: vec![(80, 40_000)],
+        proxied: vec![ProxiedPort { port: 80, proxy_port: 40_000 }],
         tasks: (0..tasks)
             .map(|n| Forwarded { address: [10, 210, n, 2].into(), weight: 1_000_000 })
             .collect(),

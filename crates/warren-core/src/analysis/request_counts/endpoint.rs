@@ -42,6 +42,10 @@ impl HttpEndpoint {
         let is_safe = name.bytes().all(|byte| is_unreserved(byte) || b" /*".contains(&byte));
         (is_safe && name.len() <= BYTES_MAX).then(|| Self(name.into()))
     }
+
+    pub(crate) fn is_front_page(&self) -> bool {
+        &*self.0 == "GET /"
+    }
 }
 
 fn is_unreserved(byte: u8) -> bool {

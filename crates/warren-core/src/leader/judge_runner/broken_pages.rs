@@ -25,8 +25,6 @@ const OLD_FAILURES_MIN: u32 = 3;
 const BASELINE_RATE_MAX: f64 = 0.02;
 /// How many endpoints are remembered in each list.
 const ENDPOINTS_MAX: usize = 256;
-/// The smoke test requests this one, and has its own timeouts for it.
-const FRONT_PAGE: &str = "GET /";
 /// How much later than its request a report may arrive.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
@@ -176,7 +174,8 @@ impl BrokenPages {
         let Some(relapse) = counts.relapse else { return Sign::None };
         let may_have_worked =
             self.working.contains(endpoint) || self.working.len() == ENDPOINTS_MAX;
-        if may_have_worked || endpoint.to_string() == FRONT_PAGE {
+        // The smoke test requests the front page, and has its own timeouts for it.
+        if may_have_worked || endpoint.is_front_page() {
             return Sign::Outage;
         }
 

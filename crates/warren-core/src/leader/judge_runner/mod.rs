@@ -66,8 +66,7 @@ pub(crate) struct Judges {
     rates: BTreeMap<RolloutId, RequestRate>,
     probations: BTreeMap<RolloutId, Probation>,
     rollbacks: BTreeMap<RolloutId, GradualRollback>,
-    /// By the service that serves the pages, and the rollout and the attempt that they count against.
-    pages: BTreeMap<(ServiceId, RolloutId, u32), BrokenPages>,
+    pages: BTreeMap<PagesKey, BrokenPages>,
     /// The reports of proxies in the open cell.
     reports: BTreeMap<ServiceName, Vec<Report>>,
     /// The number of tasks and endpoints in these reports.
@@ -83,6 +82,14 @@ pub(crate) struct Judges {
 struct MergedHistory {
     nodes: BTreeSet<NodeId>,
     history: History,
+}
+
+/// The service that serves some pages, and the attempt of a rollout that they count against.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct PagesKey {
+    front: ServiceId,
+    rollout: RolloutId,
+    attempt: u32,
 }
 
 impl Judges {
@@ -171,7 +178,11 @@ impl Judges {
         let mut standings = OrdMap::new();
         for front in view.state.services() {
             let Some(suspect) = Suspect::of(view, front) else { continue };
-            let key = (front.id, suspect.rollout.id, suspect.rollout.attempt);
+            let key = PagesKey {
+                front: front.id,
+                rollout: suspect.rollout.id,
+                attempt: suspect.rollout.attempt,
+            };
             let mut pages = previous.remove(&key).unwrap_or_default();
             let reports = self.reports.get(&front.spec.name).map_or(&[][..], Vec::as_slice);
 

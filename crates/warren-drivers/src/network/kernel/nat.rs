@@ -20,8 +20,8 @@ use warren_core::traffic::{Forwarded, HOLD_MAX, Isolation};
 /// What happens to new connections to one virtual address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VirtualService {
-    /// The TCP ports that go to the proxy, each with the port that the proxy listens on at the same address.
-    pub proxied: Vec<(u16, u16)>,
+    /// The TCP ports that go to the proxy.
+    pub proxied: Vec<ProxiedPort>,
     /// The tasks for all other ports. Without any, connections are refused.
     pub tasks: Vec<Forwarded>,
     /// Set while new TCP connections to those ports should wait for a task.
@@ -34,8 +34,17 @@ pub struct VirtualService {
 pub struct Hold {
     /// The clients that aren't held.
     pub exempt: BTreeSet<Ipv4Addr>,
-    /// The ports whose connections the proxy accepts and holds instead, as in [`VirtualService::proxied`].
-    pub proxied: Vec<(u16, u16)>,
+    /// The ports whose connections the proxy accepts and holds instead.
+    pub proxied: Vec<ProxiedPort>,
+}
+
+/// A port of a virtual address whose connections go to the proxy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ProxiedPort {
+    /// The port that clients connect to.
+    pub port: u16,
+    /// The one that the proxy listens on, at the same address.
+    pub proxy_port: u16,
 }
 
 /// Services by their virtual address.
@@ -363,7 +372,7 @@ impl VirtualService {
     /// Each task takes its weight's share of the connections that the tasks before it left over.
     fn rules(&self, address: Ipv4Addr) -> Vec<String> {
         let mut rules = Vec::new();
-        for (port, proxy_port) in &self.proxied {
+        for ProxiedPort { port, proxy_port } in &self.proxied {
             rules.push(format!("tcp dport {port} dnat to {address}:{proxy_port}"));
         }
 
@@ -371,7 +380,7 @@ impl VirtualService {
             let clients =
                 nft_set(exempt).map(|set| format!("ip saddr != {set}")).unwrap_or_default();
             let held = format!("meta l4proto tcp ip daddr @held {clients}");
-            for (port, proxy_port) in proxied {
+            for ProxiedPort { port, proxy_port } in proxied {
                 rules.push(format!("{held} tcp dport {port} dnat to {address}:{proxy_port}"));
             }
             rules.push(format!("{held} drop"));
