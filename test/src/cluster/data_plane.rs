@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
@@ -65,6 +65,20 @@ impl Node {
             kill(process, Signal::SIGSTOP)?;
         }
         Ok(())
+    }
+
+    /// The resident memory of the node's data planes.
+    ///
+    /// # Errors
+    /// The same as for [`Self::crash_data_plane`].
+    pub fn data_plane_memory_mib(&self) -> anyhow::Result<u64> {
+        let mut kib = 0;
+        for process in self.seen_data_planes()? {
+            let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+            let line = status.lines().find(|line| line.starts_with("VmRSS")).context("VmRSS")?;
+            kib += line.split_whitespace().nth(1).context("a size")?.parse::<u64>()?;
+        }
+        Ok(kib / 1024)
     }
 
     fn seen_data_planes(&self) -> anyhow::Result<Vec<Pid>> {

@@ -51,7 +51,10 @@ fn is_held(cluster: &Cluster) -> bool {
 #[test]
 fn long_migration_is_left_to_finish() {
     let with_database = json!({ "name": "web", "image": "shop", "env": { "DB_HOST": "db" } });
-    for manifest in [web("start"), with_database] {
+    let mut by_default = web("start");
+    by_default["update"] = json!({});
+
+    for manifest in [web("start"), by_default, with_database] {
         let mut cluster = updating(&[manifest], Behaviour::Slow { by: secs(900) }, 1);
         cluster.advance(secs(400));
         assert!(is_held(&cluster) && cluster.state().may_be_migrating(service(&cluster)));

@@ -21,6 +21,13 @@ async fn live_site(faults: &str) -> anyhow::Result<Site> {
     Ok(site)
 }
 
+/// The command with this text that Warren has suggested.
+fn advised(output: &str, text: &str) -> anyhow::Result<String> {
+    let mut quoted = output.split('`').skip(1).step_by(2);
+    let command = quoted.find(|command| command.contains(text));
+    Ok(command.with_context(|| format!("no advice with {text}: {output}"))?.to_owned())
+}
+
 #[tokio::test]
 async fn client_that_never_reconnects_is_restarted_once() {
     let test = concat!(module_path!(), "::client_that_never_reconnects_is_restarted_once");
@@ -66,16 +73,16 @@ async fn old_version_does_not_return_after_a_migration_has_broken_it() {
         let before = site.visit(&["POST"], browse()).await?;
         site.deploy("v2", "renames-column", 0, "saved site_db@").await?;
 
+        let mut way_back = String::new();
         let rollback = async {
             let said = site.project.expect(ROLLED_BACK, "warren app rollback site").await?;
             ensure!(said.contains("--accept older-image"), "{said}");
-            let way_back = said.split('`').find(|part| part.ends_with("--with-data"));
-            site.project.write("way-back", way_back.context("a way back")?)
+            way_back = advised(&said, "--with-data")?;
+            Ok(())
         };
         site.visit(&["/"], rollback).await?.none_failed()?;
         site.serves("v2").await?;
 
-        let way_back = std::fs::read_to_string(site.project.path("way-back"))?;
         site.project.expect(0, &format!("{way_back} --yes")).await?;
         site.serves("v1").await?;
         site.has_notes(&before).await
@@ -103,9 +110,20 @@ async fn rollback_that_leaves_the_site_down_says_so() {
     let test = concat!(module_path!(), "::rollback_that_leaves_the_site_down_says_so");
     let run = async {
         let site = live_site("").await?;
-        site.deploy("v2", "renames-column exits", FAILED, "the site is down").await?;
-        site.project.expect(0, "warren app rollback site --with-data --yes").await?;
-        site.serves("v1").await
+        let before = site.visit(&["POST"], browse()).await?;
+        site.project.write(".env", "TAG=v2\nFAULT=renames-column exits\n")?;
+
+        let update =
+            "warren service update site-web --image stores:v3 --env FAULT='renames-column exits'";
+        for (command, remedy) in [("warren deploy", "--with-data"), (update, "restore site_db@")] {
+            let said = site.project.expect(FAILED, command).await?;
+            ensure!(said.contains("the site is down"), "{said}");
+
+            site.project.expect(0, &format!("{} --yes", advised(&said, remedy)?)).await?;
+            site.serves("v1").await?;
+            site.has_notes(&before).await?;
+        }
+        Ok(())
     };
     testbed::or_skip(test, Box::pin(run).await);
 }

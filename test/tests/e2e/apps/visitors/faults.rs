@@ -70,7 +70,7 @@ async fn crashes_during_a_restore_lose_no_write() {
         let mut site = Site::new(3, &volumes::compose(), &[]).await?;
         site.project.expect(0, "warren volume create site_data --node m1").await?;
         site.deploy("v1", "", 0, "is live").await?;
-        let addresses = [0, 1, 2].map(|machine| site.address(machine));
+        let ports = [0, 1, 2].map(|machine| site.port(machine));
 
         for phase in PHASES {
             let release = async {
@@ -78,7 +78,7 @@ async fn crashes_during_a_restore_lose_no_write() {
                 crash_at(&mut site, phase).await?;
                 recover(&site).await
             };
-            let visits = visit(&addresses, &["POST"], release).await.context(phase)?;
+            let visits = visit(&ports, &["POST"], release).await.context(phase)?;
             ensure!(!visits.saved.is_empty(), "{visits:?}");
             wait::until("the notes", SOON, async || site.has_notes(&visits).await).await?;
         }

@@ -1,5 +1,6 @@
 //! What visitors see of releases, with the waits that users get, and compose files without `x-warren` or health checks.
 
+mod crowd;
 mod databases;
 mod faults;
 mod servers;
@@ -84,14 +85,24 @@ impl Site {
         .await
     }
 
-    /// Visits `paths` in turn during `work`, through each machine in turn.
+    /// The published port of a machine.
+    fn port(&self, machine: usize) -> http::Site {
+        self.address(machine).into()
+    }
+
+    /// The route that `--route web=site.test` adds, on a machine.
+    fn route(&self, machine: usize) -> http::Site {
+        http::Site::http(self.fleet.node(machine).published(80), "site.test")
+    }
+
+    /// Visits `paths` in turn during `work`, through each machine's published port in turn.
     async fn visit(
         &self,
         paths: &[&str],
         work: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<Visits> {
-        let addresses: Vec<_> = (0..self.fleet.nodes().len()).map(|at| self.address(at)).collect();
-        visit(&addresses, paths, work).await
+        let ports: Vec<_> = (0..self.fleet.nodes().len()).map(|at| self.port(at)).collect();
+        visit(&ports, paths, work).await
     }
 
     /// Checks that the site has each acknowledged note exactly once.
@@ -114,7 +125,7 @@ impl Visits {
 
 /// Sends a request every second during `work`, without waiting for the previous one. The path `POST` adds a note.
 async fn visit(
-    addresses: &[SocketAddr],
+    entries: &[http::Site],
     paths: &[&str],
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Visits> {
@@ -130,9 +141,9 @@ async fn visit(
             Some(result) = in_flight.next() => results.push(result),
             _ = ticks.tick() => {
                 let number = visits.total;
-                let address = addresses[number / paths.len() % addresses.len()];
+                let entry = entries[number / paths.len() % entries.len()].clone();
                 let note = format!("{run}-{number}");
-                in_flight.push(request(address, paths[number % paths.len()], note));
+                in_flight.push(request(entry, paths[number % paths.len()], note));
                 visits.total += 1;
             }
         }
@@ -150,7 +161,7 @@ async fn visit(
 }
 
 /// Returns the note if it has saved it.
-async fn request(address: SocketAddr, path: &str, note: String) -> anyhow::Result<Option<String>> {
+async fn request(entry: http::Site, path: &str, note: String) -> anyhow::Result<Option<String>> {
     let is_post = path == "POST";
     let head = if is_post {
         Request::post(format!("/notes/{note}")).header(header::CONTENT_LENGTH, 0)
@@ -158,7 +169,7 @@ async fn request(address: SocketAddr, path: &str, note: String) -> anyhow::Resul
         Request::get(path)
     };
 
-    let mut client = http::Client::new(address);
+    let mut client = http::Client::new(entry);
     let response = client.send_within(head.body(http::no_body())?, PATIENCE).await?;
     let (status, body) = http::read(response).await?;
     ensure!(status == 200, "{path}: {status} {body:.200}");

@@ -17,7 +17,7 @@ async fn routed_site_that_redirects_to_localhost_is_rejected() {
 
         let bad = deploy("v2", "uploads localhost");
         let release = site.project.says(ROLLED_BACK, &bad, "redirects visitors to localhost");
-        site.visit(&["/"], release).await?.none_failed()
+        visit(&[site.route(0), site.port(0)], &["/"], release).await?.none_failed()
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
@@ -43,7 +43,7 @@ async fn stateless_tasks_move_before_their_server_shuts_down() {
         node.resume().await?;
         ensure!(site.fleet.runs(home).await? == before);
 
-        let addresses = [site.address((home + 1) % 3)];
+        let ports = [site.port((home + 1) % 3)];
         let shutdown = async {
             site.fleet.node_mut(home).stop().await?;
             let events = site.fleet.node((home + 1) % 3).ok(&["events"]).await?;
@@ -51,7 +51,7 @@ async fn stateless_tasks_move_before_their_server_shuts_down() {
             ensure!(site.fleet.runs(home).await?.is_empty(), "its task stays:\n{events}{log}");
             browse().await
         };
-        visit(&addresses, &["/"], shutdown).await?.none_failed()
+        visit(&ports, &["/"], shutdown).await?.none_failed()
     };
     testbed::or_skip(test, Box::pin(run).await);
 }

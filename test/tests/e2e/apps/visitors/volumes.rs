@@ -1,6 +1,6 @@
 //! Services with a volume, whose old task has to stop before the new one starts.
 
-use super::{FAILED, ROLLED_BACK, Site, WEB, browse, stateless_backend};
+use super::{FAILED, ROLLED_BACK, Site, WEB, browse, stateless_backend, visit};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
@@ -27,6 +27,7 @@ async fn healthy_releases_fail_no_request() {
     let test = concat!(module_path!(), "::healthy_releases_fail_no_request");
     let run = async {
         let site = live_site(2, "").await?;
+        site.project.expect(0, "warren deploy --route web=site.test").await?;
         let releases = async {
             site.deploy("v2", "slow ignores-sigterm", 0, "requests waited up to").await?;
 
@@ -40,7 +41,8 @@ async fn healthy_releases_fail_no_request() {
             site.project.expect(0, "warren service restart site-web").await.map(drop)
         };
 
-        let visits = site.visit(&READS_AND_WRITES, releases).await?;
+        let entries = [site.port(0), site.port(1), site.route(0), site.route(1)];
+        let visits = visit(&entries, &READS_AND_WRITES, releases).await?;
         visits.none_failed()?;
         site.has_notes(&visits).await
     };
