@@ -10,24 +10,19 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use warren_core::assignment::Assignment;
 use warren_core::converge::{ContainerKey, Failure, FailureKind, RuntimeStep, Scan};
 use warren_core::id::TaskId;
 use warren_core::prefetch::{Prefetch, WhichImage};
 use warren_core::spec::{PULL_TIMEOUT, PinnedImage};
-use warren_drivers::network::kernel::conntrack;
+use warren_drivers::network::kernel::conntrack::ConnectionWatch;
 use warren_drivers::runtime::{
     Container, ContainerRuntime, ContainerSpec, Dns, Labels, PullProgress, RuntimeError,
 };
 
 use crate::cache::Membership;
-
-/// How often a stopping task's connections are checked, and how long that may take. Together, they stay well below the
-/// 10s for which the kernel remembers one.
-const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const ISOLATION_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout for one runtime call. A loaded engine takes seconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,13 +60,6 @@ pub(crate) enum Progress {
     Prefetch(TaskId, Prefetch),
 }
 
-/// Whether a task had no connections at one moment.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct IsolationCheck {
-    pub(crate) at: Instant,
-    pub(crate) is_isolated: bool,
-}
-
 /// A task runner's result.
 #[derive(Debug)]
 pub(crate) struct Done {
@@ -80,8 +68,8 @@ pub(crate) struct Done {
     pub(crate) image: Option<PinnedImage>,
     /// The result of each scan of the task's mounts.
     pub(crate) scans: Vec<Scan>,
-    /// The checks of the task's connections while it was being stopped, oldest first.
-    pub(crate) isolation: Vec<IsolationCheck>,
+    /// The watch of the task's connections, which its next runner takes over.
+    pub(crate) connections: Option<ConnectionWatch>,
     pub(crate) result: Result<(), (RuntimeStep, Failure)>,
 }
 
@@ -91,12 +79,13 @@ struct StepResults {
     image: Option<PinnedImage>,
     created: Option<ContainerKey>,
     scans: Vec<Scan>,
-    isolation: Vec<IsolationCheck>,
+    connections: Option<ConnectionWatch>,
 }
 
 impl TaskRunner {
-    pub(crate) async fn run(self) -> Done {
-        let mut results = StepResults::default();
+    /// `connections` is what the task's last runner has left.
+    pub(crate) async fn run(self, connections: Option<ConnectionWatch>) -> Done {
+        let mut results = StepResults { connections, ..StepResults::default() };
         let mut result = Ok(());
         for step in &self.steps {
             if self.progress.send(Progress::Begun(self.task, step.clone())).await.is_err() {
@@ -120,8 +109,8 @@ impl TaskRunner {
             tracing::debug!(task = %self.task, step = step.name(), "step done");
         }
 
-        let StepResults { image, scans, isolation, .. } = results;
-        Done { task: self.task, image, scans, isolation, result }
+        let StepResults { image, scans, connections, .. } = results;
+        Done { task: self.task, image, scans, connections, result }
     }
 
     async fn step(&self, step: &RuntimeStep, results: &mut StepResults) -> Result<(), Failure> {
@@ -144,11 +133,15 @@ impl TaskRunner {
                 self.record_start().await
             }
             RuntimeStep::ScanCreated => {
-                results.scans.push(self.scan(results.created.as_ref()).await);
+                if results.connections.is_none() {
+                    results.connections = self.watch_connections().await;
+                }
+                let scan = self.scan(results.created.as_ref(), results.connections.as_mut()).await;
+                results.scans.push(scan);
                 Ok(())
             }
             RuntimeStep::Scan(key) => {
-                results.scans.push(self.scan(Some(key)).await);
+                results.scans.push(self.scan(Some(key), results.connections.as_mut()).await);
                 Ok(())
             }
             RuntimeStep::StartCreated => match &results.created {
@@ -172,10 +165,7 @@ impl TaskRunner {
             RuntimeStep::Stop(key, stop) => {
                 let limit = stop.timeout + STOP_SLACK;
                 let work = runtime.stop(key, stop.signal, stop.timeout);
-                tokio::select! {
-                    stopped = call_with_timeout("stopping the container", limit, work) => stopped,
-                    never = self.watch_isolation(&mut results.isolation) => match never {},
-                }
+                call_with_timeout("stopping the container", limit, work).await
             }
             RuntimeStep::Kill(key) => call("killing the container", runtime.kill(key)).await,
             RuntimeStep::Remove(key) => {
@@ -200,7 +190,11 @@ impl TaskRunner {
     }
 
     /// A scan that fails doesn't stop the task. Its mounts then count as changed.
-    async fn scan(&self, container: Option<&ContainerKey>) -> Scan {
+    async fn scan(
+        &self,
+        container: Option<&ContainerKey>,
+        connections: Option<&mut ConnectionWatch>,
+    ) -> Scan {
         let Some(container) = container else { return Scan::default() };
         let files = match call("scanning the mounts", self.runtime.scan_mounts(container)).await {
             Ok(fingerprint) => Some(fingerprint),
@@ -211,33 +205,28 @@ impl TaskRunner {
         };
 
         // The rest only matters until the task's version is accepted.
-        let on_trial = self.assignment.as_ref().filter(|assigned| assigned.smoke.trial.is_some());
-        let Some(assignment) = on_trial else { return Scan { files, ..Scan::default() } };
+        let Some(assignment) = self.on_trial() else { return Scan { files, ..Scan::default() } };
 
         let stats = call("reading the CPU time", self.runtime.stats(container)).await;
-        let isolation = conntrack::is_isolated(assignment.address, self.membership.gateway()).await;
-        Scan {
-            files,
-            cpu: stats.ok().map(|stats| stats.cpu),
-            is_isolated: isolation.unwrap_or(false),
-        }
+        let is_isolated = match connections {
+            Some(watch) => watch.is_isolated().await,
+            None => false,
+        };
+        Scan { files, cpu: stats.ok().map(|stats| stats.cpu), is_isolated }
     }
 
-    /// Keeps checking that a task on trial has no connections. Its stop may take longer than the kernel remembers them.
-    async fn watch_isolation(&self, checks: &mut Vec<IsolationCheck>) -> Infallible {
-        let is_watched =
-            |assigned: &&Assignment| assigned.watches_mounts && assigned.smoke.trial.is_some();
-        let Some(assignment) = self.assignment.as_ref().filter(is_watched) else {
-            return std::future::pending().await;
-        };
-
-        loop {
-            let check = conntrack::is_isolated(assignment.address, self.membership.gateway());
-            let is_isolated = timeout(ISOLATION_CHECK_TIMEOUT, check).await;
-            let is_isolated = matches!(is_isolated, Ok(Ok(true)));
-            checks.push(IsolationCheck { at: Instant::now(), is_isolated });
-            sleep(ISOLATION_CHECK_INTERVAL).await;
+    /// Starts to watch the connections of a task on trial. Without a watch, it never counts as isolated.
+    async fn watch_connections(&self) -> Option<ConnectionWatch> {
+        let address = self.on_trial()?.address;
+        let opened = ConnectionWatch::open(address, self.membership.gateway()).await;
+        if let Err(error) = &opened {
+            tracing::warn!(task = %self.task, %error, "cannot watch the connections of a new version");
         }
+        opened.ok()
+    }
+
+    fn on_trial(&self) -> Option<&Assignment> {
+        self.assignment.as_ref().filter(|assignment| assignment.smoke.trial.is_some())
     }
 
     fn is_run(&self) -> bool {

@@ -323,7 +323,7 @@ impl LeaderSession {
                 if let Some(internal::relay::Request::Exec(exec)) = &relay.request
                     && let Ok(task) = exec.task_id.parse()
                 {
-                    worker.note_exec(task, now);
+                    worker.note_exec(task);
                 }
                 self.relays.respond(
                     relay,

@@ -63,6 +63,17 @@ impl Worker {
         }
     }
 
+    /// Stops watching the connections of tasks whose trial is over, so that the kernel queues no more events for them.
+    pub(super) fn drop_connection_watches(&mut self, assignments: &Assignments) {
+        self.connections.retain(|task, _| {
+            assignments.get(task).is_some_and(|assignment| {
+                assignment.watches_mounts
+                    && assignment.smoke.trial.is_some()
+                    && assignment.want != Want::Keep
+            })
+        });
+    }
+
     /// Fetches the images that running tasks are about to be replaced with.
     pub(super) fn prefetch_images(&mut self, assignments: &Assignments) {
         let Some(runtime) = self.runtime().cloned() else { return };
@@ -144,7 +155,7 @@ impl Worker {
                 progress: self.progress.clone(),
                 cancel,
             };
-            self.jobs.spawn(job.run());
+            self.jobs.spawn(job.run(self.connections.remove(&task)));
         }
     }
 }

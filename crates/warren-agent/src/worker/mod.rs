@@ -37,7 +37,8 @@ use warren_core::converge::{
 };
 use warren_core::id::TaskId;
 use warren_core::spec::PinnedImage;
-use warren_core::time::{Tick, millis};
+use warren_core::time::Tick;
+use warren_drivers::network::kernel::conntrack::ConnectionWatch;
 use warren_drivers::runtime::{BoxStream, Container, ContainerRuntime, NetworkSpec, RuntimeError};
 
 /// How often containers are listed even without an event, which bounds the delay from a lost one.
@@ -153,6 +154,8 @@ pub(super) struct Worker {
     smoke: SmokeTester,
     prefetcher: prefetch::Prefetcher,
     resolved: BTreeMap<TaskId, PinnedImage>,
+    /// The watches of tasks on trial, between their task runners.
+    connections: BTreeMap<TaskId, ConnectionWatch>,
     /// The tasks of runs whose output is part of their service's logs.
     public_runs: BTreeSet<TaskId>,
     wake_at: Option<Tick>,
@@ -198,6 +201,7 @@ impl Worker {
             prober: Prober::new(probe_sender, pauses.clone()),
             pauses,
             smoke: SmokeTester::default(),
+            connections: BTreeMap::new(),
             prefetcher: prefetch::Prefetcher::default(),
             resolved: BTreeMap::new(),
             public_runs: BTreeSet::new(),
@@ -219,9 +223,9 @@ impl Worker {
     }
 
     /// Records that a user runs a command in a task. A restore could discard what it writes.
-    pub(super) fn note_exec(&mut self, task: TaskId, now: Tick) {
+    pub(super) fn note_exec(&mut self, task: TaskId) {
         if let Some(state) = self.task_states.get_mut(&task) {
-            state.record_isolation(false, now);
+            state.record_exposure();
         }
     }
 
@@ -301,19 +305,18 @@ impl Worker {
     }
 
     fn handle_done(&mut self, done: Done, now: Tick) {
-        let Done { task, image, scans, isolation, result } = done;
+        let Done { task, image, scans, connections, result } = done;
         self.busy.remove(&task);
         self.stale.insert(task);
         self.list_soon(now);
         if let Some(image) = image {
             self.resolved.insert(task, image);
         }
+        if let Some(watch) = connections {
+            self.connections.insert(task, watch);
+        }
 
         let state = self.task_states.entry(task).or_default();
-        for check in isolation {
-            let at = Tick::from_ms(now.as_ms().saturating_sub(millis(check.at.elapsed())));
-            state.record_isolation(check.is_isolated, at);
-        }
         for found in scans {
             state.record_scan(found, now);
         }
@@ -441,6 +444,7 @@ impl Worker {
 
         let assignments = self.disconnect.assignments(desired, now);
         self.resolved.retain(|task, _| assignments.contains_key(task));
+        self.drop_connection_watches(&assignments);
         self.cancel_starts(&assignments);
         self.prefetch_images(&assignments);
         self.note_public_runs(&assignments);

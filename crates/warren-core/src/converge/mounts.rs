@@ -9,9 +9,6 @@ use std::time::Duration;
 const SCAN_EVERY: Duration = Duration::from_secs(3);
 /// A task is at work while it uses more than one part in this many of a core. Serving the smoke test takes less.
 const BUSY_CPU_DIVISOR: u32 = 5;
-/// How long the kernel remembers a connection that was reset (`nf_conntrack_tcp_timeout_close`). Checks further apart
-/// could miss one.
-const CONNECTIONS_REMEMBERED: Duration = Duration::from_secs(10);
 
 /// The state of all files in a task's writable mounts. It's only comparable within one process.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,7 +28,7 @@ pub struct Scan {
     pub files: Option<Fingerprint>,
     /// The CPU time of its current run. Absent if that's unknown.
     pub cpu: Option<Duration>,
-    /// Whether the kernel knows of no connection to or from it, apart from DNS and the node's own probes.
+    /// Whether it has certainly had no connection so far, apart from DNS and the node's own probes.
     pub is_isolated: bool,
 }
 
@@ -58,8 +55,6 @@ pub(super) struct MountWatch {
     is_blind: bool,
     /// Whether it has had a connection, or it's impossible to tell.
     is_exposed: bool,
-    /// When its connections were last checked.
-    checked_at: Option<Tick>,
     /// Whether the task may have run since the last scan began.
     is_stale: bool,
     /// Whether the container had exited when the latest scan was planned.
@@ -156,11 +151,8 @@ impl MountWatch {
         self.is_stale = false;
     }
 
-    /// Records whether a check at this time has found the task isolated.
-    pub(super) fn record_isolation(&mut self, is_isolated: bool, at: Tick) {
-        let has_gap = self.checked_at.is_some_and(|last| at.since(last) > CONNECTIONS_REMEMBERED);
-        self.is_exposed |= !is_isolated || has_gap;
-        self.checked_at = Some(at);
+    pub(super) const fn record_exposure(&mut self) {
+        self.is_exposed = true;
     }
 
     /// Records the result of a scan.
@@ -175,7 +167,7 @@ impl MountWatch {
             return;
         };
 
-        self.record_isolation(scan.is_isolated, now);
+        self.is_exposed |= !scan.is_isolated;
 
         let sample = Sample { at: now, without_logs: files.without_logs, cpu: scan.cpu };
         if self.latest.is_none_or(|last| sample.shows_work_since(last)) {
@@ -244,17 +236,6 @@ mod tests {
         let mut with_journal = scan(&[1, 2, 3]);
         with_journal.files.as_mut().unwrap().has_database = true;
         assert!(has_changed(scan(&[1, 2]), with_journal));
-    }
-
-    #[test]
-    fn late_check_during_the_stop_may_have_missed_a_connection() {
-        for (checked_at_ms, is_exposed) in [(9_000, false), (11_000, true)] {
-            let mut watch = MountWatch::default();
-            watch.record(scan(&[1]), Tick::from_ms(0));
-            watch.record_isolation(true, Tick::from_ms(checked_at_ms));
-            watch.record(scan(&[1]), Tick::from_ms(checked_at_ms + 1_000));
-            assert_eq!(watch.is_exposed(), is_exposed);
-        }
     }
 
     #[test]

@@ -132,6 +132,8 @@ if "ignores-sigterm" not in FAULTS:
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 time.sleep(SLOW_START_SECS if "slow" in FAULTS else 1)
 prepare()
+if "calls-peer" in FAULTS:
+    socket.create_connection(("peer", 8000), timeout=5).close()
 if "exits" in FAULTS:
     sys.exit("the upgrade has failed")
 

@@ -274,9 +274,9 @@ impl TaskState {
         self.mounts.record(scan, now);
     }
 
-    /// Records whether a check during the task's stop has found no connection. No scan runs meanwhile.
-    pub fn record_isolation(&mut self, is_isolated: bool, at: Tick) {
-        self.mounts.record_isolation(is_isolated, at);
+    /// Records that somebody has reached the task in a way that its scans don't show.
+    pub const fn record_exposure(&mut self) {
+        self.mounts.record_exposure();
     }
 
     /// Whether the node has yet to fetch the image of the task's successor.

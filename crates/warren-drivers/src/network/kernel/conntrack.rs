@@ -1,10 +1,10 @@
-//! Reads and deletes the kernel's conntrack entries for virtual addresses, and tells whether a task has any.
+//! Reads and deletes the kernel's conntrack entries for virtual addresses, and notices those of a task.
 //!
 //! NAT rules only see the first packet of a flow. Its conntrack entry then pins it to that task, whatever the rules say
 //! later.
 
 use super::super::error::NetworkError;
-use super::request::request;
+use super::request::{parse_packet, request};
 use super::with_timeout;
 use crate::probe_socket;
 use netlink_packet_netfilter::conntrack::{
@@ -14,7 +14,9 @@ use netlink_packet_netfilter::conntrack::{
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
+use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use rtnetlink::sys::Socket;
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,6 +25,19 @@ use warren_core::objects::node::VIRTUAL_POOL;
 
 /// `TCP_CONNTRACK_SYN_SENT` to `TCP_CONNTRACK_CLOSE_WAIT`: the states in which data may still flow.
 const TCP_OPEN: RangeInclusive<u8> = 1..=5;
+
+/// The multicast group of new entries, from `linux/netfilter/nfnetlink.h`.
+const NFNLGRP_CONNTRACK_NEW: u32 = 1;
+/// Without the first, the kernel sends no events. Without the second, conntrack doesn't see connections between the
+/// containers of one node.
+const REQUIRED_SETTINGS: [&str; 2] =
+    ["net/netfilter/nf_conntrack_events", "net/bridge/bridge-nf-call-iptables"];
+/// The room for events between two checks, which is enough for about ten thousand connections.
+const EVENT_QUEUE_BYTES: usize = 8 << 20;
+/// The maximum size of one event.
+const EVENT_BYTES: usize = 8 << 10;
+/// How many events one check reads, in case they arrive as fast as it can read them.
+const EVENTS_MAX: usize = 100_000;
 
 /// A UDP flow or an open TCP connection to a virtual address.
 #[derive(Clone, Debug)]
@@ -51,21 +66,89 @@ pub async fn flows(dnat_only: bool) -> Result<Vec<Flow>, NetworkError> {
     Ok(entries.iter().filter_map(Flow::of).collect())
 }
 
-/// Whether the kernel remembers no connection to or from the task at `address`, apart from the node's probes from
-/// `gateway`, and the task's queries to the DNS server there.
+/// Notices the connections between one task and anyone but its node. The node's probes and the task's DNS queries don't
+/// count.
 ///
-/// # Errors
-/// As for [`flows`].
-pub async fn is_isolated(address: Ipv4Addr, gateway: Ipv4Addr) -> Result<bool, NetworkError> {
-    let Some(probe_ports) = probe_socket::reserved_ports() else { return Ok(false) };
-    let is_exposure = move |entry: &NetfilterMessage| {
-        exposes(entry, address, gateway, &probe_ports) == Some(true)
-    };
-    let dump = message(ConntrackMessage::Get(Vec::new()));
-    let entries = request(NETLINK_NETFILTER, dump, NLM_F_DUMP, is_exposure);
-    let entries =
-        with_timeout("listing connections", async { entries.await.map_err(refused) }).await?;
-    Ok(entries.is_empty())
+/// It subscribes to conntrack's events, because polling the table would miss some: Docker deletes a container's entries
+/// as it exits. The kernel queues the events until the next check.
+#[derive(Debug)]
+pub struct ConnectionWatch {
+    /// Absent once the task is known not to be isolated.
+    events: Option<Socket>,
+    task: Ipv4Addr,
+    gateway: Ipv4Addr,
+    probe_ports: RangeInclusive<u16>,
+}
+
+impl ConnectionWatch {
+    /// Starts to watch the address of a `task` that has yet to start. `gateway` is the node's address in its subnet.
+    ///
+    /// # Errors
+    /// This machine's settings would hide some connections, or the kernel refuses as for [`flows`].
+    pub async fn open(task: Ipv4Addr, gateway: Ipv4Addr) -> Result<Self, NetworkError> {
+        let blind = |why: String| refused(io::Error::other(why));
+        let probe_ports = probe_socket::reserved_ports()
+            .ok_or_else(|| blind("ip_local_port_range includes the ports of probes".to_owned()))?;
+        for setting in REQUIRED_SETTINGS {
+            let value = tokio::fs::read(format!("/proc/sys/{setting}")).await.unwrap_or_default();
+            if value.is_empty() || value.starts_with(b"0") {
+                return Err(blind(format!("{setting} is off")));
+            }
+        }
+
+        let events = subscribe().map_err(refused)?;
+        let mut watch = Self { events: Some(events), task, gateway, probe_ports };
+
+        // An entry from an earlier owner of the address would let packets pass without an event.
+        let dump = message(ConntrackMessage::Get(Vec::new()));
+        let known = request(NETLINK_NETFILTER, dump, NLM_F_DUMP, |entry| watch.is_exposure(entry));
+        let known =
+            with_timeout("listing connections", async { known.await.map_err(refused) }).await?;
+        if !known.is_empty() {
+            watch.events = None;
+        }
+        Ok(watch)
+    }
+
+    /// Whether it's certain that the task has had no connection so far. It isn't if the kernel has dropped events.
+    pub async fn is_isolated(&mut self) -> bool {
+        let Some(socket) = self.events.take() else { return false };
+
+        let mut buffer = Vec::with_capacity(EVENT_BYTES);
+        for _ in 0..EVENTS_MAX {
+            buffer.clear();
+            match socket.recv(&mut buffer, 0) {
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.events = Some(socket);
+                    return true;
+                }
+                Err(_) => return false,
+            }
+
+            let mut entries = Vec::new();
+            let is_readable = parse_packet(&buffer, &mut entries).is_ok();
+            if !is_readable || entries.iter().any(|entry| self.is_exposure(entry)) {
+                return false;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        false
+    }
+
+    fn is_exposure(&self, entry: &NetfilterMessage) -> bool {
+        exposes(entry, self.task, self.gateway, &self.probe_ports) == Some(true)
+    }
+}
+
+/// A non-blocking socket that gets an event for each new connection of this machine.
+fn subscribe() -> io::Result<Socket> {
+    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    socket.bind_auto()?;
+    socket.set_non_blocking(true)?;
+    setsockopt(&socket, RcvBufForce, &EVENT_QUEUE_BYTES)?;
+    socket.add_membership(NFNLGRP_CONNTRACK_NEW)?;
+    Ok(socket)
 }
 
 /// Whether an entry is a connection between `task` and anyone but its node. `None` if it isn't an IPv4 connection.

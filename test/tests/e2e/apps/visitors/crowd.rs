@@ -14,14 +14,6 @@ const CLIENTS: usize = 5_000;
 /// A generous bound on what they may cost the data plane.
 const GROWTH_MAX_MIB: u64 = 150;
 
-const NEIGHBOUR: &str = "services:
-  other:
-    image: stores:v1
-    entrypoint: [python3, -u, /notes.py]
-    environment: {FAULT: uploads}
-    ports: ['8001:8000']
-";
-
 async fn send_request(address: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut client = TcpStream::connect(address).await?;
     // A client that's refused may be gone already.
@@ -68,7 +60,7 @@ async fn thousands_of_waiting_clients_leave_other_services_alone() {
     }
 
     let run = async {
-        let site = Site::new(1, &volumes::compose().replace("services:\n", NEIGHBOUR), &[]).await?;
+        let site = Site::new(1, &volumes::with_peer(), &[]).await?;
         site.project.expect(0, "TAG=v1 FAULT= warren deploy --route web=site.test").await?;
 
         let release = site.deploy("v2", "slow", 0, "is live");

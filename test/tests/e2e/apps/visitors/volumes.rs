@@ -16,6 +16,18 @@ pub(super) fn compose() -> String {
     format!("{web}    volumes: ['data:/data']\nvolumes: {{data: {{}}}}\n")
 }
 
+/// The same with a stateless service on port 8001.
+pub(super) fn with_peer() -> String {
+    let peer = "services:
+  peer:
+    image: stores:v1
+    entrypoint: [python3, -u, /notes.py]
+    environment: {FAULT: uploads}
+    ports: ['8001:8000']
+";
+    compose().replace("services:\n", peer)
+}
+
 async fn live_site(machines: usize, faults: &str) -> anyhow::Result<Site> {
     let site = Site::new(machines, &compose(), &[]).await?;
     site.deploy("v1", faults, 0, "is live").await?;
@@ -93,6 +105,17 @@ async fn write_from_the_node_itself_rules_out_a_restore() {
         // Only its pages fail.
         let release = site.deploy("v2", "ruins /", FAILED, "paused to protect its data");
         futures::future::try_join(release, write).await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn connection_just_before_an_exit_rules_out_a_restore() {
+    let test = concat!(module_path!(), "::connection_just_before_an_exit_rules_out_a_restore");
+    let run = async {
+        let site = Site::new(1, &with_peer(), &[]).await?;
+        site.deploy("v1", "", 0, "is live").await?;
+        site.deploy("v2", "ruins calls-peer exits", FAILED, "paused to protect its data").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
