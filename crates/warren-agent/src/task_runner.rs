@@ -212,7 +212,8 @@ impl TaskRunner {
             Some(watch) => watch.is_isolated().await,
             None => false,
         };
-        Scan { files, cpu: stats.ok().map(|stats| stats.cpu), is_isolated }
+        let cpu_limit = assignment.template.resources.cpus;
+        Scan { files, cpu: stats.ok().map(|stats| stats.cpu), cpu_limit, is_isolated }
     }
 
     /// Starts to watch the connections of a task on trial. Without a watch, it never counts as isolated.

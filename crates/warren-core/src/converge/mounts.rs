@@ -2,12 +2,14 @@
 //! it's still at work, and whether anyone but the node has talked to it.
 
 use crate::time::Tick;
+use crate::units::MilliCpu;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between scans while the task runs.
 const SCAN_EVERY: Duration = Duration::from_secs(3);
-/// A task is at work while it uses more than one part in this many of a core. Serving the smoke test takes less.
+/// A task is at work while it uses more than one part in this many of a core, or of its limit if that's lower. Serving
+/// the smoke test takes less.
 const BUSY_CPU_DIVISOR: u32 = 5;
 
 /// The state of all files in a task's writable mounts. It's only comparable within one process.
@@ -28,6 +30,8 @@ pub struct Scan {
     pub files: Option<Fingerprint>,
     /// The CPU time of its current run. Absent if that's unknown.
     pub cpu: Option<Duration>,
+    /// How much CPU it may use. Absent if it has no limit.
+    pub cpu_limit: Option<MilliCpu>,
     /// Whether it has certainly had no connection so far, apart from DNS and the node's own probes.
     pub is_isolated: bool,
 }
@@ -170,7 +174,7 @@ impl MountWatch {
         self.is_exposed |= !scan.is_isolated;
 
         let sample = Sample { at: now, without_logs: files.without_logs, cpu: scan.cpu };
-        if self.latest.is_none_or(|last| sample.shows_work_since(last)) {
+        if self.latest.is_none_or(|last| sample.shows_work_since(last, scan.cpu_limit)) {
             self.active_at = now;
         }
         self.latest = Some(sample);
@@ -186,10 +190,12 @@ impl MountWatch {
 }
 
 impl Sample {
-    fn shows_work_since(&self, earlier: Self) -> bool {
+    fn shows_work_since(&self, earlier: Self, cpu_limit: Option<MilliCpu>) -> bool {
+        let millicores = cpu_limit.map_or(1_000, |limit| limit.0.min(1_000));
+        let available = self.at.since(earlier.at) * millicores / 1_000;
+
         let cpu = self.cpu.unwrap_or_default().saturating_sub(earlier.cpu.unwrap_or_default());
-        self.without_logs != earlier.without_logs
-            || cpu > self.at.since(earlier.at) / BUSY_CPU_DIVISOR
+        self.without_logs != earlier.without_logs || cpu > available / BUSY_CPU_DIVISOR
     }
 }
 
@@ -209,7 +215,7 @@ mod tests {
     fn scan(entries: &[u64]) -> Scan {
         let without_logs = entries.iter().sum();
         let files = Fingerprint { entries: entries.into(), without_logs, has_database: false };
-        Scan { files: Some(files), cpu: Some(Duration::ZERO), is_isolated: true }
+        Scan { files: Some(files), cpu: Some(Duration::ZERO), cpu_limit: None, is_isolated: true }
     }
 
     /// Whether the mounts count as changed after these scans: the first before any traffic, and the second after some.
@@ -236,6 +242,18 @@ mod tests {
         let mut with_journal = scan(&[1, 2, 3]);
         with_journal.files.as_mut().unwrap().has_database = true;
         assert!(has_changed(scan(&[1, 2]), with_journal));
+    }
+
+    #[test]
+    fn throttled_task_is_at_work_with_little_cpu() {
+        for (cpu_limit, idle_secs) in [(None, 3), (Some(MilliCpu(150)), 0)] {
+            let mut watch = MountWatch::default();
+            watch.record(scan(&[1]), Tick::from_ms(0));
+
+            let cpu = Some(Duration::from_millis(450));
+            watch.record(Scan { cpu, cpu_limit, ..scan(&[1]) }, Tick::from_ms(3_000));
+            assert_eq!(watch.activity().idle_for, Some(Duration::from_secs(idle_secs)));
+        }
     }
 
     #[test]

@@ -29,7 +29,12 @@ impl World {
             let files =
                 Fingerprint { entries: [writes].into(), without_logs: writes, has_database: true };
             let is_isolated = !assignment.template.env.contains_key("CONNECTS_OUT");
-            let scan = Scan { files: Some(files), cpu: Some(Duration::ZERO), is_isolated };
+            let scan = Scan {
+                files: Some(files),
+                cpu: Some(Duration::ZERO),
+                cpu_limit: None,
+                is_isolated,
+            };
             memory.record_scan(scan, Tick::from_ms(self.now));
         }
     }
