@@ -226,9 +226,13 @@ pub const REVISIONS_KEPT: usize = 10;
 
 impl Service {
     /// The revision of jobs and commands. It's the stable one, so that a paused rollout never stops a nightly backup.
+    /// Only the new image may touch mounts that it has changed, though.
     #[must_use]
     pub fn revision_for_runs(&self) -> RevisionNumber {
-        self.stable.unwrap_or(self.current)
+        match &self.rollout {
+            Some(rollout) if self.has_changed_mounts() => rollout.to,
+            Some(_) | None => self.stable.unwrap_or(self.current),
+        }
     }
 
     /// The last run of its job that has succeeded or failed, if that still says something about the job.

@@ -143,8 +143,11 @@ impl State {
     /// The same, as far as that's known before the old task's smoke test.
     fn can_restore(&self, service: &Service, spec: &ServiceSpec) -> bool {
         let new = &spec.template;
-        let is_safe_unasked =
-            || !self.may_use_database(service, new) && self.is_small_enough_to_save(new);
+        let is_safe_unasked = || {
+            !self.may_use_database(service, new)
+                && !self.writes_to_external(service, new)
+                && self.is_small_enough_to_save(new)
+        };
 
         service.stable_template().is_some_and(|old| old.shares_data_with(new))
             && spec.restores_mounts()

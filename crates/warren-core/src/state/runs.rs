@@ -29,6 +29,14 @@ impl State {
         match change {
             RunChange::Start { by } => self.start_job(now, &service, by),
             RunChange::Command { revision, spec, attach, by } => {
+                if let Some(rollout) = service.rollout.as_ref().filter(|live| live.data.can_undo())
+                {
+                    return Err(Rejection::NotNow(format!(
+                        "{name} is trying {}, and a failure would undo what the command writes: try again when \
+                         `warren rollout watch {name}` has ended",
+                        rollout.to
+                    )));
+                }
                 if revision != service.revision_for_runs() {
                     return Err(Rejection::Stale(format!("{name} has a new version: try again")));
                 }
@@ -163,6 +171,8 @@ impl State {
         }
         let task = self.add_tasks(now, service, &[Placing { slot: Slot::RUN, revision, node }])?;
         self.run_mut(service.id, number)?.task = task.first().copied();
+
+        self.note_run_on_data(service);
 
         // Leave out jobs, or the services with their image could never roll back. Nodes watch a release's jobs instead.
         if service.spec.mode != Mode::Job {

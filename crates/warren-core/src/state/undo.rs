@@ -28,6 +28,11 @@ impl State {
             return Err(Rejection::Stale("a task may still be writing".to_owned()));
         }
 
+        if self.all_tasks_of(id).any(|task| task.is_live()) {
+            self.fail_undo(now, id, "a command from `warren run` is still using the data");
+            return Ok(());
+        }
+
         let volumes = self.service(id).map(|service| service.undo_volumes()).unwrap_or_default();
         let request =
             TransferRequest::Snapshot { max_pause: self.max_pause(&volumes), volumes, to: None };
@@ -61,6 +66,23 @@ impl State {
             // A restore that was planned without knowing this is stale.
             self.edit_rollout(task.service, |rollout| rollout.seq += 1);
         }
+    }
+
+    /// Handles the start of a run that was requested before the snapshot, which doesn't have what the run will write.
+    pub(super) fn note_run_on_data(&mut self, service: &Service) {
+        let undo = service.rollout.as_ref().map(|rollout| rollout.data.undo);
+        if matches!(undo, Some(Undo::Saving | Undo::Saved(_))) {
+            self.forgo_undo(service.id);
+            // A restore that was planned without knowing this is stale.
+            self.edit_rollout(service.id, |rollout| rollout.seq += 1);
+        }
+    }
+
+    /// Whether a template writes to a volume that its app marks as external. Others may use that by its name in Docker,
+    /// and would neither be noticed nor follow the switch to a restored copy.
+    pub(super) fn writes_to_external(&self, service: &Service, template: &Template) -> bool {
+        let Some(release) = self.last_release_of(service) else { return false };
+        template.writable_volumes(Slot(1)).any(|name| release.is_external(&name))
     }
 
     /// Whether clients could reach a task that runs `template` although it's in no traffic view.

@@ -7,8 +7,10 @@ use std::time::Duration;
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::app::Outcome;
+use warren_core::objects::run::RunChange;
 use warren_core::objects::service::{Actor, Service};
 use warren_core::rollout::{Back, Pause, Undo};
+use warren_core::spec::RunSpec;
 use warren_sim::{Behaviour, Cluster};
 
 const V1: RevisionNumber = RevisionNumber(1);
@@ -243,4 +245,54 @@ fn update_of_a_client_saves_its_database_first() {
         let is_saved = cluster.state().copies().any(|copy| copy.is_kept());
         assert_eq!(is_saved, volume == "data", "{volume}, {when}");
     }
+}
+
+/// What `warren run` requests.
+fn run_command(cluster: &Cluster) -> Command {
+    let web = service(cluster, "web");
+    let change = RunChange::Command {
+        revision: web.revision_for_runs(),
+        spec: Box::new(RunSpec { args: vec!["import".to_owned()], ..RunSpec::default() }),
+        attach: None,
+        by: Actor::named("ann"),
+    };
+    Command::ChangeRuns { service: web.id, change }
+}
+
+#[test]
+fn restore_never_discards_what_a_command_has_written() {
+    let env = json!({ "FRONT_PAGE_STATUS": "500", "CONVERTS_AT": "start" });
+    let bad_release = || release(2, with_volume(web(&env)), &[]);
+    let undo = |cluster: &Cluster| Some(service(cluster, "web").rollout.as_ref()?.data.undo);
+
+    // Whenever it's requested, it's either refused, over before the snapshot, or the end of the snapshot.
+    let mut has_refused = false;
+    for delay_ms in (0..12_000).step_by(250) {
+        let mut cluster = live(with_volume(web(&json!({}))), &[], 1);
+        cluster.request(bad_release()).unwrap();
+        cluster.advance(Duration::from_millis(delay_ms));
+        has_refused |= cluster.request(run_command(&cluster)).is_err();
+
+        for _ in 0..600 {
+            let is_running = service(&cluster, "web").runs.live().any(|run| run.task.is_some());
+            let can_restore = matches!(undo(&cluster), Some(Undo::Saved(_) | Undo::Restoring(_)));
+            assert!(!(is_running && can_restore), "requested after {delay_ms}ms");
+            cluster.advance(Duration::from_millis(50));
+        }
+    }
+    assert!(has_refused);
+}
+
+#[test]
+fn external_volume_is_not_restored_unasked() {
+    let mut cluster = live(with_volume(web(&json!({}))), &[], 1);
+    let env = json!({ "FRONT_PAGE_STATUS": "500", "CONVERTS_AT": "start" });
+    let mut new = member(with_volume(web(&env)), 2, &[]);
+    new.external_volumes = ["web".parse().unwrap()].into();
+    cluster.request(deploy(vec![new])).unwrap();
+
+    within(&mut cluster, 120, |cluster| {
+        service(cluster, "web").rollout.as_ref().is_some_and(|live| live.is_held_for_data())
+    });
+    assert_eq!(service(&cluster, "web").revision_for_runs(), V2);
 }
