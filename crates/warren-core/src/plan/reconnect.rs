@@ -107,7 +107,9 @@ fn clients_behind<'a>(
             && uses(planner, service, restart.store)
     };
     let mut clients: Vec<_> = services.iter().copied().filter(is_backend).collect();
-    if clients.is_empty() || uses(planner, front, restart.store) {
+    // Nothing may say that it's a client. But if it has data of its own, it may be failing because it's migrating that.
+    let may_be_client = clients.is_empty() && !front.spec.template.writes_data();
+    if may_be_client || uses(planner, front, restart.store) {
         return vec![front];
     }
 

@@ -149,8 +149,11 @@ fn only_clients_that_fail_are_restarted_with_their_database() {
     let db = with_volume(json!({ "name": "db", "image": "postgres" }));
     let worker = json!({ "name": "worker", "image": "jobs", "env": { "URL": "pg://db:5432" } });
 
-    for (env, restarts) in [(json!({}), 0), (json!({ "NEVER_RECONNECTS": "1" }), 1)] {
-        let mut cluster = live(web(&env), &[db.clone(), worker.clone()], 1);
+    let failing = web(&json!({ "NEVER_RECONNECTS": "1" }));
+    let self_contained = with_volume(failing.clone());
+
+    for (manifest, restarts) in [(web(&json!({})), 0), (failing, 1), (self_contained, 0)] {
+        let mut cluster = live(manifest, &[db.clone(), worker.clone()], 1);
         let id = service(&cluster, "db").id;
         cluster.request(Command::RestartService { service: id, by: Actor::named("ann") }).unwrap();
         within(&mut cluster, 30, |cluster| service(cluster, "web").round == restarts);
@@ -159,6 +162,8 @@ fn only_clients_that_fail_are_restarted_with_their_database() {
         cluster.advance(secs(300));
         let rounds = ["web", "worker", "db"].map(|name| service(&cluster, name).round);
         assert_eq!(rounds, [restarts, 0, 1]);
+
+        cluster.advance(secs(3_600));
         assert!(service(&cluster, "web").baseline.is_none());
     }
 }
