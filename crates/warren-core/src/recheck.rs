@@ -32,7 +32,8 @@ impl Recheck {
             return Self::Passed;
         }
 
-        let tasks = view.state.tasks_of(service.id).filter(|task| task.is_routable());
+        let tasks =
+            view.state.tasks_of(service.id).filter(|task| task.is_routable() && task.is_wanted());
         let observed = tasks.filter_map(|task| view.observed.tasks.get(&task.id));
         observed
             .filter_map(|observed| Self::of_task(service, &pages, observed))

@@ -27,6 +27,8 @@ pub struct Report {
     pub services: BTreeMap<ServiceId, ServiceReport>,
     /// Why the steps of releases can't be taken yet, by the names of their services.
     pub releases: BTreeMap<crate::spec::ServiceName, String>,
+    /// Why an app's pages haven't worked since a restart, by the service that was restarted.
+    pub failing_pages: BTreeMap<ServiceId, String>,
 }
 
 impl Report {

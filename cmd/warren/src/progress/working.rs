@@ -182,6 +182,7 @@ fn announcement(problem: &v1::Problem) -> String {
         ProblemKind::CrashLooping => {
             format!("{name} has crashed recently; waiting to see whether it stays up")
         }
+        ProblemKind::FailingPages => format!("{name}: checking the pages that have worked before"),
         ProblemKind::Incomplete => "waiting until the leader has heard from all nodes".to_owned(),
         _ => format!("{} Waiting to see whether it recovers.", problems::line(problem)),
     }
@@ -195,7 +196,9 @@ fn describe(exit: Exit, opening: &str, found: &[v1::Problem]) -> Error {
 fn hint(problem: &v1::Problem) -> String {
     let name = &problem.name;
     match problem.kind() {
-        ProblemKind::CrashLooping => format!("see `warren service logs {name}`"),
+        ProblemKind::CrashLooping | ProblemKind::FailingPages => {
+            format!("see `warren service logs {name}`")
+        }
         ProblemKind::TasksFailed => failure_hint(name),
         ProblemKind::Certificate => {
             "Warren keeps trying, so you needn't deploy again; see `warren certificate ls`"

@@ -89,7 +89,9 @@ pub async fn follow(
         Ok(line) => line,
         Err(error) => return Err(with_evidence(client, &end, error).await),
     };
-    if show == Show::Stderr && end.outcome() == RolloutOutcome::Completed {
+    let has_changed =
+        matches!(end.outcome(), RolloutOutcome::Completed | RolloutOutcome::RolledBack);
+    if show == Show::Stderr && has_changed {
         check_working(client, name, &shared_wait).await?;
     }
     output::say(line);

@@ -36,6 +36,8 @@ pub enum BaselineChange {
     Recheck,
     /// Stops the recheck, and keeps the baseline for the next release.
     Suspend,
+    /// Ends the check of the app's pages that a restart of the service has begun. It needs no baseline of its own.
+    EndCheck,
     /// Deletes the baseline.
     Remove,
 }

@@ -193,6 +193,9 @@ pub struct Service {
     /// When it last lost a task with its node, or had its data restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset_at: Option<ClusterTime>,
+    /// When a user has restarted, restored or moved it. Absent once its app's pages have been seen to work again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked_since: Option<ClusterTime>,
     /// Whether `warren app stop` has stopped it. It then has no tasks, whatever its spec says.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopped: bool,

@@ -1,12 +1,20 @@
-//! Looks at an app after a rollback, which has only succeeded if the pages that worked before work again (ADR-057).
+//! Looks at an app after a rollback, a restart or a restore, which has only succeeded if the pages that worked before
+//! work again (ADR-057).
 
+use super::task_view::TaskView;
 use super::{Planner, baseline};
+use crate::command::Command;
 use crate::objects::app::{self, App, Outcome, Release};
+use crate::objects::baseline::BaselineChange;
 use crate::objects::service::Service;
 use crate::recheck::Recheck;
 use crate::rollout::{Next, Rollout, RolloutWait, Transition};
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
+use std::time::Duration;
+
+/// How long the pages are watched after a restart. If they fail for longer, that's probably how the app is meant to be.
+const RESTART_WATCHED_FOR: Duration = Duration::from_hours(1);
 
 /// How an app does after a change.
 enum SiteHealth {
@@ -69,6 +77,51 @@ pub(super) fn check_rollback(
         SiteHealth::Waiting(_, why) => next.wait(RolloutWait::Pages { why }),
         SiteHealth::Down(why) => Next::one(Transition::FinishDown { why }),
     }
+}
+
+/// Looks at the app of a service that a user has restarted, restored or moved, once its tasks are back.
+pub(super) fn check_restart(planner: &mut Planner<'_>, service: &Service) {
+    let Some(since) = service.unchecked_since else { return };
+    let end =
+        Command::ChangeBaseline { service: service.id, since, change: BaselineChange::EndCheck };
+
+    // Without tasks there's nothing to check, and a rollout that may wait for days has a problem of its own.
+    let until = since.after(RESTART_WATCHED_FOR);
+    let rollout = service.active_rollout().filter(|rollout| !rollout.phase.is_accepted());
+    let is_parked = rollout.is_some_and(|live| !live.is_rollback() || live.is_stuck());
+    let has_no_tasks = service.spec.is_one_off() || planner.wanted(service).count() == 0;
+    if until <= planner.now || service.stopped || is_parked || has_no_tasks {
+        planner.plan.commands.push(end);
+        return;
+    }
+    planner.wake(until);
+
+    let release = planner.state.last_release_of(service).filter(|release| release.end.is_none());
+    let is_going_back = rollout.is_some() || release.is_some_and(|live| live.failure.is_some());
+    if is_going_back {
+        return;
+    }
+    let Some(back_at) = tasks_back_at(planner, service) else { return };
+
+    // Another service's rollout answers for that service's pages.
+    let mut fronts = planner.state.app_services(service);
+    fronts.retain(|front| front.active_rollout().is_none());
+    match check_pages(planner, fronts, since.max(back_at)) {
+        SiteHealth::Works => planner.plan.commands.push(end),
+        SiteHealth::Waiting(..) => {}
+        SiteHealth::Down(why) => {
+            planner.plan.report.failing_pages.insert(service.id, why);
+        }
+    }
+}
+
+/// When the last of a service's new tasks became ready. `None` while none has, or old ones have yet to be replaced.
+fn tasks_back_at(planner: &Planner<'_>, service: &Service) -> Option<ClusterTime> {
+    let tasks = planner.tasks_of(service);
+    if tasks.iter().any(|task| task.is_wanted() && task.round != service.round) {
+        return None;
+    }
+    tasks.iter().filter(|task| task.is_serving()).filter_map(TaskView::ready_since).max()
 }
 
 /// Rechecks the pages of `services`, as of the time when they last `changed`.

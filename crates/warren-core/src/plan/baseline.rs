@@ -15,8 +15,9 @@ pub(super) fn plan(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskVi
     let has_rollout =
         || state.app_services(service).iter().any(|sibling| sibling.rollout.is_some());
     if !state.is_releasing(service) && !has_rollout() {
-        // The pages are being watched, in case the service doesn't reconnect to its database.
-        if latest_restart(planner, &state.app_services(service)).is_some() {
+        // The pages are being watched after a restart, or in case the service doesn't reconnect to its database.
+        let services = state.app_services(service);
+        if state.is_checking_pages(service) || latest_restart(planner, &services).is_some() {
             return;
         }
 

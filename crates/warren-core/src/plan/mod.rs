@@ -94,6 +94,9 @@ pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
         let services: Vec<_> = state.services_of(&app.name).map(Arc::as_ref).collect();
         reconnect::plan(&mut planner, &services);
     }
+    for service in state.services() {
+        afterwards::check_restart(&mut planner, service);
+    }
     transfers::plan(&mut planner);
     planner.plan
 }

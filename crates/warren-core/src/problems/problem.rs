@@ -37,6 +37,8 @@ pub enum ProblemKind {
     TasksMissing,
     /// A proxy sees a service fail. Any visitor can cause that.
     FailingRequests,
+    /// The pages of a service's app haven't been seen to work since the service was restarted, restored or moved.
+    FailingPages,
     /// A rollout only continues once a person has done something.
     RolloutWaits,
     /// The new version of a rollout may be worse than the old one.
@@ -76,7 +78,7 @@ pub enum Urgency {
     Low,
     /// Never, because the rollout that it's about has messages of its own.
     Announced,
-    /// Never, and it fails no check either: Warren has already dealt with it.
+    /// Never, and it fails no check either: Warren has already dealt with it, or is still looking into it.
     Resolved,
 }
 
@@ -123,6 +125,7 @@ impl Problem {
             | ProblemKind::TasksFailed
             | ProblemKind::TasksMissing
             | ProblemKind::FailingRequests
+            | ProblemKind::FailingPages
             | ProblemKind::RolloutWaits
             | ProblemKind::RolloutWarning
             | ProblemKind::ReleaseDegraded => format!("warren why {name}"),

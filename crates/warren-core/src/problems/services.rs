@@ -29,6 +29,8 @@ impl Facts<'_> {
                 continue;
             }
 
+            problems.extend(self.of_restart(service));
+
             let sighting = sightings.get(&service.spec.name);
             let of_requests = sighting.map(|sighting| self.of_requests(service, sighting));
             for mut problem in self.of_tasks(service).into_iter().chain(of_requests) {
@@ -95,6 +97,26 @@ impl Facts<'_> {
             Urgency::High
         };
         Some(Problem { urgency, impact, ..Problem::of_service(kind, &service.spec.name, text) })
+    }
+
+    /// Flags a service after whose restart the app's pages fail, or have yet to be checked.
+    fn of_restart(&self, service: &Service) -> Option<Problem> {
+        service.unchecked_since?;
+        let problem =
+            |text| Problem::of_service(ProblemKind::FailingPages, &service.spec.name, text);
+
+        if let Some(why) = self.report.failing_pages.get(&service.id) {
+            let text =
+                format!("Its tasks are back, but a page that has worked before fails: {why}.");
+            return Some(Problem { impact: Impact::Broken, ..problem(text) });
+        }
+
+        // Until it has a ready task, that's the problem.
+        let report = self.report.services.get(&service.id)?;
+        let text = "Warren is checking the pages that have worked before.".to_owned();
+        let pending =
+            Problem { urgency: Urgency::Resolved, impact: Impact::Unsettled, ..problem(text) };
+        (report.ready > 0).then_some(pending)
     }
 
     fn last_failure(&self, service: &Service) -> Option<&str> {

@@ -31,7 +31,18 @@ impl State {
         let Some(revision) = service.revisions.get_mut(&number).map(Arc::make_mut) else {
             return Err(Rejection::Stale(format!("{id} has no {number}")));
         };
-        revision.smoke = Some(Arc::clone(&report));
+
+        // An update without analysis requests no pages, but a rollback still has to know which ones have worked.
+        let mut kept = Arc::clone(&report);
+        if let Some(earlier) = &revision.smoke
+            && report.pages.is_empty()
+            && !rollout.heeds_smoke_test()
+            && number != rollout.to
+        {
+            Arc::make_mut(&mut kept).pages.clone_from(&earlier.pages);
+        }
+        revision.smoke = Some(kept);
+
         if number != rollout.to {
             // Its pages may only have been found now.
             if service.baseline.is_none() && service.has_served_pages(number) {

@@ -38,6 +38,48 @@ impl State {
         self.last_release_of(service).is_some_and(|release| release.end.is_none())
     }
 
+    /// Has Warren check the pages of a service's app once the service's tasks are back.
+    pub(super) fn check_pages_afterwards(&mut self, now: Now, id: ServiceId) {
+        let Some(service) = self.service(id) else { return };
+        let mut fronts = self.app_services(service);
+        fronts.retain(|sibling| sibling.serves_pages());
+        let fronts: Vec<_> = fronts.iter().map(|front| front.id).collect();
+
+        if !fronts.is_empty()
+            && let Ok(service) = self.service_mut(id)
+        {
+            service.unchecked_since = Some(now.at);
+        }
+        for id in fronts {
+            if let Ok(front) = self.service_mut(id)
+                && front.baseline.is_none()
+            {
+                front.recall_baseline(front.stable, now.at);
+            }
+        }
+    }
+
+    /// Whether such a check is in progress in the app of a service.
+    pub(crate) fn is_checking_pages(&self, service: &Service) -> bool {
+        self.app_services(service).iter().any(|sibling| sibling.unchecked_since.is_some())
+    }
+
+    /// Ends those checks in the app of a service, because a change with its own verdict begins. Returns whether there
+    /// were any.
+    fn end_page_checks(&mut self, id: ServiceId) -> bool {
+        let Some(service) = self.service(id) else { return false };
+        let mut unchecked = self.app_services(service);
+        unchecked.retain(|sibling| sibling.unchecked_since.is_some());
+        let unchecked: Vec<_> = unchecked.iter().map(|sibling| sibling.id).collect();
+
+        for id in &unchecked {
+            if let Ok(service) = self.service_mut(*id) {
+                service.unchecked_since = None;
+            }
+        }
+        !unchecked.is_empty()
+    }
+
     /// Begins the baselines for a release. Call this before the one that it replaces has ended.
     pub(super) fn begin_release_baselines(&mut self, now: Now, name: &AppName, release: &Release) {
         let Ok(app) = self.app(name) else { return };
@@ -48,6 +90,8 @@ impl State {
         let ids: Vec<_> = self.services_of(name).map(|service| service.id).collect();
         for id in ids {
             let Ok(service) = self.service_mut(id) else { continue };
+            service.unchecked_since = None;
+
             let step = release.step(&service.spec.name);
             match &mut service.baseline {
                 _ if !has_good_release => service.baseline = None,
@@ -70,9 +114,13 @@ impl State {
 
     /// Begins the baselines for a rollout that has just started, unless a release already has.
     pub(super) fn begin_update_baselines(&mut self, now: Now, id: ServiceId) {
-        let Some(updated) = self.service(id).filter(|service| !self.is_releasing(service)) else {
+        if self.service(id).is_none_or(|service| self.is_releasing(service)) {
             return;
-        };
+        }
+
+        // The baselines of such a check have pages that may be failing now, for which the update isn't to blame.
+        let are_baselines_stale = self.end_page_checks(id);
+        let Some(updated) = self.service(id) else { return };
         let Some(rollout) = updated.rollout.clone() else { return };
         if rollout.kind == Kind::Deploy || updated.analysis_in(&rollout) == Analysis::Off {
             return;
@@ -81,7 +129,7 @@ impl State {
         let ids: Vec<_> = self.app_services(updated).iter().map(|service| service.id).collect();
         for other in ids {
             let Ok(service) = self.service_mut(other) else { continue };
-            if other != id && service.baseline.is_some() {
+            if other != id && service.baseline.is_some() && !are_baselines_stale {
                 continue;
             }
 
@@ -100,7 +148,16 @@ impl State {
         since: ClusterTime,
         change: BaselineChange,
     ) -> Result<Applied, Rejection> {
+        let is_needed = self.service(id).is_some_and(|service| self.is_checking_pages(service));
+        if change == BaselineChange::Remove && is_needed {
+            return Err(Rejection::Stale(format!("the pages of {id} are being checked")));
+        }
+
         let service = self.service_mut(id)?;
+        if change == BaselineChange::EndCheck {
+            service.unchecked_since.take_if(|began| *began == since);
+            return Ok(Applied::Done);
+        }
         if change == BaselineChange::Recall && service.baseline.is_none() {
             service.recall_baseline(service.stable, now.at);
             return Ok(Applied::Done);
@@ -112,7 +169,8 @@ impl State {
         };
 
         match change {
-            BaselineChange::Recall => {}
+            // It already has a baseline, and the other case has returned.
+            BaselineChange::Recall | BaselineChange::EndCheck => {}
             BaselineChange::Pages(report) => baseline.pages = Some(report),
             BaselineChange::Requests(requests) => baseline.requests = Some(requests),
             BaselineChange::Recheck => baseline.recheck = Some(now.at),

@@ -70,6 +70,11 @@ impl State {
         let why = format!("{by} asked for it");
         let applied = self.rollback_service(now, id, to, back, by, reason)?;
         self.hold_service(id, &why);
+
+        // During a release, a rollout ends without looking at the app, and this user isn't following the release.
+        if self.service(id).is_some_and(|service| self.is_releasing(service)) {
+            self.check_pages_afterwards(now, id);
+        }
         Ok(applied)
     }
 }

@@ -268,6 +268,7 @@ impl State {
         }
         service.round += 1;
         service.failures.clear();
+        self.check_pages_afterwards(now, id);
         self.service_changed(now, id, by, ServiceChange::Restarted)
     }
 
@@ -386,6 +387,7 @@ fn new_service(
         frozen: None,
         round: 0,
         reset_at: None,
+        unchecked_since: None,
         stopped: false,
         deleting: false,
         failures: BTreeMap::new(),

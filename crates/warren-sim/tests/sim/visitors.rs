@@ -301,3 +301,33 @@ fn external_volume_is_not_restored_unasked() {
     });
     assert_eq!(service(&cluster, "web").revision_for_runs(), V2);
 }
+
+#[test]
+fn rollback_checks_pages_although_the_update_has_skipped_them() {
+    let mut cluster = live(with_volume(web(&json!({}))), &[], 1);
+    let mut unchecked = with_volume(web(&json!({ "OLDER_STATUS": "500" })));
+    unchecked["update"] = json!({ "analysis": "off" });
+    cluster.request(release(2, unchecked, &[])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    cluster.request(accepting("older-image", rollback())).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Failed);
+}
+
+#[test]
+fn restart_only_succeeds_once_the_pages_work() {
+    let db = with_volume(json!({ "name": "db", "image": "postgres" }));
+    let failing = with_volume(web(&json!({ "NEVER_RECONNECTS": "1" })));
+
+    for (manifest, works) in [(web(&json!({})), true), (failing, false)] {
+        let mut cluster = live(manifest, std::slice::from_ref(&db), 1);
+        let id = service(&cluster, "db").id;
+        cluster.request(Command::RestartService { service: id, by: Actor::named("ann") }).unwrap();
+        assert!(service(&cluster, "db").unchecked_since.is_some());
+
+        let is_checked = |cluster: &Cluster| service(cluster, "db").unchecked_since.is_none();
+        let is_down = |cluster: &Cluster| cluster.report().failing_pages.contains_key(&id);
+        within(&mut cluster, 60, |cluster| is_checked(cluster) || is_down(cluster));
+        assert_eq!(is_checked(&cluster), works);
+    }
+}

@@ -161,6 +161,7 @@ fn page(problem: &v1::Problem) -> String {
         | ProblemKind::TasksFailed
         | ProblemKind::TasksMissing
         | ProblemKind::FailingRequests
+        | ProblemKind::FailingPages
         | ProblemKind::ReleaseDegraded => format!("services/{name}"),
         ProblemKind::JobFailed => format!("jobs/{name}"),
         ProblemKind::NodeDown | ProblemKind::NodeSilent | ProblemKind::NodeReported => {

@@ -106,9 +106,9 @@ from_core! {
         Open, Live, Reached, Paused, Broken, Failed, RolledBack, Superseded
     }
     v1::ProblemKind = ProblemKind {
-        CrashLooping, TasksFailed, TasksMissing, FailingRequests, RolloutWaits, RolloutWarning,
-        ReleaseDegraded, JobFailed, NodeDown, NodeSilent, NodeReported, Certificate, VolumeBackup,
-        StateBackup, Source, Channel, RolledBack, Incomplete
+        CrashLooping, TasksFailed, TasksMissing, FailingRequests, FailingPages, RolloutWaits,
+        RolloutWarning, ReleaseDegraded, JobFailed, NodeDown, NodeSilent, NodeReported, Certificate,
+        VolumeBackup, StateBackup, Source, Channel, RolledBack, Incomplete
     }
     v1::ProblemUrgency = Urgency { High, Low, Announced, Resolved }
     v1::ProblemImpact = Impact { Warning, Unsettled, Broken }

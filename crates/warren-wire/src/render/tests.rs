@@ -218,7 +218,7 @@ fn service_status_comes_from_the_plan_or_else_from_its_tasks() {
     let report = |generation| {
         let (status, generation) = (ServiceStatus::CrashLooping, Generation(generation));
         let planned = ServiceReport { generation, status, desired: 9, ..Default::default() };
-        Report { releases: Default::default(), services: [(scene.service, planned)].into() }
+        Report { services: [(scene.service, planned)].into(), ..Report::default() }
     };
     let shown = scene.service(&ready, &report(1));
     assert_eq!(
@@ -270,8 +270,7 @@ fn waits_name_their_slot_and_their_times_and_what_is_left_out() {
         until: Some(now.after(std::time::Duration::from_secs(10))),
     };
     let planned = ServiceReport { waits: vec![wait], more: 4, ..Default::default() };
-    let report =
-        Report { releases: Default::default(), services: [(scene.service, planned)].into() };
+    let report = Report { services: [(scene.service, planned)].into(), ..Report::default() };
     let service = scene.state.service(scene.service).unwrap();
     let waits = scene.show(&Observed::default(), &report, |sources| sources.waits(service));
     assert_eq!((waits[0].subject.as_str(), waits[0].waited_ms), ("web.1", 1500));
@@ -333,8 +332,7 @@ fn remaining_hold_counts_down_between_plans() {
         RolloutWait::Hold { phase: Phase::Monitoring, left: std::time::Duration::from_secs(60) };
     let wait = Wait { slot: None, reason: WaitReason::Rollout(stale), since: None, until: None };
     let planned = ServiceReport { waits: vec![wait], ..Default::default() };
-    let report =
-        Report { releases: Default::default(), services: [(scene.service, planned)].into() };
+    let report = Report { services: [(scene.service, planned)].into(), ..Report::default() };
     let service = scene.state.service(scene.service).unwrap();
     let (waits, live) = scene.show(&Observed::default(), &report, |sources| {
         (sources.waits(service), sources.live_or_last(service).unwrap())

@@ -21,6 +21,7 @@ VERSION = os.environ["VERSION"]
 DB_HOST = os.environ.get("DB_HOST")
 DATA = pathlib.Path("/data")
 COLUMN = "title" if "renames-column" in FAULTS else "name"
+IS_DAMAGED = (DATA / "damaged").exists()
 SLOW_START_SECS = 20
 MIGRATION_SECS = 120
 
@@ -75,7 +76,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         if self.path == "/events":
             return self.send_events()
-        if "500" in FAULTS or is_migrating:
+        if "500" in FAULTS or is_migrating or IS_DAMAGED:
             return self.send(500, VERSION)
         if any(self.path.startswith(fault) for fault in FAULTS):
             return self.send(500, VERSION)

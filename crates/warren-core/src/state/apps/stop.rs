@@ -41,6 +41,7 @@ impl State {
                 self.stop_service(now, &service, by)?;
             } else {
                 self.start_service(now, &service, by)?;
+                self.check_pages_afterwards(now, service.id);
             }
         }
         Ok(Applied::Done)

@@ -271,6 +271,10 @@ impl State {
                 self.forgo_undo(service.id);
             }
 
+            if transfer.parent.is_none() {
+                self.check_pages_afterwards(now, service.id);
+            }
+
             // Crashes on the old data are no reason to delay the start on the new.
             if let Ok(service) = self.service_mut(service.id) {
                 service.failures.clear();

@@ -48,7 +48,7 @@ async fn a_watch_shows_each_change_of_its_service_and_ends_with_it() {
     };
     cluster.publish(
         observed,
-        Report { releases: Default::default(), services: BTreeMap::from([(id, standing)]) },
+        Report { services: BTreeMap::from([(id, standing)]), ..Report::default() },
     );
     let picture = next(&mut pictures).await.unwrap().unwrap();
     let task = &picture.tasks[0];

@@ -121,6 +121,36 @@ async fn connection_just_before_an_exit_rules_out_a_restore() {
 }
 
 #[tokio::test]
+async fn no_way_back_succeeds_while_the_pages_fail() {
+    let test = concat!(module_path!(), "::no_way_back_succeeds_while_the_pages_fail");
+    let run = async {
+        let site = live_site(1, "").await?;
+        let fails = async |line| site.project.says(FAILED, line, "GET / on site-web").await;
+        let exec = async |command: &str| {
+            site.project.expect(0, &format!("warren service exec site-web -- {command}")).await
+        };
+
+        exec("touch /data/damaged").await?;
+        site.project.expect(0, "warren volume snapshot site_data").await?;
+        fails("warren app restart site").await?;
+        exec("rm /data/damaged").await?;
+        site.project.says(0, "warren service restart site-web", "is up").await?;
+
+        fails("warren volume restore site_data --yes").await?;
+        exec("rm /data/damaged").await?;
+        site.project.expect(0, "warren app restart site").await?;
+
+        // A release is still waiting for a decision when its service is rolled back.
+        let pauses = "    x-warren: {update: {on_changed_data: pause}}\n    volumes:";
+        site.project.write("compose.yaml", &compose().replace("    volumes:", pauses))?;
+        site.deploy("v3", "renames-column exits", FAILED, "paused to protect its data").await?;
+        site.project.expect(0, "warren run site-web --entrypoint touch -- /data/damaged").await?;
+        fails("warren service rollback site-web --accept older-image").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
 async fn start_first_alone_does_not_share_a_volume() {
     let test = concat!(module_path!(), "::start_first_alone_does_not_share_a_volume");
     let run = async {
