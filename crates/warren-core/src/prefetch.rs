@@ -2,10 +2,10 @@
 
 use crate::id::RevisionNumber;
 use crate::objects::app::Progress;
-use crate::objects::service::Service;
+use crate::objects::service::{Revision, Service};
 use crate::objects::task::Task;
 use crate::rollout::Phase;
-use crate::spec::{Image, PinnedImage, PullPolicy, Template};
+use crate::spec::{Image, PinnedImage, Placement, PullPolicy, ServiceSpec, Template};
 use crate::state::State;
 use crate::time::ClusterTime;
 use serde::{Deserialize, Serialize};
@@ -68,6 +68,7 @@ pub enum PrefetchOutcome {
 /// The template that will replace a service's running tasks, once their nodes have its image.
 struct Successor<'s> {
     template: &'s Template,
+    placement: &'s Placement,
     asked_at: ClusterTime,
 }
 
@@ -75,7 +76,7 @@ impl State {
     /// The image that the nodes with tasks of `revision` have to fetch before those stop.
     #[must_use]
     pub fn next_image(&self, service: &Service, revision: RevisionNumber) -> Option<NextImage> {
-        let Successor { template, asked_at } = self.successor(service, revision)?;
+        let Successor { template, asked_at, .. } = self.successor(service, revision)?;
         Some(NextImage {
             asked_at,
             image: template.image.clone(),
@@ -101,8 +102,11 @@ impl State {
     ) -> Option<Successor<'s>> {
         let next = successor_in_rollout(service, revision)
             .or_else(|| self.successor_after_job(service))?;
-        let old = &service.revisions.get(&revision)?.template;
-        (!old.has_image_of(next.template)).then_some(next)
+        let old = service.revisions.get(&revision)?;
+
+        // New constraints may exclude the old nodes, which must then get neither the image nor its login.
+        let stays = next.placement.constraints == old.placement.constraints;
+        (stays && !old.template.has_image_of(next.template)).then_some(next)
     }
 
     /// A release stops a service for its job before the service has a rollout.
@@ -113,7 +117,8 @@ impl State {
         let is_due = release.failure.is_none()
             && step.progress == Progress::Pending
             && release.steps.iter().any(|job| job.member.runs && step.stops_for(job));
-        is_due.then_some(Successor { template: &step.member.spec.template, asked_at: step.since })
+        let ServiceSpec { template, placement, .. } = &step.member.spec;
+        is_due.then_some(Successor { template, placement, asked_at: step.since })
     }
 }
 
@@ -124,6 +129,6 @@ fn successor_in_rollout(service: &Service, revision: RevisionNumber) -> Option<S
         return None;
     }
 
-    let template = &service.revisions.get(&rollout.to)?.template;
-    Some(Successor { template, asked_at: rollout.attempt_at })
+    let Revision { template, placement, .. } = &**service.revisions.get(&rollout.to)?;
+    Some(Successor { template, placement, asked_at: rollout.attempt_at })
 }

@@ -331,3 +331,22 @@ fn restart_only_succeeds_once_the_pages_work() {
         assert_eq!(is_checked(&cluster), works);
     }
 }
+
+#[test]
+fn nodes_that_an_update_may_exclude_get_no_image() {
+    for (constraints, is_fetched) in [(json!([]), true), (json!(["node.role==manager"]), false)] {
+        let mut manifest = web(&json!({}));
+        manifest["update"] = json!({ "strategy": "recreate" });
+        let mut cluster = live(manifest.clone(), &[], 1);
+
+        manifest["placement"] = json!({ "constraints": constraints });
+        cluster.request(release(2, manifest, &[])).unwrap();
+
+        let mut was_asked = false;
+        for _ in 0..2_000 {
+            was_asked |= cluster.state().next_image(service(&cluster, "web"), V1).is_some();
+            cluster.advance(Duration::from_millis(5));
+        }
+        assert_eq!(was_asked, is_fetched);
+    }
+}
