@@ -204,16 +204,18 @@ impl TaskRunner {
             }
         };
 
-        // The rest only matters until the task's version is accepted.
-        let Some(assignment) = self.on_trial() else { return Scan { files, ..Scan::default() } };
-
-        let stats = call("reading the CPU time", self.runtime.stats(container)).await;
+        // This comes after the files, so that it includes the connection of whoever has uploaded one of them.
         let is_isolated = match connections {
             Some(watch) => watch.is_isolated().await,
             None => false,
         };
+        let scan = Scan { files, is_isolated, ..Scan::default() };
+
+        // The rest only matters until the task's version is accepted.
+        let Some(assignment) = self.on_trial() else { return scan };
+        let stats = call("reading the CPU time", self.runtime.stats(container)).await;
         let cpu_limit = assignment.template.resources.cpus;
-        Scan { files, cpu: stats.ok().map(|stats| stats.cpu), cpu_limit, is_isolated }
+        Scan { cpu: stats.ok().map(|stats| stats.cpu), cpu_limit, ..scan }
     }
 
     /// Starts to watch the connections of a task on trial. Without a watch, it never counts as isolated.

@@ -63,13 +63,11 @@ impl Worker {
         }
     }
 
-    /// Stops watching the connections of tasks whose trial is over, so that the kernel queues no more events for them.
+    /// Ends the watches of tasks that are no longer scanned, so that the kernel queues no more events for them.
     pub(super) fn drop_connection_watches(&mut self, assignments: &Assignments) {
         self.connections.retain(|task, _| {
             assignments.get(task).is_some_and(|assignment| {
-                assignment.watches_mounts
-                    && assignment.smoke.trial.is_some()
-                    && assignment.want != Want::Keep
+                assignment.watches_mounts && assignment.want != Want::Keep
             })
         });
     }

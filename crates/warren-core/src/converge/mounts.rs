@@ -180,8 +180,8 @@ impl MountWatch {
         self.latest = Some(sample);
 
         let before = self.before.get_or_insert_with(|| files.clone());
-        let has_only_uploads =
-            self.pre_traffic == PreTrafficScan::Done && files.only_adds_to(before);
+        let may_have_visitors = self.pre_traffic == PreTrafficScan::Done && self.is_exposed;
+        let has_only_uploads = may_have_visitors && files.only_adds_to(before);
         self.has_changed |= files.entries != before.entries && !has_only_uploads;
         if self.pre_traffic == PreTrafficScan::Scanning {
             self.pre_traffic = PreTrafficScan::Done;
@@ -235,11 +235,13 @@ mod tests {
 
     #[test]
     fn added_files_are_only_harmless_if_visitors_may_have_added_them() {
-        assert!(!has_changed(scan(&[1, 2]), scan(&[1, 2, 3])));
-        assert!(has_changed(scan(&[1, 2, 3]), scan(&[1, 2, 3])));
-        assert!(has_changed(scan(&[1, 2]), scan(&[1, 3, 4])));
+        let visited = |entries| Scan { is_isolated: false, ..scan(entries) };
+        assert!(!has_changed(scan(&[1, 2]), visited(&[1, 2, 3])));
+        assert!(has_changed(scan(&[1, 2]), scan(&[1, 2, 3])));
+        assert!(has_changed(scan(&[1, 2, 3]), visited(&[1, 2, 3])));
+        assert!(has_changed(scan(&[1, 2]), visited(&[1, 3, 4])));
 
-        let mut with_journal = scan(&[1, 2, 3]);
+        let mut with_journal = visited(&[1, 2, 3]);
         with_journal.files.as_mut().unwrap().has_database = true;
         assert!(has_changed(scan(&[1, 2]), with_journal));
     }
