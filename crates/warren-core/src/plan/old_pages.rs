@@ -5,6 +5,7 @@ use super::task_view::TaskView;
 use crate::objects::service::Service;
 use crate::rollout::{Kind, OldPages, Rollout, Transition};
 use crate::smoke::Verdict;
+use crate::time::ClusterTime;
 
 /// Records a change, so that it's still known once the old tasks are gone.
 pub(super) fn transition(
@@ -62,6 +63,28 @@ pub(super) fn failure(
             service.spec.name
         )
     })
+}
+
+/// When the tasks of a rollback have had long enough to open their web port. `None` unless all of them lack it, as
+/// after the failed version has saved another port in their volume.
+pub(super) fn port_deadline(
+    planner: &Planner<'_>,
+    service: &Service,
+    rollout: &Rollout,
+    tasks: &[TaskView<'_>],
+) -> Option<ClusterTime> {
+    let old = service.revisions.get(&rollout.from?)?;
+    let old_tasks = older_tasks(rollout, tasks);
+    let awaits_port = |task: &&TaskView<'_>| {
+        !task.is_serving() && task.status.is_some_and(|heard| heard.smoke.awaits_port)
+    };
+
+    // A database may need minutes to recover before it listens.
+    if !service.has_served_pages(old.number) || !old_tasks.iter().all(awaits_port) {
+        return None;
+    }
+    let started = old_tasks.iter().map(|task| task.changed).max()?;
+    Some(started.after(planner.state.timings().smoke.max(old.start_time * 2)))
 }
 
 fn older_tasks<'t, 'a>(rollout: &Rollout, tasks: &'t [TaskView<'a>]) -> Vec<&'t TaskView<'a>> {

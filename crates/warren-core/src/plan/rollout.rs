@@ -471,6 +471,7 @@ pub(super) fn facts<'a>(
         pre_start: super::runs::pre_start(service, rollout),
         baseline_until: baseline_until(planner, service, rollout, tasks),
         old_page_failure: old_pages::failure(service, rollout, tasks),
+        old_port_deadline: old_pages::port_deadline(planner, service, rollout, tasks),
         advance: service.spec.advance,
         frozen: planner.state.freeze_holding(service, rollout),
         is_analysed: analysed.is_some(),

@@ -95,6 +95,8 @@ pub struct Facts<'a> {
     pub pending_image: Option<String>,
     /// Why the older revision can't take over from the newer one, which serves: all its tasks keep failing their pages.
     pub old_page_failure: Option<String>,
+    /// When the old revision has had long enough to open its web port, if that's what all of its tasks lack.
+    pub old_port_deadline: Option<ClusterTime>,
     /// The declared position.
     pub advance: Advance,
     /// The freeze that holds this rollout, if there is one that hasn't been waived.

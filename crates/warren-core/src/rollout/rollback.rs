@@ -161,9 +161,9 @@ fn stall_at(rollout: &Rollout, facts: &Facts<'_>) -> ClusterTime {
     }
 
     let settings = &rollout.settings;
-    rollout
-        .progress_at
-        .after(settings.healthy_deadline + settings.scale_down_delay + settings.drain)
+    let timeout = settings.healthy_deadline + settings.scale_down_delay + settings.drain;
+    let deadline = rollout.progress_at.after(timeout);
+    facts.old_port_deadline.map_or(deadline, |of_port| of_port.min(deadline))
 }
 
 fn stalled(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {

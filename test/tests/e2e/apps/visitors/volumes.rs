@@ -151,6 +151,22 @@ async fn no_way_back_succeeds_while_the_pages_fail() {
 }
 
 #[tokio::test]
+async fn rollback_to_a_closed_port_does_not_wait_for_the_healthy_deadline() {
+    let test = concat!(
+        module_path!(),
+        "::rollback_to_a_closed_port_does_not_wait_for_the_healthy_deadline"
+    );
+    let run = async {
+        let patient =
+            "    x-warren: {update: {healthy_deadline: 1h, progress_deadline: 2h}}\n    volumes:";
+        let site = Site::new(1, &compose().replace("    volumes:", patient), &[]).await?;
+        site.deploy("v1", "", 0, "is live").await?;
+        site.deploy("v1", "saves-port", FAILED, "the site is down").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
 async fn start_first_alone_does_not_share_a_volume() {
     let test = concat!(module_path!(), "::start_first_alone_does_not_share_a_volume");
     let run = async {
