@@ -245,7 +245,7 @@ impl Service {
 }
 
 /// The ports that a revision was last seen to listen on.
-fn open_ports(revision: &Revision) -> BTreeSet<u16> {
+pub(crate) fn open_ports(revision: &Revision) -> BTreeSet<u16> {
     let sockets = revision.smoke.as_ref().and_then(|report| report.sockets.as_ref());
     sockets.map(|sockets| sockets.open.clone()).unwrap_or_default()
 }

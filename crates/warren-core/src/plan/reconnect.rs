@@ -3,7 +3,7 @@
 //! A client with pages is restarted if those still fail. Nothing shows how a worker does, so it's only restarted when
 //! it can hardly have coped: a lost node leaves its connections hanging, and a restore outdates what it has cached.
 
-use super::store_restart::{StoreRestart, is_store, last_start, latest_restart};
+use super::store_restart::{StoreRestart, is_store, last_start, latest_restart, uses};
 use super::{Planner, baseline};
 use crate::command::Command;
 use crate::objects::baseline::BaselineChange;
@@ -55,7 +55,7 @@ fn may_restart(planner: &Planner<'_>, service: &Service, restart: StoreRestart<'
     let is_server = service.spec.mode != Mode::Job && !service.spec.is_one_off();
     let is_busy = service.active_rollout().is_some() || planner.state.has_migration_run(service);
     is_server
-        && !is_store(service)
+        && !is_store(planner, service)
         && !is_busy
         && service.is_settled()
         && service.changed < restart.restarted_at
@@ -115,23 +115,6 @@ fn clients_behind<'a>(
 
     clients.retain(|backend| may_restart(planner, backend, restart));
     clients
-}
-
-/// Whether `client` depends on `server`, or has its name in its environment.
-fn uses(planner: &Planner<'_>, client: &Service, server: &Service) -> bool {
-    let release = planner.state.last_release_of(client);
-    let step = release.and_then(|release| release.step(&client.spec.name));
-    if step.is_some_and(|(_, step)| step.member.depends_on(&server.spec.name)) {
-        return true;
-    }
-
-    let aliases = &server.spec.network.aliases;
-    let is_name = |word: &str| {
-        word == server.spec.name.as_str() || aliases.iter().any(|alias| alias.as_str() == word)
-    };
-    let is_separator =
-        |character: char| !character.is_ascii_alphanumeric() && !"-_".contains(character);
-    client.spec.template.env.values().flat_map(|value| value.split(is_separator)).any(is_name)
 }
 
 /// Whether all tasks were past their start at this time. A later one connects by itself, and may be migrating.

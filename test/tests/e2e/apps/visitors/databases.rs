@@ -3,7 +3,8 @@
 use super::{FAILED, ROLLED_BACK, Site, WEB, browse, stateless_backend};
 use anyhow::{Context as _, ensure};
 use std::time::Duration;
-use warren_test::testbed;
+use warren_test::fleet::SOON;
+use warren_test::{testbed, wait};
 
 const DATABASE: &str = "    depends_on: [db]
   db:
@@ -42,6 +43,35 @@ async fn client_that_never_reconnects_is_restarted_once() {
         let events = site.project.expect(0, "warren events").await?;
         ensure!(events.matches("hasn't recovered from a restart").count() == 1, "{events}");
         Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn worker_with_a_volume_is_restarted_after_a_restore() {
+    let test = concat!(module_path!(), "::worker_with_a_volume_is_restarted_after_a_restore");
+    let run = async {
+        let worker = "services:
+  worker:
+    image: stores:v1
+    entrypoint: [python3, -c, 'import time; time.sleep(3600)']
+    stop_grace_period: 1s
+    volumes: ['files:/data']
+    depends_on: [db]
+";
+        let compose = WEB.replace("${DB_HOST:-}", "db").replace("services:\n", worker)
+            + &DATABASE.replace("{db: {}}", "{db: {}, files: {}}");
+        let site = Site::new(1, &compose, &["postgres:17"]).await?;
+        site.deploy("v1", "", 0, "is live").await?;
+
+        // A worker that has only just started is left alone, because it may be migrating.
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        site.project.expect(0, "warren volume snapshot site_db").await?;
+        site.project.expect(0, "warren volume restore site_db --yes").await?;
+        wait::until("the worker's restart", SOON, async || {
+            site.project.says(0, "warren events", "site-worker restarted, because").await
+        })
+        .await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
