@@ -1,6 +1,7 @@
 //! The one phase of a release, and the verdict that follows from it (ADR-055). Both are derived, never stored.
 
-use crate::objects::app::{DataProgress, Outcome, Progress, Release, Step};
+use crate::objects::app::{Outcome, Progress, Release, Step};
+use crate::objects::data_step::DataProgress;
 use crate::objects::service::Service;
 use crate::problems::{Impact, Problem};
 use crate::report::Report;

@@ -2,8 +2,9 @@
 
 use crate::command::Guard;
 use crate::hazard::Consent;
-use crate::id::{CopyId, NodeId, RevisionNumber, RolloutId};
+use crate::id::{NodeId, RevisionNumber, RolloutId};
 use crate::objects::actor::Actor;
+use crate::objects::data_step::DataStep;
 use crate::objects::service::Service;
 use crate::spec::{
     AppName, HostName, IngressRoute, Mode, Mount, MountKind, Order, PublishedPort, SafetyChecks,
@@ -121,31 +122,6 @@ pub struct Release {
     pub started: WallTime,
     /// How and when it ended.
     pub end: Option<(Outcome, WallTime)>,
-}
-
-/// What a release, or an update outside of one, does with one volume.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DataStep {
-    /// The snapshot that it has taken, or that it restores.
-    pub snapshot: Option<CopyId>,
-    /// Whether the release fails if this does.
-    pub is_required: bool,
-    /// How far it is.
-    pub progress: DataProgress,
-}
-
-/// The progress of a [`DataStep`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum DataProgress {
-    /// It hasn't begun.
-    Pending,
-    /// This transfer is working on it.
-    Copying(CopyId),
-    /// It has succeeded.
-    Done,
-    /// It has failed or was never possible, for this reason.
-    Skipped(String),
 }
 
 /// A published port, as it was before a release gave it to another service.
@@ -466,13 +442,6 @@ impl Member {
             && old.after == self.after
             && old.added_routes == self.added_routes
             && old.external_volumes == self.external_volumes
-    }
-}
-
-impl DataStep {
-    /// Whether its copy has yet to end.
-    pub(crate) const fn is_open(&self) -> bool {
-        matches!(self.progress, DataProgress::Pending | DataProgress::Copying(_))
     }
 }
 

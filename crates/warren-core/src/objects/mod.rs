@@ -7,6 +7,7 @@ pub mod baseline;
 pub mod certificate;
 pub mod credentials;
 pub mod data_history;
+pub mod data_step;
 pub mod event;
 pub mod hook_call;
 pub mod image;

@@ -1,7 +1,7 @@
 //! Decides when a rollout has failed.
 
 use super::{Facts, Kind, Phase, PreStart, Rollout, Transition, Trigger, traffic_split};
-use crate::objects::app::DataStep;
+use crate::objects::data_step::DataStep;
 use crate::spec::{Analysis, FailureAction, Strategy};
 use crate::time::ClusterTime;
 

@@ -7,7 +7,7 @@ use super::{
 use crate::analysis::checks::Tallies;
 use crate::id::{HookCallId, RevisionNumber, RolloutId, Slot};
 use crate::objects::actor::Actor;
-use crate::objects::app::DataStep;
+use crate::objects::data_step::DataStep;
 use crate::spec::{
     Analysis, ApprovalRule, FailureAction, HookPoint, Image, PinnedImage, RoleName, Step, Strategy,
     UpdateSettings, VolumeName,

@@ -8,7 +8,7 @@ use super::{
     rolling, stand_in, traffic_split,
 };
 use crate::id::RevisionNumber;
-use crate::objects::app::DataProgress;
+use crate::objects::data_step::DataProgress;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
 use crate::units::Weight;
 

@@ -212,11 +212,7 @@ impl fmt::Display for RolloutWait {
                 write!(f, "it has reached `advance: {advance}`; raise that to continue")
             }
             Self::Approval { rollout, have, need, roles } => {
-                write!(f, "{have} of {}", counted(*need, "approval"))?;
-                if !roles.is_empty() {
-                    write!(f, " by {roles}")?;
-                }
-                write!(f, ": approve with `warren rollout approve --rollout {rollout}`")
+                f.write_str(&approval(*rollout, *have, *need, roles))
             }
             Self::Hooks { on, pending: 1 } => write!(f, "the response of 1 hook at {on}"),
             Self::Hooks { on, pending } => write!(f, "the responses of {pending} hooks at {on}"),
@@ -406,6 +402,12 @@ pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
 
 fn image(revision: RevisionNumber, detail: &str) -> String {
     with_detail(&format!("the image of {revision}, while the old version serves"), detail)
+}
+
+fn approval(rollout: RolloutId, have: u32, need: u32, roles: &str) -> String {
+    let by = if roles.is_empty() { String::new() } else { format!(" by {roles}") };
+    let approvals = counted(need, "approval");
+    format!("{have} of {approvals}{by}: approve with `warren rollout approve --rollout {rollout}`")
 }
 
 fn with_detail(text: &str, detail: &str) -> String {

@@ -34,6 +34,7 @@ mod notifications;
 mod outbox;
 mod policy;
 mod ports;
+mod prefetch;
 mod probation;
 mod queue;
 mod relocations;

@@ -1,10 +1,13 @@
 //! What a rollout looks like when it starts.
 
-use super::Now;
-use crate::id::{RevisionNumber, RolloutId};
+use super::{Now, State};
+use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::service::{Actor, Service};
+use crate::objects::task::TaskPhase;
 use crate::rollout::{DataRisk, Kind, OldPages, Phase, Rollout, Skip, monitor_period};
-use crate::spec::{Analysis, Hook, HookPoint, ServiceSpec, Strategy, UpdateSettings};
+use crate::spec::{
+    Analysis, Hook, HookPoint, RestartCondition, ServiceSpec, Strategy, UpdateSettings,
+};
 use crate::timings::Timings;
 use crate::units::Weight;
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,5 +117,24 @@ pub(super) fn first_phase(service: &Service, begin: &Begin, compares: bool, froz
         Phase::Preparing
     } else {
         Phase::Updating
+    }
+}
+
+impl State {
+    /// Drops the exited tasks of a revision that is rolled out again. If the restart policy doesn't replace them, their
+    /// slots would count as done, and the revision would be accepted without having run.
+    pub(super) fn forget_earlier_attempt(&mut self, id: ServiceId, revision: RevisionNumber) {
+        let Some(service) = self.service(id) else { return };
+        if service.spec.is_one_off() || service.spec.restart.condition != RestartCondition::Never {
+            return;
+        }
+
+        let failed = self
+            .tasks_of(id)
+            .filter(|task| task.revision == revision && task.phase == TaskPhase::Failed);
+        let failed: Vec<_> = failed.map(|task| task.id).collect();
+        for task in failed {
+            self.drop_task(task);
+        }
     }
 }

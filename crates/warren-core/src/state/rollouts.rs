@@ -8,13 +8,13 @@ use crate::command::{Applied, Guard, Rejection};
 use crate::id::{RevisionNumber, RolloutId, ServiceId, Slot};
 use crate::objects::event::ServiceChange;
 use crate::objects::service::{Actor, Split};
-use crate::objects::task::{Task, TaskPhase};
+use crate::objects::task::Task;
 use crate::rollout::{
     Abort, Back, Called, End, Kind, Mounts, Outcome, Pause, Paused, Phase, ROLLOUTS_KEPT, Rollout,
     RolloutEvent, Skip, TimelineEntry, Transition, Trigger, probation, steps_of, trial_steps,
 };
 use crate::scheduler::wanted_tasks;
-use crate::spec::{HookPoint, RestartCondition, Strategy};
+use crate::spec::{HookPoint, Strategy};
 use crate::units::Weight;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -94,23 +94,6 @@ impl State {
             self.note_kept_settings(now, id);
         }
         rollout_id
-    }
-
-    /// Drops the exited tasks of a revision that is rolled out again. If the restart policy doesn't replace them, their
-    /// slots would count as done, and the revision would be accepted without having run.
-    fn forget_earlier_attempt(&mut self, id: ServiceId, revision: RevisionNumber) {
-        let Some(service) = self.service(id) else { return };
-        if service.spec.is_one_off() || service.spec.restart.condition != RestartCondition::Never {
-            return;
-        }
-
-        let failed = self
-            .tasks_of(id)
-            .filter(|task| task.revision == revision && task.phase == TaskPhase::Failed);
-        let failed: Vec<_> = failed.map(|task| task.id).collect();
-        for task in failed {
-            self.drop_task(task);
-        }
     }
 
     /// Ends the current rollout because another one starts.

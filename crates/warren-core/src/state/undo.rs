@@ -3,7 +3,7 @@
 use super::{Now, State};
 use crate::command::Rejection;
 use crate::id::{RevisionNumber, ServiceId, Slot};
-use crate::objects::app::DataProgress;
+use crate::objects::data_step::DataProgress;
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::Task;
 use crate::objects::transfer::{Parent, Transfer, TransferKind, TransferPhase, TransferRequest};

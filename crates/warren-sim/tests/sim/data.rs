@@ -6,7 +6,8 @@ use crate::releases::{accepting, change, deploy, finish, last, member, refused_h
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
-use warren_core::objects::app::{AppChange, Condition, DataProgress, Member, Outcome};
+use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
+use warren_core::objects::data_step::DataProgress;
 use warren_core::objects::service::Service;
 use warren_core::objects::volume_copy::CopyCause;
 use warren_core::split_mix::SplitMix;

@@ -1,7 +1,8 @@
 //! Saves or restores the volumes of a release, before any of its steps.
 
 use super::ReleasePlanner;
-use crate::objects::app::{DataProgress, Progress, Transition};
+use crate::objects::app::{Progress, Transition};
+use crate::objects::data_step::DataProgress;
 use crate::plan::transfers::awaited_by_release;
 
 impl ReleasePlanner<'_, '_> {

@@ -1,7 +1,8 @@
 //! Takes snapshots before a release that may migrate data (ADR-050).
 
 use crate::id::{CopyId, NodeId};
-use crate::objects::app::{DataProgress, DataStep, Progress, Release, Step};
+use crate::objects::app::{Progress, Release, Step};
+use crate::objects::data_step::{DataProgress, DataStep};
 use crate::objects::transfer::{Parent, Transfer, TransferPhase, TransferRequest};
 use crate::objects::volume::Volume;
 use crate::objects::volume_copy::{CopyCause, Retention};

@@ -3,7 +3,8 @@
 
 use super::snapshots::record_copy;
 use crate::id::{CopyId, RevisionNumber, ServiceId};
-use crate::objects::app::{DataProgress, DataStep, Progress, Step};
+use crate::objects::app::{Progress, Step};
+use crate::objects::data_step::{DataProgress, DataStep};
 use crate::objects::service::{Actor, Service};
 use crate::objects::transfer::{Parent, Transfer, TransferRequest};
 use crate::rollout::{Back, Kind, Outcome, Rollout, Trigger};

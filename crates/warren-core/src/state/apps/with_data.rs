@@ -3,7 +3,8 @@
 
 use crate::command::Rejection;
 use crate::id::RevisionNumber;
-use crate::objects::app::{App, DataProgress, DataStep, Outcome, Progress, Release, Step};
+use crate::objects::app::{App, Outcome, Progress, Release, Step};
+use crate::objects::data_step::{DataProgress, DataStep};
 use crate::objects::service::Service;
 use crate::spec::{Mount, VolumeName};
 use crate::state::State;

@@ -2,7 +2,8 @@
 
 use crate::command::Rejection;
 use crate::id::CopyId;
-use crate::objects::app::{DataProgress, DataStep, Release};
+use crate::objects::app::Release;
+use crate::objects::data_step::{DataProgress, DataStep};
 use crate::objects::service::Actor;
 use crate::objects::task::Task;
 use crate::objects::transfer::{Parent, Transfer, TransferKind, TransferPhase, TransferRequest};
