@@ -60,7 +60,7 @@ pub struct Catalog {
     pub expired: Vec<ResticId>,
     /// The last attempt, if it has failed.
     pub failure: Option<BackupFailure>,
-    /// When the repository last passed a check.
+    /// When the repository last passed a check that reads data.
     pub checked: Option<WallTime>,
     /// Why it may be damaged. New backups share data with old ones, so only a full check clears this.
     pub damage: Option<String>,
@@ -108,10 +108,21 @@ pub struct Upload {
     pub snapshot: ResticId,
     /// The size of its files.
     pub size: Bytes,
-    /// The result of the check that followed, if there was one.
-    pub check: Option<Result<(), String>>,
+    /// The check that the repository has passed since, or why it has failed. Absent if the repository was locked.
+    pub check: Option<Result<CheckDepth, String>>,
     /// How many of [`Catalog::expired`] it has forgotten, from the first on.
     pub cleanup: Result<usize, String>,
+}
+
+/// How much of a repository's data a check reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CheckDepth {
+    /// None: it only finds out whether every file that a snapshot needs is there.
+    Structure,
+    /// A random part.
+    Sample,
+    /// All of it.
+    Full,
 }
 
 /// A change of the cluster's backups. Those of volumes are made by transfers.

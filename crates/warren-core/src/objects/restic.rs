@@ -1,6 +1,6 @@
 //! What a node is asked to do with a restic repository.
 
-use crate::objects::backup::{Bucket, Repository, ResticId, Upload};
+use crate::objects::backup::{Bucket, CheckDepth, Repository, ResticId, Upload};
 use crate::objects::transfer::DataSource;
 use crate::spec::Image;
 use crate::units::Bytes;
@@ -42,8 +42,8 @@ pub enum ResticAction {
         source: DataSource,
         /// Whether tasks can change it meanwhile.
         is_live: bool,
-        /// The check, if one is due. Unused data is pruned after it.
-        check: Option<CheckDepth>,
+        /// The check. Unused data is pruned after one that reads data.
+        check: CheckDepth,
         /// The snapshots to forget.
         expired: Vec<ResticId>,
     },
@@ -56,15 +56,6 @@ pub enum ResticAction {
         /// The space that it needs.
         size: Bytes,
     },
-}
-
-/// How much of a repository's data a check reads.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum CheckDepth {
-    /// A random part.
-    Sample,
-    /// All of it.
-    Full,
 }
 
 /// The result of a [`ResticAction`].

@@ -9,10 +9,10 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{CopyId, LogIndex};
 use crate::objects::backup::{
-    Backup, BackupChange, BackupFailure, BackupTarget, Catalog, Repository, Upload,
+    Backup, BackupChange, BackupFailure, BackupTarget, Catalog, CheckDepth, Repository, Upload,
 };
 use crate::objects::event::EventKind;
-use crate::objects::restic::{CheckDepth, ResticAction};
+use crate::objects::restic::ResticAction;
 use crate::objects::run::RunChange;
 use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
@@ -23,7 +23,7 @@ use crate::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a repository is checked and pruned. Both download data, which many providers charge for.
+/// How often a repository's data is sampled and pruned. Both download data, which many providers charge for.
 const CHECK_INTERVAL: Duration = Duration::from_hours(7 * 24);
 
 impl State {
@@ -75,11 +75,13 @@ impl State {
         let catalog = self.catalog(repository);
         let is_requested = *repository == Repository::Cluster && self.stored.backups.verifies_state;
         let check = if is_requested || catalog.damage.is_some() {
-            Some(CheckDepth::Full)
+            CheckDepth::Full
         } else if catalog.checked.is_none_or(|checked| checked.after(CHECK_INTERVAL) <= now) {
-            Some(CheckDepth::Sample)
+            CheckDepth::Sample
         } else {
-            None
+            // restic doesn't upload what its index already lists, so a lost file would silently be missing from
+            // every later backup too.
+            CheckDepth::Structure
         };
 
         // While the state in the bucket is outdated, a restored cluster would ask for the expired backups.

@@ -1,7 +1,7 @@
 //! Adds backups to a catalog, and expires those that its policy no longer keeps.
 
 use crate::id::CopyId;
-use crate::objects::backup::{Backup, Catalog, Upload};
+use crate::objects::backup::{Backup, Catalog, CheckDepth, Upload};
 use crate::spec::Keep;
 use crate::time::WallTime;
 use jiff::Timestamp;
@@ -33,12 +33,13 @@ impl Catalog {
         self.has_lost_history = had_backups && self.backups.is_empty();
 
         match upload.check {
-            Some(Ok(())) => {
+            Some(Ok(CheckDepth::Full)) => {
                 self.checked = Some(backup.taken);
                 self.damage = None;
             }
+            Some(Ok(CheckDepth::Sample)) => self.checked = Some(backup.taken),
+            Some(Ok(CheckDepth::Structure)) | None => {}
             Some(Err(why)) => self.damage = Some(why),
-            None => {}
         }
 
         if let Ok(count) = upload.cleanup {

@@ -202,3 +202,18 @@ async fn live_backup_pauses_nothing_and_cannot_capture_its_own_secrets() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn backup_fails_if_the_bucket_has_lost_a_file_that_it_needs() {
+    let test =
+        concat!(module_path!(), "::backup_fails_if_the_bucket_has_lost_a_file_that_it_needs");
+    let run = async {
+        let shop = Shop::with_directory().await?;
+        shop.run("warren backup setup $PWD/bucket").await?;
+
+        shop.run("rm $(ls -S bucket/volumes/shop_db/data/*/* | head -1)").await?;
+        shop.project.says(1, "warren backup run shop", "may be damaged").await?;
+        shop.project.says(1, "warren status --check", "may be damaged").await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

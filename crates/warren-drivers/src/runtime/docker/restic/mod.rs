@@ -12,8 +12,8 @@ use serde::Deserialize;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
-use warren_core::objects::backup::{Repository, ResticId, Upload};
-use warren_core::objects::restic::{CheckDepth, ResticAction, ResticOrder, ResticReport};
+use warren_core::objects::backup::{CheckDepth, Repository, ResticId, Upload};
+use warren_core::objects::restic::{ResticAction, ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::units::Bytes;
 
@@ -149,16 +149,15 @@ impl Restic<'_> {
     }
 
     /// Checks the repository and cleans it up. The upload counts however that goes.
-    async fn maintain(&self, upload: &mut Upload, depth: Option<CheckDepth>, expired: &[ResticId]) {
-        if let Some(depth) = depth {
-            let amount = match depth {
-                CheckDepth::Sample => "--read-data-subset=5%",
-                CheckDepth::Full => "--read-data",
-            };
-            upload.check = self.exclusively(&["check", amount]).await;
-            if upload.check != Some(Ok(())) {
-                return;
-            }
+    async fn maintain(&self, upload: &mut Upload, depth: CheckDepth, expired: &[ResticId]) {
+        let check: &[&str] = match depth {
+            CheckDepth::Structure => &["check"],
+            CheckDepth::Sample => &["check", "--read-data-subset=5%"],
+            CheckDepth::Full => &["check", "--read-data"],
+        };
+        upload.check = self.exclusively(check).await.map(|result| result.map(|()| depth));
+        if upload.check != Some(Ok(depth)) {
+            return;
         }
 
         if !expired.is_empty() {
@@ -168,7 +167,7 @@ impl Restic<'_> {
             upload.cleanup = result.map(|()| expired.len());
         }
 
-        if depth.is_some()
+        if depth != CheckDepth::Structure
             && let Some(Err(why)) = self.exclusively(&["prune"]).await
         {
             upload.cleanup = Err(why);
