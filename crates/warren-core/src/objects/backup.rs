@@ -68,6 +68,18 @@ pub struct Catalog {
     pub cleanup_failure: Option<String>,
     /// Whether the latest backup has found the earlier ones gone.
     pub has_lost_history: bool,
+    /// A recent sharp drop in size, from which the volume hasn't recovered.
+    pub size_drop: Option<SizeDrop>,
+}
+
+/// A backup was much smaller than the one before, as it is after the data was wiped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SizeDrop {
+    /// The last backup before the drop. It doesn't expire while this is recorded.
+    pub last_full: CopyId,
+    /// When the first small one was taken.
+    pub since: WallTime,
 }
 
 /// One complete backup.

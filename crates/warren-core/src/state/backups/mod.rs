@@ -146,13 +146,11 @@ impl State {
                 self.record_state_upload(now, index, result)
             }
             BackupChange::Remove { volume, id } => {
-                let Some(backup) = self.backup(&volume, id).cloned() else {
+                if self.backup(&volume, id).is_none() {
                     return Err(Rejection::NotNow(format!("volume {volume} has no backup {id}")));
-                };
+                }
 
-                let catalog = self.catalog_mut(&Repository::Volume(volume));
-                catalog.backups.retain(|other| other.id != id);
-                catalog.expired.push(backup.snapshot);
+                self.catalog_mut(&Repository::Volume(volume)).give_up(&[id]);
                 self.request_state_backup(now);
             }
         }

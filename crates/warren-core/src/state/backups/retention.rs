@@ -1,18 +1,28 @@
 //! Adds backups to a catalog, and expires those that its policy no longer keeps.
 
 use crate::id::CopyId;
-use crate::objects::backup::{Backup, Catalog, CheckDepth, Upload};
+use crate::objects::backup::{Backup, Catalog, CheckDepth, SizeDrop, Upload};
 use crate::spec::Keep;
 use crate::time::WallTime;
+use crate::units::Bytes;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// How many expired snapshots are remembered while cleanups fail. Any more stay in the bucket.
 const EXPIRED_MAX: usize = 1_000;
 /// The maximum number of backups in a catalog, which is twice what any policy keeps.
 const BACKUPS_MAX: usize = 1_000;
+/// How long every backup stays, so that backups of wiped data don't displace the good one of the same day.
+const KEPT_AT_LEAST: Duration = Duration::from_hours(48);
+/// By which factor a volume has to shrink for a [`SizeDrop`]. A database that recycles its log can halve.
+const DROP_FACTOR: u64 = 4;
+/// The size below which a volume may shrink by any factor, as a queue or a directory of sessions does.
+const DROP_FROM_MIN: Bytes = Bytes::from_mib(1);
+/// How long a [`SizeDrop`] is reported. After that, it was probably meant.
+const DROP_REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
 
 impl Catalog {
     /// `created` is when the volume was. The backups of an earlier one of its name may be all that's left of it.
@@ -47,43 +57,100 @@ impl Catalog {
         }
         self.cleanup_failure = upload.cleanup.err();
 
-        // In a damaged repository, an old backup may be the only intact one.
+        self.size_drop = self.size_drop_with(&backup, created);
         self.backups.push(backup);
+
+        // In a damaged repository, an old backup may be the only intact one.
         if self.damage.is_none() {
             self.expire(keep, created);
         }
-
-        // This one is no longer listed, but stays in the bucket.
         if self.backups.len() > BACKUPS_MAX {
-            self.backups.remove(0);
+            self.make_room(keep, created);
         }
     }
 
-    /// Applies the policy to the backups that are like the latest. So an app that takes over a volume's name doesn't
-    /// displace the backups of the one before, and empty backups never displace those with data.
-    fn expire(&mut self, keep: Keep, created: WallTime) {
-        let Some(latest) = self.backups.last().cloned() else { return };
-        let is_comparable = |backup: &Backup| {
-            backup.taken >= created
-                && backup.owner.app == latest.owner.app
-                && (latest.size.0 > 0 || backup.size.0 == 0)
+    /// The last backup before a recent sharp drop in size, unless a user has removed it.
+    pub(super) fn last_full_backup(&self) -> Option<&Backup> {
+        let id = self.size_drop?.last_full;
+        self.backups.iter().find(|backup| backup.id == id)
+    }
+
+    /// The drop in size that stands once `new` is added.
+    fn size_drop_with(&self, new: &Backup, created: WallTime) -> Option<SizeDrop> {
+        let is_much_larger = |old: &Backup| {
+            has_same_origin(old, new, created)
+                && old.size >= DROP_FROM_MIN
+                && old.size.0 / DROP_FACTOR > new.size.0
         };
 
-        let (empty, filled): (Vec<_>, Vec<_>) = self
-            .backups
-            .iter()
-            .rev()
-            .filter(|backup| is_comparable(backup))
-            .partition(|backup| backup.size.0 == 0);
+        if let Some(drop) = self.size_drop
+            && new.taken < drop.since.after(DROP_REPORTED_FOR)
+            && self.last_full_backup().is_some_and(is_much_larger)
+        {
+            return Some(drop);
+        }
+
+        let previous = self.backups.last().filter(|previous| is_much_larger(previous))?;
+        Some(SizeDrop { last_full: previous.id, since: new.taken })
+    }
+
+    fn expire(&mut self, keep: Keep, created: WallTime) {
+        let Some(latest) = self.backups.last() else { return };
+
+        let mut surplus = self.beyond_policy(keep, created);
+        surplus.retain(|backup| backup.taken.after(KEPT_AT_LEAST) <= latest.taken);
+        let ids: Vec<_> = surplus.iter().map(|backup| backup.id).collect();
+        self.give_up(&ids);
+    }
+
+    /// Drops one backup from a full catalog. If the policy can spare any, that's the one that came soonest after its
+    /// predecessor, so a flood of backups only displaces its own.
+    fn make_room(&mut self, keep: Keep, created: WallTime) {
+        let surplus: BTreeSet<_> =
+            self.beyond_policy(keep, created).iter().map(|backup| backup.id).collect();
+        let pairs = self.backups.windows(2).filter(|pair| surplus.contains(&pair[1].id));
+        let closest = pairs.min_by_key(|pair| pair[1].taken.0.abs_diff(pair[0].taken.0));
+        let redundant = closest.map(|pair| pair[1].id);
+
+        // Unless it expires, it's only no longer listed, and stays in the bucket.
+        match redundant {
+            Some(id) if self.damage.is_none() => self.give_up(&[id]),
+            Some(id) => self.backups.retain(|backup| backup.id != id),
+            None => drop(self.backups.remove(0)),
+        }
+    }
+
+    /// The backups that the policy doesn't keep. It only applies to those that are like the latest. So an app that
+    /// takes over a volume's name doesn't displace the backups of the one before, and empty backups never displace
+    /// those with data.
+    fn beyond_policy(&self, keep: Keep, created: WallTime) -> Vec<&Backup> {
+        let Some(latest) = self.backups.last() else { return Vec::new() };
+        let is_comparable = |backup: &&Backup| {
+            has_same_origin(backup, latest, created) && (latest.size.0 > 0 || backup.size.0 == 0)
+        };
+        let mut newest_first: Vec<_> = self.backups.iter().rev().filter(is_comparable).collect();
+
+        let (empty, filled): (Vec<_>, Vec<_>) =
+            newest_first.iter().copied().partition(|backup| backup.size.0 == 0);
         let mut kept = kept_by(keep, &filled);
         kept.extend(empty.first().map(|backup| backup.id));
+        kept.extend(self.size_drop.map(|drop| drop.last_full));
 
-        let surplus = self
-            .backups
-            .extract_if(.., |backup| is_comparable(backup) && !kept.contains(&backup.id));
-        self.expired.extend(surplus.map(|backup| backup.snapshot));
+        newest_first.retain(|backup| !kept.contains(&backup.id));
+        newest_first
+    }
+
+    /// Stops listing these backups, and has the next upload delete them from the bucket.
+    pub(super) fn give_up(&mut self, ids: &[CopyId]) {
+        let removed = self.backups.extract_if(.., |backup| ids.contains(&backup.id));
+        self.expired.extend(removed.map(|backup| backup.snapshot));
         self.expired.truncate(EXPIRED_MAX);
     }
+}
+
+/// Whether `old` is of the same volume and app as `latest`. `created` is when that volume was.
+fn has_same_origin(old: &Backup, latest: &Backup, created: WallTime) -> bool {
+    old.taken >= created && old.owner.app == latest.owner.app
 }
 
 /// The rules of `restic forget`, in UTC. They count periods that have a backup, so a gap expires nothing.
@@ -118,26 +185,29 @@ mod tests {
     use super::*;
     use crate::objects::backup::ResticId;
     use crate::objects::volume_copy::DataOwner;
-    use crate::units::Bytes;
     use proptest::prelude::*;
+
+    const HOUR: u32 = 60;
+    const DAY: u32 = 24 * HOUR;
+    const LARGE: u64 = 5 << 20;
 
     fn restic_id(number: u32) -> ResticId {
         format!("{number:064}").try_into().unwrap()
     }
 
-    /// Adds a backup whose ID is its hour since 1970.
-    fn add(catalog: &mut Catalog, hour: u32, bytes: u64, app: &str) {
+    /// Adds a backup whose ID is its minute since 1970.
+    fn add(catalog: &mut Catalog, minute: u32, bytes: u64, app: &str) {
         let backup = Backup {
-            id: CopyId(hour),
-            snapshot: restic_id(hour),
-            taken: WallTime(u64::from(hour) * 3_600_000),
+            id: CopyId(minute),
+            snapshot: restic_id(minute),
+            taken: WallTime(u64::from(minute) * 60_000),
             size: Bytes(bytes),
             pause: None,
             owner: DataOwner { app: Some(app.parse().unwrap()), has_host_access: false },
         };
         let upload = Upload {
             repository_id: restic_id(0),
-            snapshot: restic_id(hour),
+            snapshot: restic_id(minute),
             size: backup.size,
             check: None,
             cleanup: Ok(0),
@@ -149,7 +219,7 @@ mod tests {
     fn a_year_of_nightly_backups_thins_out() {
         let mut catalog = Catalog::default();
         for day in 0..365 {
-            add(&mut catalog, day * 24 + 3, 1, "shop");
+            add(&mut catalog, day * DAY + 3 * HOUR, 1, "shop");
         }
 
         let days: Vec<_> = catalog
@@ -164,6 +234,57 @@ mod tests {
         assert_eq!(catalog.expired.len(), 365 - days.len());
     }
 
+    #[test]
+    fn flood_of_backups_displaces_no_earlier_one() {
+        let mut catalog = Catalog::default();
+        for day in 0..100 {
+            add(&mut catalog, day * DAY, 100, "shop");
+        }
+        for hour in 1..6 {
+            add(&mut catalog, 99 * DAY + hour * HOUR, 100, "shop");
+        }
+        let original = catalog.backups.clone();
+
+        for minute in 1..1_050 {
+            add(&mut catalog, 99 * DAY + 5 * HOUR + minute, 1, "shop");
+        }
+        assert!(catalog.backups.starts_with(&original));
+        assert_eq!(catalog.backups.len(), BACKUPS_MAX);
+    }
+
+    #[test]
+    fn last_backup_before_a_wipe_stays_for_a_week() {
+        let mut catalog = Catalog::default();
+        add(&mut catalog, HOUR, LARGE, "shop");
+        let full = catalog.backups[0].clone();
+
+        for hour in 2..2 + 7 * 24 {
+            add(&mut catalog, hour * HOUR, u64::from(hour % 2), "shop");
+            assert_eq!(catalog.last_full_backup(), Some(&full), "after {hour} hours");
+        }
+
+        add(&mut catalog, 8 * DAY, 1, "shop");
+        assert_eq!(catalog.last_full_backup(), None);
+    }
+
+    #[test]
+    fn only_a_sharp_and_lasting_drop_in_size_counts() {
+        let cases: [(&[u64], bool); 5] = [
+            (&[LARGE, 1], true),
+            (&[LARGE, 0, 1, 1], true),
+            (&[LARGE, LARGE / 2], false),
+            (&[LARGE, 1, LARGE], false),
+            (&[100_000, 1], false),
+        ];
+        for (sizes, is_drop) in cases {
+            let mut catalog = Catalog::default();
+            for (minute, size) in (0..).zip(sizes) {
+                add(&mut catalog, minute, *size, "shop");
+            }
+            assert_eq!(catalog.last_full_backup().is_some(), is_drop, "{sizes:?}");
+        }
+    }
+
     proptest! {
         #[test]
         fn empty_or_foreign_backups_displace_no_data(
@@ -171,22 +292,22 @@ mod tests {
         ) {
             let mut catalog = Catalog::default();
             for day in 0..7 {
-                add(&mut catalog, day * 24, 1, "shop");
+                add(&mut catalog, day * DAY, 1, "shop");
             }
             let original = catalog.backups.clone();
 
-            let mut hour = 6 * 24;
-            for (gap, is_empty) in gaps {
-                hour += gap;
+            let mut minute = 6 * DAY;
+            for (hours, is_empty) in gaps {
+                minute += hours * HOUR;
                 if is_empty {
-                    add(&mut catalog, hour, 0, "shop");
+                    add(&mut catalog, minute, 0, "shop");
                 } else {
-                    add(&mut catalog, hour, 1, "blog");
+                    add(&mut catalog, minute, 1, "blog");
                 }
-                prop_assert_eq!(catalog.backups.last().unwrap().id, CopyId(hour));
+                prop_assert_eq!(catalog.backups.last().unwrap().id, CopyId(minute));
             }
             prop_assert!(catalog.backups.starts_with(&original));
-            prop_assert!(catalog.backups.len() < 30);
+            prop_assert!(catalog.backups.len() < 30 + 48);
         }
     }
 }

@@ -76,7 +76,7 @@ impl State {
         let name = &volume.name;
         let next = self.backup_due(volume);
         let catalog = self.catalog(&Repository::Volume(name.clone()));
-        let mut problem = catalog.problem();
+        let mut problem = catalog.problem().or_else(|| catalog.suspected_wipe());
 
         let is_running = self.repository_user(name).is_some();
         if !is_running && next.is_some_and(|due| due.after(OVERDUE_AFTER) <= now) {
@@ -107,6 +107,7 @@ impl State {
             next,
             exclusion: None,
             is_damaged: catalog.damage.is_some(),
+            // Its size says nothing, because pushed images come and go.
             problem: catalog.problem(),
         }
     }
@@ -244,14 +245,22 @@ impl Catalog {
         if self.has_lost_history {
             return Some("its earlier backups are no longer in the bucket".to_owned());
         }
-        if let Some(why) = &self.cleanup_failure {
-            return Some(format!("its expired backups can't be deleted: {why}"));
-        }
+        let why = self.cleanup_failure.as_ref()?;
+        Some(format!("its expired backups can't be deleted: {why}"))
+    }
 
+    fn suspected_wipe(&self) -> Option<String> {
         let (latest, earlier) = self.backups.split_last()?;
         let has_emptied = latest.size.0 == 0 && earlier.iter().any(|backup| backup.size.0 > 0);
-        has_emptied.then(|| {
-            "its last backup is empty, so the earlier ones with data don't expire".to_owned()
-        })
+        if has_emptied {
+            let why = "its last backup is empty, so the earlier ones with data don't expire";
+            return Some(why.to_owned());
+        }
+
+        let full = self.last_full_backup()?;
+        Some(format!(
+            "its data has shrunk by more than three quarters since the backup {} of {}, which is kept for a week",
+            full.id, full.taken
+        ))
     }
 }

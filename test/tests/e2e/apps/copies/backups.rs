@@ -114,12 +114,14 @@ async fn failures_of_the_bucket_are_reported_and_change_nothing() {
         std::fs::remove_file(ballast)?;
         ensure!(shop.backup_count().await? == 1);
 
-        // The fourth expires the first, and the fifth forgets it.
-        for _ in 0..4 {
-            shop.run("warren backup run").await?;
-        }
+        // The backup after a removal deletes it from the bucket.
+        shop.run("warren backup run").await?;
+        let copies = project.json("warren volume history shop_db").await?;
+        let first = copies[0]["id"].as_str().context("a backup")?;
+        shop.run(&format!("warren volume rm shop_db@{first} --yes")).await?;
+        shop.run("warren backup run").await?;
         let stored = std::fs::read_dir(project.path("bucket/volumes/shop_db/snapshots"))?.count();
-        ensure!(stored <= shop.backup_count().await? + 1, "{stored} snapshots");
+        ensure!(stored == 2 && shop.backup_count().await? == 2, "{stored} snapshots");
 
         shop.sql("insert into orders default values").await?;
         shop.run("dd if=/dev/zero of=$(ls -S bucket/volumes/shop_db/data/*/* | head -1) bs=1M count=1 conv=notrunc").await?;
