@@ -52,8 +52,6 @@ pub struct BackupTarget {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Catalog {
-    /// The repository that has these backups. Absent before the first.
-    pub repository_id: Option<ResticId>,
     /// The backups that users can restore, oldest first.
     pub backups: Vec<Backup>,
     /// The snapshots that the next successful backup forgets.
@@ -66,10 +64,17 @@ pub struct Catalog {
     pub damage: Option<String>,
     /// Why the last backup couldn't delete the expired ones, if it couldn't.
     pub cleanup_failure: Option<String>,
-    /// Whether the latest backup has found the earlier ones gone.
-    pub has_lost_history: bool,
+    /// What a user should know about the latest backup.
+    pub caveat: Option<Caveat>,
     /// A recent sharp drop in size, from which the volume hasn't recovered.
     pub size_drop: Option<SizeDrop>,
+}
+
+/// Something that's wrong although a backup has succeeded. It's reported until the next one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Caveat {
+    /// Its node has found another repository than the one with the earlier backups, or claims so.
+    NewRepository,
 }
 
 /// A backup was much smaller than the one before, as it is after the data was wiped.
@@ -88,6 +93,8 @@ pub struct SizeDrop {
 pub struct Backup {
     /// Its ID, which the backups from the same pause share.
     pub id: CopyId,
+    /// The repository that it was uploaded to.
+    pub repository_id: ResticId,
     /// Its ID in restic.
     pub snapshot: ResticId,
     /// When its data was copied, by the leader's wall clock.
@@ -218,6 +225,17 @@ impl FromStr for Bucket {
 impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+/// A sentence about a volume, without its subject.
+impl fmt::Display for Caveat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NewRepository => f.write_str(
+                "its node says that its earlier backups are no longer in the bucket. They stay listed until they expire",
+            ),
+        }
     }
 }
 

@@ -223,7 +223,7 @@ fn group_lost(state: &State, mut lost: BTreeSet<VolumeName>) -> Vec<v1::LostVolu
             group.names.push(volume.name.to_string());
         }
         for (name, backup) in state.matching_backups(&volumes) {
-            group.backups.push(v1::VolumeCopy::of_backup(name, backup));
+            group.backups.push(v1::VolumeCopy::of_backup(state, name, backup));
         }
         groups.push(group);
     }

@@ -27,6 +27,10 @@ const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum drain deadline. To remove a machine more than a month from now, drain it then.
 const DRAIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 86_400);
 
+/// Removing a node revokes its certificate, but Warren can't revoke what the bucket's provider has issued.
+const BUCKET_CREDENTIALS_WARNING: &str = "if somebody else may control that machine, they can still read new backups of \
+    its volumes, and delete any backup. Revoke the bucket's credentials, and run `warren backup setup` with new ones";
+
 /// A node that is being demoted or removed.
 struct Departure {
     node: NodeId,
@@ -132,6 +136,7 @@ impl Nodes for Api {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> RpcResult<v1::RemoveNodeResponse> {
+        let is_forced = request.get_ref().force;
         let departure = &OnceLock::new();
         let apply = |request: v1::RemoveNodeRequest, author: Author| async move {
             let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
@@ -143,8 +148,15 @@ impl Nodes for Api {
             self.await_departure(node).await;
             Ok(written)
         };
-        let respond =
-            |_: &Written| Ok(v1::RemoveNodeResponse { warning: self.warning(departure.get()) });
+
+        let respond = |_: &Written| {
+            let mut warnings = vec![self.warning(departure.get())];
+            if is_forced && self.state().backup_target().is_some() {
+                warnings.push(BUCKET_CREDENTIALS_WARNING.to_owned());
+            }
+            warnings.retain(|warning| !warning.is_empty());
+            Ok(v1::RemoveNodeResponse { warning: warnings.join("\n") })
+        };
         self.write("RemoveNode", CALL_TIMEOUT, request, apply, respond).await
     }
 }

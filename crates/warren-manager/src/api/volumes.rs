@@ -155,7 +155,7 @@ impl Volumes for Api {
             let backups = snapshot
                 .state
                 .backups()
-                .map(|(name, backup)| v1::VolumeCopy::of_backup(name, backup));
+                .map(|(name, backup)| v1::VolumeCopy::of_backup(&snapshot.state, name, backup));
 
             let mut copies: Vec<_> =
                 kept.map(|copy| sources.volume_copy(copy)).chain(backups).collect();

@@ -3,6 +3,7 @@
 use super::Sources;
 use crate::v1;
 use warren_core::BackupStatus;
+use warren_core::State;
 use warren_core::objects::backup::Backup;
 use warren_core::objects::volume::{self, Volume};
 use warren_core::spec::VolumeName;
@@ -63,12 +64,13 @@ impl From<BackupStatus> for v1::BackupStatus {
 impl v1::VolumeCopy {
     /// Renders a backup as a copy without a node.
     #[must_use]
-    pub fn of_backup(volume: &VolumeName, backup: &Backup) -> Self {
+    pub fn of_backup(state: &State, volume: &VolumeName, backup: &Backup) -> Self {
+        let latest = state.backups_of(volume).last().unwrap_or(backup);
         Self {
             volume: volume.to_string(),
             id: backup.id.to_string(),
             cause: v1::CopyCause::Backup.into(),
-            available: true,
+            available: backup.repository_id == latest.repository_id,
             taken_unix_ms: backup.taken.0,
             size_bytes: Some(backup.size.0),
             pause_ms: backup.pause.map(millis),

@@ -42,8 +42,10 @@ fn row(copy: &v1::VolumeCopy) -> Vec<String> {
         CopyCause::Release => "with later releases",
         _ => "never",
     };
-    let node = if is_backup {
+    let node = if is_backup && copy.available {
         "(bucket)".to_owned()
+    } else if is_backup {
+        "(not found in the bucket)".to_owned()
     } else if copy.node.is_empty() {
         format!("{} (removed)", copy.node_id)
     } else if copy.available {

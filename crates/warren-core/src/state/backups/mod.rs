@@ -288,6 +288,7 @@ impl State {
             {
                 let backup = Backup {
                     id: self.new_copy_id(now),
+                    repository_id: upload.repository_id.clone(),
                     snapshot: upload.snapshot.clone(),
                     taken: now.wall,
                     size: upload.size,

@@ -1,7 +1,7 @@
 //! Adds backups to a catalog, and expires those that its policy no longer keeps.
 
 use crate::id::CopyId;
-use crate::objects::backup::{Backup, Catalog, CheckDepth, SizeDrop, Upload};
+use crate::objects::backup::{Backup, Catalog, Caveat, CheckDepth, SizeDrop, Upload};
 use crate::spec::Keep;
 use crate::time::WallTime;
 use crate::units::Bytes;
@@ -33,14 +33,15 @@ impl Catalog {
         keep: Keep,
         created: WallTime,
     ) {
-        let had_backups = !self.backups.is_empty();
-
-        // If somebody has emptied the bucket, the earlier backups are gone.
-        if self.repository_id.as_ref() != Some(&upload.repository_id) {
-            *self = Self { repository_id: Some(upload.repository_id), ..Self::default() };
-        }
         self.failure = None;
-        self.has_lost_history = had_backups && self.backups.is_empty();
+        self.caveat = None;
+
+        // Somebody may have emptied the bucket. The earlier backups stay listed until they expire, because only a
+        // worker says so, and a bucket with versioning can get them back.
+        if self.backups.last().is_some_and(|last| last.repository_id != backup.repository_id) {
+            let backups = std::mem::take(&mut self.backups);
+            *self = Self { backups, caveat: Some(Caveat::NewRepository), ..Self::default() };
+        }
 
         match upload.check {
             Some(Ok(CheckDepth::Full)) => {
@@ -142,8 +143,12 @@ impl Catalog {
 
     /// Stops listing these backups, and has the next upload delete them from the bucket.
     pub(super) fn give_up(&mut self, ids: &[CopyId]) {
-        let removed = self.backups.extract_if(.., |backup| ids.contains(&backup.id));
-        self.expired.extend(removed.map(|backup| backup.snapshot));
+        let repository_id = self.backups.last().map(|latest| latest.repository_id.clone());
+        for backup in self.backups.extract_if(.., |backup| ids.contains(&backup.id)) {
+            if Some(&backup.repository_id) == repository_id.as_ref() {
+                self.expired.push(backup.snapshot);
+            }
+        }
         self.expired.truncate(EXPIRED_MAX);
     }
 }
@@ -199,6 +204,7 @@ mod tests {
     fn add(catalog: &mut Catalog, minute: u32, bytes: u64, app: &str) {
         let backup = Backup {
             id: CopyId(minute),
+            repository_id: restic_id(0),
             snapshot: restic_id(minute),
             taken: WallTime(u64::from(minute) * 60_000),
             size: Bytes(bytes),
@@ -283,6 +289,27 @@ mod tests {
             }
             assert_eq!(catalog.last_full_backup().is_some(), is_drop, "{sizes:?}");
         }
+    }
+
+    #[test]
+    fn worker_that_reports_another_repository_unlists_nothing() {
+        let mut catalog = Catalog::default();
+        for day in 0..7 {
+            add(&mut catalog, day * DAY, 1, "shop");
+        }
+        for backup in &mut catalog.backups {
+            backup.repository_id = restic_id(1);
+        }
+        let original = catalog.backups.clone();
+
+        add(&mut catalog, 6 * DAY + HOUR, 1, "shop");
+        assert!(catalog.backups.starts_with(&original));
+        assert_eq!(catalog.caveat, Some(Caveat::NewRepository));
+
+        // restic isn't asked to forget what it can't know.
+        add(&mut catalog, 9 * DAY, 1, "shop");
+        assert!(!catalog.backups.starts_with(&original));
+        assert_eq!(catalog.expired, []);
     }
 
     proptest! {

@@ -242,8 +242,8 @@ impl Catalog {
         if let Some(why) = &self.damage {
             return Some(format!("its backups failed a check, and may be damaged: {why}"));
         }
-        if self.has_lost_history {
-            return Some("its earlier backups are no longer in the bucket".to_owned());
+        if let Some(caveat) = &self.caveat {
+            return Some(caveat.to_string());
         }
         let why = self.cleanup_failure.as_ref()?;
         Some(format!("its expired backups can't be deleted: {why}"))

@@ -121,6 +121,7 @@ impl State {
 
         let backup = Backup {
             id: transfer.id,
+            repository_id: upload.repository_id.clone(),
             snapshot: upload.snapshot.clone(),
             taken: transfer.copied.unwrap_or(now.wall),
             size: copied_size.map_or(upload.size, |copied| copied.min(upload.size)),

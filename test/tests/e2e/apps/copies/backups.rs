@@ -5,6 +5,7 @@ use crate::apps::bucket::{Bucket, RESTIC, load_restic};
 use crate::apps::{docker, example};
 use anyhow::{Context as _, ensure};
 use std::time::Duration;
+use warren_test::fleet::SOON;
 use warren_test::images::Image;
 use warren_test::testbed::disk::Disk;
 use warren_test::{testbed, wait};
@@ -86,7 +87,9 @@ async fn scheduled_backup_brings_back_the_volume_of_a_lost_node() {
             docker(&shop.fleet, 1, VOLUMES)?.lines().any(|name| name == "shop_db"),
             "its newer data is kept"
         );
-        Ok(())
+
+        let removal = "warren node rm m2 --force --yes --accept loses-copies";
+        shop.project.says(0, removal, "Revoke the bucket's credentials").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
@@ -134,6 +137,7 @@ async fn failures_of_the_bucket_are_reported_and_change_nothing() {
         shop.run("mv bucket/volumes/shop_db bucket/damaged").await?;
         project.says(0, "warren backup run shop", "no longer in the bucket").await?;
         ensure!(shop.backup_count().await? == 1);
+        project.says(0, "warren volume history shop_db", "(not found in the bucket)").await?;
         shop.run("warren backup verify").await?;
         shop.lists(0, VOLUMES, 1).await
     };
@@ -216,6 +220,42 @@ async fn backup_fails_if_the_bucket_has_lost_a_file_that_it_needs() {
         shop.run("rm $(ls -S bucket/volumes/shop_db/data/*/* | head -1)").await?;
         shop.project.says(1, "warren backup run shop", "may be damaged").await?;
         shop.project.says(1, "warren status --check", "may be damaged").await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn deleted_backups_come_back_from_a_versioned_bucket() {
+    let test = concat!(module_path!(), "::deleted_backups_come_back_from_a_versioned_bucket");
+    let run = async {
+        Image::build(RESTIC).await?;
+        let shop = Shop::start(1).await?;
+        let _bucket = Bucket::start(&shop.fleet, &shop.project).await?;
+
+        // rclone gets the same settings as in the guide. `backup setup` has a question that a person would answer.
+        let recipe = Bucket::localize(&example("backups.md", "bash")?);
+        let recipe = format!("{} --yes", recipe.trim_end());
+        let settings = recipe.lines().take(2).collect::<Vec<_>>().join("; ");
+        let rclone = async |arguments| shop.run(&format!("{settings}; rclone {arguments}")).await;
+        wait::until("the bucket exists", SOON, async || rclone("mkdir :s3:acme").await).await?;
+        rclone("backend versioning :s3:acme Enabled").await?;
+
+        shop.sql("insert into orders default values").await?;
+        Bucket::set_up(&shop.project).await?;
+        let copies = shop.project.json("warren volume history shop_db").await?;
+        let backup = copies[0]["id"].as_str().context("a backup")?;
+
+        // S3 has whole seconds.
+        let before = shop.run("sleep 2; date --utc +%FT%TZ; sleep 2").await?;
+        rclone("delete :s3:acme").await?;
+        shop.sql("drop table orders").await?;
+        let restore = format!("warren volume restore shop_db@{backup} --yes");
+        shop.project.expect(1, &restore).await?;
+
+        shop.run(&format!("set -e; BEFORE={}; {recipe}", before.trim())).await?;
+        shop.run(&restore).await?;
+        ensure!(shop.order_count().await? == 1);
+        Ok(())
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
