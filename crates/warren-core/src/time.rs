@@ -92,6 +92,13 @@ impl WallTime {
     pub fn after(self, span: Duration) -> Self {
         Self(self.0.saturating_add(millis(span)))
     }
+
+    /// Whether it's over an hour later than `now`. If it's meant to be in the past, a clock has been wrong: managers
+    /// differ by minutes at most.
+    #[must_use]
+    pub fn is_far_ahead_of(self, now: Self) -> bool {
+        self > now.after(Duration::from_hours(1))
+    }
 }
 
 impl fmt::Display for WallTime {

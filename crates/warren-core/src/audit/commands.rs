@@ -126,7 +126,10 @@ fn of_runs(change: &RunChange, service: String) -> Option<AuditAction> {
         RunChange::Pause { paused, by } => {
             AuditAction::new(by, if *paused { "job pause" } else { "job resume" }, service)
         }
-        RunChange::Due { .. } | RunChange::Place { .. } | RunChange::Expire { .. } => return None,
+        RunChange::Due { .. }
+        | RunChange::Rewind
+        | RunChange::Place { .. }
+        | RunChange::Expire { .. } => return None,
     })
 }
 

@@ -22,8 +22,15 @@ fn due_of(service: &Service, now: WallTime) -> Option<RunChange> {
     let schedule = service.spec.job.schedule.as_ref()?;
     let after = service.runs.scheduled;
     let is_off = service.deleting || service.stopped || service.runs.paused_by.is_some();
+    if is_off {
+        return None;
+    }
+    if after.is_far_ahead_of(now) {
+        return Some(RunChange::Rewind);
+    }
+
     // Times are whole minutes.
-    if is_off || now.0 / 60_000 <= after.0 / 60_000 {
+    if now.0 / 60_000 <= after.0 / 60_000 {
         return None;
     }
 

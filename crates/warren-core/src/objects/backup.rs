@@ -75,6 +75,8 @@ pub struct Catalog {
 pub enum Caveat {
     /// Its node has found another repository than the one with the earlier backups, or claims so.
     NewRepository,
+    /// The one before it has this time, which is far in the future.
+    WrongClock(WallTime),
 }
 
 /// A backup was much smaller than the one before, as it is after the data was wiped.
@@ -234,6 +236,10 @@ impl fmt::Display for Caveat {
         match self {
             Self::NewRepository => f.write_str(
                 "its node says that its earlier backups are no longer in the bucket. They stay listed until they expire",
+            ),
+            Self::WrongClock(taken) => write!(
+                f,
+                "the leader's clock is wrong, or has been: the backup before its last one is dated {taken}"
             ),
         }
     }

@@ -81,7 +81,7 @@ pub enum RunOutcome {
     Lost,
     /// It never started, because the previous run hadn't ended.
     Skipped,
-    /// It never started, because the cluster had no leader at its time.
+    /// It never started, because the cluster had no leader at its time, or a wrong clock.
     Missed,
 }
 
@@ -215,8 +215,8 @@ impl Run {
 pub struct Runs {
     /// The runs in progress and the recent ones, oldest first. The newest is always kept.
     pub kept: Vec<Arc<Run>>,
-    /// Every scheduled time up to this one is accounted for. It only grows while the schedule stays the same, so a
-    /// clock that goes back repeats nothing.
+    /// Every scheduled time up to this one is accounted for. A clock that goes back by up to an hour doesn't change
+    /// it, and so repeats nothing.
     pub scheduled: WallTime,
     /// Who paused the schedule, if it's paused.
     pub paused_by: Option<Actor>,
@@ -296,6 +296,8 @@ pub enum RunChange {
         /// Whether that one is recent enough to run.
         starts: bool,
     },
+    /// Resumes a schedule that a wrong clock has advanced far into the future.
+    Rewind,
     /// Creates the task of a run.
     Place {
         /// The run.

@@ -59,6 +59,7 @@ impl State {
                 self.service_mut(id)?.runs.scheduled = latest;
                 self.add_scheduled_runs(now, &service, missed, starts.then_some(latest))
             }
+            RunChange::Rewind => self.rewind_schedule(now, &service),
             RunChange::Place { number, node } => self.place_run(now, &service, number, node),
             RunChange::Expire { number, why } => {
                 unplaced_run(&service, number)?;
@@ -102,6 +103,23 @@ impl State {
             self.record_service(now, service.id, by, ServiceChange::Paused(paused));
         }
         Ok(Applied::Done)
+    }
+
+    fn rewind_schedule(&mut self, now: Now, service: &Service) -> Result<Applied, Rejection> {
+        let scheduled = service.runs.scheduled;
+        if !scheduled.is_far_ahead_of(now.wall) {
+            let why = format!("the schedule of {} isn't ahead", service.spec.name);
+            return Err(Rejection::Stale(why));
+        }
+        self.service_mut(service.id)?.runs.scheduled = now.wall;
+
+        // Recording it as a missed run tells the user, as for any other gap in the schedule.
+        let why = format!(
+            "the clock has gone back from {scheduled}, so runs may have been missed; the schedule resumes now"
+        );
+        let end = Some(run_end(now, RunOutcome::Missed, why));
+        let run = job_run(now, service, Cause::Schedule(now.wall));
+        self.add_run(now, service.id, Run { end, ..run })
     }
 
     fn add_scheduled_runs(

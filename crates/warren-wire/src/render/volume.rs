@@ -66,12 +66,15 @@ impl v1::VolumeCopy {
     #[must_use]
     pub fn of_backup(state: &State, volume: &VolumeName, backup: &Backup) -> Self {
         let latest = state.backups_of(volume).last().unwrap_or(backup);
+        // A restore defaults to the newest copy, which one with a wrong date must not pass for.
+        let is_misdated = backup.taken > latest.taken;
+
         Self {
             volume: volume.to_string(),
             id: backup.id.to_string(),
             cause: v1::CopyCause::Backup.into(),
             available: backup.repository_id == latest.repository_id,
-            taken_unix_ms: backup.taken.0,
+            taken_unix_ms: if is_misdated { 0 } else { backup.taken.0 },
             size_bytes: Some(backup.size.0),
             pause_ms: backup.pause.map(millis),
             restic_snapshot: backup.snapshot.as_str().to_owned(),

@@ -74,9 +74,12 @@ impl State {
     ) -> ResticAction {
         let catalog = self.catalog(repository);
         let is_requested = *repository == Repository::Cluster && self.stored.backups.verifies_state;
+        let is_recent = |checked: WallTime| {
+            now < checked.after(CHECK_INTERVAL) && !checked.is_far_ahead_of(now)
+        };
         let check = if is_requested || catalog.damage.is_some() {
             CheckDepth::Full
-        } else if catalog.checked.is_none_or(|checked| checked.after(CHECK_INTERVAL) <= now) {
+        } else if !catalog.checked.is_some_and(is_recent) {
             CheckDepth::Sample
         } else {
             // restic doesn't upload what its index already lists, so a lost file would silently be missing from
@@ -315,3 +318,6 @@ impl State {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -43,6 +43,12 @@ impl Catalog {
             *self = Self { backups, caveat: Some(Caveat::NewRepository), ..Self::default() };
         }
 
+        if let Some(last) = self.backups.last()
+            && last.taken.is_far_ahead_of(backup.taken)
+        {
+            self.caveat.get_or_insert(Caveat::WrongClock(last.taken));
+        }
+
         match upload.check {
             Some(Ok(CheckDepth::Full)) => {
                 self.checked = Some(backup.taken);

@@ -48,7 +48,7 @@ impl State {
         let mut queue = Vec::new();
         for volume in self.volumes() {
             if volume.node.is_some_and(|node| self.has_room_for_backup(node, now))
-                && let Some(due) = self.backup_due(volume)
+                && let Some(due) = self.backup_due(volume, now)
                 && due <= now
             {
                 queue.push((due, &volume.name));
@@ -74,7 +74,7 @@ impl State {
         }
 
         let name = &volume.name;
-        let next = self.backup_due(volume);
+        let next = self.backup_due(volume, now);
         let catalog = self.catalog(&Repository::Volume(name.clone()));
         let mut problem = catalog.problem().or_else(|| catalog.suspected_wipe());
 
@@ -93,9 +93,12 @@ impl State {
         let catalog = &self.stored.backups.cluster;
         let last = catalog.backups.last().map(|backup| backup.taken);
 
+        let last_attempt = catalog.failure.as_ref().map(|failure| failure.at).or(last);
+        let is_misdated = last_attempt.is_some_and(|at| at.is_far_ahead_of(now));
+
         let next = if self.check_backups_enabled().is_err() {
             None
-        } else if self.is_state_backup_requested() {
+        } else if self.is_state_backup_requested() || is_misdated {
             Some(now)
         } else if let Some(failure) = &catalog.failure {
             Some(failure.at.after(STATE_RETRY_DELAY))
@@ -194,16 +197,23 @@ impl State {
     }
 
     /// The first scheduled time since the last backup, so that a missed one is made up for.
-    fn backup_due(&self, volume: &Volume) -> Option<WallTime> {
+    fn backup_due(&self, volume: &Volume, now: WallTime) -> Option<WallTime> {
         let calendar = self.backup_settings(volume).ok()?.calendar().ok()?;
 
-        if let Some(failure) = &self.catalog(&Repository::Volume(volume.name.clone())).failure {
-            let retry = failure.at.after(RETRY_DELAY);
-            return Some(calendar.next(failure.at).map_or(retry, |scheduled| scheduled.min(retry)));
+        let catalog = self.catalog(&Repository::Volume(volume.name.clone()));
+        let failed = catalog.failure.as_ref().map(|failure| failure.at);
+        let taken = self.last_backup(volume).map(|backup| backup.taken);
+        let first_chance = volume.created.max(self.stored.backups.since);
+        let last = failed.or(taken).unwrap_or(first_chance);
+
+        // Waiting for the clock to get there would stop the backups for as long as it has been wrong.
+        if last.is_far_ahead_of(now) {
+            return Some(now);
         }
 
-        let first_chance = volume.created.max(self.stored.backups.since);
-        calendar.next(self.last_backup(volume).map_or(first_chance, |backup| backup.taken))
+        let scheduled = calendar.next(last);
+        let retry = failed.map(|failed| failed.after(RETRY_DELAY));
+        scheduled.into_iter().chain(retry).min()
     }
 
     /// A node makes one backup at a time, to save disk space, but one huge upload must not hold up all others.

@@ -20,6 +20,8 @@ pub(crate) struct Feed {
     index: u64,
     /// The timestamp of the next entries. If absent, they're a second apart.
     pub(crate) clock: Option<ClusterTime>,
+    /// Their wall clock, which stands still.
+    pub(crate) wall: WallTime,
 }
 
 impl Feed {
@@ -28,7 +30,7 @@ impl Feed {
         self.state.apply(Entry {
             index: LogIndex(self.index),
             at: self.clock.unwrap_or_else(|| ClusterTime::from_ms(self.index * 1000)),
-            wall: WallTime(0),
+            wall: self.wall,
             command,
         })
     }
@@ -65,7 +67,7 @@ impl Feed {
         self.create_from(spec)
     }
 
-    fn create_from(&mut self, spec: ServiceSpec) -> ServiceId {
+    pub(crate) fn create_from(&mut self, spec: ServiceSpec) -> ServiceId {
         let (spec, by) = (Box::new(spec), Actor::named("test"));
         match self.apply(Command::CreateService { spec, by }) {
             Ok(Applied::Service { id, .. }) => id,

@@ -128,6 +128,14 @@ impl State {
             pause: if item.is_live { None } else { transfer.report.pause },
             owner: item.owner.clone(),
         };
+
+        // With a creation time from a wrong clock, this would pass for the backup of an earlier volume.
+        if let Some(volume) = self.stored.volumes.get_mut(&item.volume)
+            && volume.created > backup.taken
+        {
+            Arc::make_mut(volume).created = backup.taken;
+        }
+
         let keep = self.volume_settings(&item.volume).backup.keep;
         let created = self.volume(&item.volume).map_or(now.wall, |volume| volume.created);
         self.catalog_mut(&repository).add(backup, upload, keep, created);

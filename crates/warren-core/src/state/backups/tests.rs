@@ -1,0 +1,176 @@
+//! Tests of when backups are made, and what is reported about them.
+
+use super::*;
+use crate::command::{Command, Placing, TaskEdge};
+use crate::id::{Generation, NodeId, RevisionNumber, ServiceId, Slot};
+use crate::leader::schedules;
+use crate::leader::transfers::advance;
+use crate::objects::backup::ResticId;
+use crate::objects::run::RunOutcome;
+use crate::objects::secret::StoredContent;
+use crate::objects::task::TaskPhase;
+use crate::objects::transfer::{CopyReport, TransferChange, TransferRequest, TransferStep};
+use crate::spec::{Mode, Mount, MountKind};
+use crate::state::tests::Feed;
+use crate::units::Bytes;
+
+const HOUR: u64 = 60;
+const DAY: u64 = 24 * HOUR;
+
+/// The time that's this many minutes after a midnight.
+fn minute(minutes: u64) -> WallTime {
+    WallTime((20_000 * DAY + minutes) * 60_000)
+}
+
+fn data() -> VolumeName {
+    VolumeName::parse("data").unwrap()
+}
+
+fn restic_id() -> ResticId {
+    "0".repeat(64).try_into().unwrap()
+}
+
+/// A node with a volume that has data, and is backed up at 03:00.
+struct Site {
+    feed: Feed,
+    node: NodeId,
+}
+
+impl Site {
+    fn created_at(wall: WallTime) -> Self {
+        let mut feed = Feed::cluster();
+        feed.wall = wall;
+        let node = feed.node("m1");
+        let service = feed.create_with(MountKind::Volume(data()), "db", 1);
+
+        let placements = vec![Placing { slot: Slot(1), revision: RevisionNumber(1), node }];
+        feed.apply(Command::PlaceTasks { service, expect: Generation(1), placements }).unwrap();
+        feed.state.service_mut(service).unwrap().rollout = None;
+
+        let target = BackupTarget {
+            bucket: "/backups".parse().unwrap(),
+            id: restic_id(),
+            image: "restic".parse().unwrap(),
+            secrets: StoredContent(Vec::new()),
+        };
+        let change = Box::new(BackupChange::SetUp(target));
+        feed.apply(Command::ChangeBackups { change, by: Actor::warren() }).unwrap();
+
+        let mut site = Self { feed, node };
+        site.complete_task(service);
+        site
+    }
+
+    /// Adds a job that writes to the volume at 03:00.
+    fn add_job(&mut self) -> ServiceId {
+        let mut spec = crate::spec::tests::service("dump", 1);
+        spec.mode = Mode::Job;
+        spec.job.schedule = serde_json::from_str(r#"{"cron": "0 3 * * *"}"#).unwrap();
+        spec.template.mounts = vec![Mount::new(MountKind::Volume(data()), "/dumps")];
+
+        let job = self.feed.create_from(spec);
+        self.feed.state.service_mut(job).unwrap().rollout = None;
+        job
+    }
+
+    fn complete_task(&mut self, service: ServiceId) {
+        let task = self.feed.state.tasks_of(service).last().unwrap().id;
+        let edges = vec![TaskEdge { task, phase: TaskPhase::Completed, end: None }];
+        self.feed.apply(Command::ReportTasks { node: self.node, edges }).unwrap();
+    }
+
+    /// Does what the leader does about the schedules of jobs at `wall`.
+    fn schedule_runs(&mut self, wall: WallTime) {
+        self.feed.wall = wall;
+        for command in schedules::due(&self.feed.state, wall) {
+            self.feed.apply(command).unwrap();
+        }
+    }
+
+    fn is_backup_due(&self, wall: WallTime) -> bool {
+        self.feed.state.next_backup(wall).is_some()
+    }
+
+    fn begin_backup(&mut self, wall: WallTime) -> CopyId {
+        self.feed.wall = wall;
+        let change = TransferChange::Start(TransferRequest::Backup(data()));
+        let started = self.feed.apply(Command::ChangeTransfer { change, by: Actor::warren() });
+        let Ok(Applied::Transfer(id)) = started else { panic!("{started:?}") };
+
+        self.step(id, TransferStep::Begin);
+        id
+    }
+
+    fn back_up(&mut self, wall: WallTime) {
+        let id = self.begin_backup(wall);
+        self.step(id, TransferStep::Copied(CopyReport::default()));
+
+        let upload = Upload {
+            repository_id: restic_id(),
+            snapshot: restic_id(),
+            size: Bytes(1),
+            check: None,
+            cleanup: Ok(0),
+        };
+        self.step(id, TransferStep::Uploaded(Ok(Box::new(upload))));
+    }
+
+    fn step(&mut self, id: CopyId, step: TransferStep) {
+        let phase = self.feed.state.transfer(id).unwrap().phase;
+        self.feed.apply(advance(id, phase, step)).unwrap();
+    }
+
+    /// The volume's problem at `wall`, or an empty text.
+    fn problem(&self, wall: WallTime) -> String {
+        let state = &self.feed.state;
+        state.backup_status(state.volume(&data()).unwrap(), wall).problem.unwrap_or_default()
+    }
+}
+
+#[test]
+fn backups_go_on_after_the_clock_has_been_ahead() {
+    let ahead = minute(9 * DAY);
+    for created in [minute(0), ahead] {
+        let mut site = Site::created_at(created);
+        site.back_up(ahead);
+
+        assert!(site.is_backup_due(minute(DAY)));
+        site.back_up(minute(DAY));
+        assert!(site.problem(minute(DAY)).contains("clock"));
+
+        assert!(!site.is_backup_due(minute(DAY + 2 * HOUR)));
+        assert!(site.is_backup_due(minute(DAY + 3 * HOUR)));
+        site.back_up(minute(DAY + 3 * HOUR));
+        assert_eq!(site.problem(minute(DAY + 3 * HOUR)), "");
+    }
+}
+
+#[test]
+fn failed_backup_is_retried_after_the_clock_has_been_ahead() {
+    let mut site = Site::created_at(minute(0));
+    let id = site.begin_backup(minute(9 * DAY));
+    site.step(id, TransferStep::Fail("the request is too far in the future".to_owned()));
+
+    assert!(!site.is_backup_due(minute(9 * DAY - 30)), "clocks may differ that much");
+    assert!(site.is_backup_due(minute(DAY)));
+}
+
+#[test]
+fn job_resumes_at_its_next_time_after_the_clock_has_been_ahead() {
+    let mut site = Site::created_at(minute(9 * DAY));
+    let job = site.add_job();
+    let outcomes = |site: &Site| -> Vec<_> {
+        let runs = &site.feed.state.service(job).unwrap().runs;
+        runs.kept.iter().map(|run| run.outcome()).collect()
+    };
+
+    site.schedule_runs(minute(9 * DAY - 30));
+    assert_eq!(outcomes(&site), []);
+
+    site.schedule_runs(minute(HOUR));
+    site.schedule_runs(minute(2 * HOUR));
+    assert_eq!(outcomes(&site), [Some(RunOutcome::Missed)]);
+
+    site.schedule_runs(minute(3 * HOUR));
+    assert_eq!(outcomes(&site), [Some(RunOutcome::Missed), None]);
+}
