@@ -18,6 +18,11 @@ pub fn due(state: &State, now: WallTime) -> Vec<Command> {
     commands.collect()
 }
 
+/// Whether a job has a scheduled time up to `now` that the leader has yet to start.
+pub(crate) fn is_due(service: &Service, now: WallTime) -> bool {
+    matches!(due_of(service, now), Some(RunChange::Due { starts: true, .. }))
+}
+
 fn due_of(service: &Service, now: WallTime) -> Option<RunChange> {
     let schedule = service.spec.job.schedule.as_ref()?;
     let after = service.runs.scheduled;

@@ -3,7 +3,7 @@
 use crate::id::{CopyId, LogIndex, ServiceId};
 use crate::objects::secret::StoredContent;
 use crate::objects::volume_copy::DataOwner;
-use crate::spec::{Image, VolumeName};
+use crate::spec::{Image, ServiceName, VolumeName};
 use crate::time::WallTime;
 use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
@@ -77,6 +77,8 @@ pub enum Caveat {
     NewRepository,
     /// The one before it has this time, which is far in the future.
     WrongClock(WallTime),
+    /// This job was writing to the volume.
+    UnfinishedJob(ServiceName),
 }
 
 /// A backup was much smaller than the one before, as it is after the data was wiped.
@@ -240,6 +242,10 @@ impl fmt::Display for Caveat {
             Self::WrongClock(taken) => write!(
                 f,
                 "the leader's clock is wrong, or has been: the backup before its last one is dated {taken}"
+            ),
+            Self::UnfinishedJob(job) => write!(
+                f,
+                "the job {job} was writing to it during its last backup, which may have half-written files"
             ),
         }
     }

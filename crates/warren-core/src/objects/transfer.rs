@@ -51,6 +51,8 @@ pub struct Transfer {
     pub report: CopyReport,
     /// When that copy was complete.
     pub copied: Option<WallTime>,
+    /// A job that was still writing to a volume then, for each that had one.
+    pub unfinished_jobs: BTreeMap<VolumeName, ServiceName>,
     /// How many items a backup has tried to upload.
     pub upload_count: usize,
     /// Why it has failed, or empty. A backup sets this when one upload fails, and continues with the rest.

@@ -6,6 +6,7 @@ use crate::id::{NodeId, Slot};
 use crate::objects::run::{Cause, Run, RunChange};
 use crate::objects::service::{Actor, Service};
 use crate::objects::task::{StopReason, Task, TaskPhase};
+use crate::objects::transfer::TransferKind;
 use crate::report::{ServiceReport, Wait, WaitReason};
 use crate::rollout::{PreStart, Rollout};
 use crate::scheduler::{self, Group, ImageFit, Obstacle, Presence};
@@ -55,6 +56,10 @@ fn place<'a>(planner: &mut Planner<'a>, service: &'a Service, run: &Run) -> Opti
     } else {
         match choose_node(planner, service, run)? {
             Ok(node) => RunChange::Place { number, node },
+            // The copy of a large volume may take longer than a short job is allowed to.
+            Err(reason @ WaitReason::Transfer { kind: TransferKind::Backup, .. }) => {
+                return Some(reason);
+            }
             Err(reason) if deadline <= planner.now => {
                 RunChange::Expire { number, why: format!("it never started: {reason}") }
             }

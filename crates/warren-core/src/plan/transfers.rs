@@ -45,6 +45,9 @@ pub(super) fn awaited_data(
         if let Some(transfer) = state.transfer_blocking(&name, slot) {
             return Some(WaitReason::Transfer { name, kind: transfer.kind });
         }
+        if state.job_awaits_backup(service, &name) {
+            return Some(WaitReason::Transfer { name, kind: TransferKind::Backup });
+        }
         if let Some(volume) = state.volume(&name).filter(|volume| state.is_missing(volume)) {
             let node = volume.node.map(|node| state.host(node)).unwrap_or_default();
             return Some(WaitReason::MissingVolume { location: volume.location(), node });

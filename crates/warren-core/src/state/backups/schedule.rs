@@ -51,18 +51,14 @@ impl State {
                 && let Some(due) = self.backup_due(volume, now)
                 && due <= now
             {
-                queue.push((due, &volume.name));
+                queue.push((due, volume));
             }
         }
-        queue.sort();
+        queue.sort_by_key(|(due, volume)| (*due, &volume.name));
 
-        for (due, name) in queue {
-            let Ok(transfer) = self.try_backup(name, now) else { continue };
-            if !self.is_rolling_out(&transfer) || due.after(ROLLOUT_WAIT_MAX) <= now {
-                return Some(name);
-            }
-        }
-        None
+        let (_, volume) =
+            queue.into_iter().find(|(due, volume)| self.check_turn(volume, *due, now).is_ok())?;
+        Some(&volume.name)
     }
 
     /// How well a volume is backed up.
@@ -79,8 +75,8 @@ impl State {
         let mut problem = catalog.problem().or_else(|| catalog.suspected_wipe());
 
         let is_running = self.repository_user(name).is_some();
-        if !is_running && next.is_some_and(|due| due.after(OVERDUE_AFTER) <= now) {
-            let obstacle = self.try_backup(name, now).err();
+        if !is_running && let Some(due) = next.filter(|due| due.after(OVERDUE_AFTER) <= now) {
+            let obstacle = self.check_turn(volume, due, now).err();
             let why = obstacle.unwrap_or_else(|| "its node is busy with other backups".to_owned());
             problem = Some(format!("its backup is overdue, because {why}"));
         }
@@ -228,11 +224,25 @@ impl State {
             })
     }
 
-    fn try_backup(&self, name: &VolumeName, wall: WallTime) -> Result<Transfer, String> {
+    /// Checks that the backup of `volume` that's been `due` can start at `wall`. An error says what it waits for.
+    fn check_turn(&self, volume: &Volume, due: WallTime, wall: WallTime) -> Result<(), String> {
         let now = Now { index: self.applied(), at: self.time(), wall };
-        let request = TransferRequest::Backup(name.clone());
-        self.draft_transfer(now, request, Actor::warren(), None)
-            .map_err(|rejection| rejection.to_string())
+        let request = TransferRequest::Backup(volume.name.clone());
+        let drafted = self.draft_transfer(now, request, Actor::warren(), None);
+        let backup = drafted.map_err(|rejection| rejection.to_string())?;
+
+        if self.is_rolling_out(&backup) && wall < due.after(ROLLOUT_WAIT_MAX) {
+            return Err("its app is in a rollout".to_owned());
+        }
+
+        // A job that never rests only costs one backup. The next is taken anyway, and reported.
+        if let Some(job) = self.job_before(&backup, wall)
+            && let Ok(calendar) = self.volume_settings(&volume.name).backup.calendar()
+            && calendar.next(due).is_some_and(|following| wall < following)
+        {
+            return Err(format!("it's waiting for the job {job}: see `warren job runs {job}`"));
+        }
+        Ok(())
     }
 
     fn is_rolling_out(&self, transfer: &Transfer) -> bool {

@@ -10,6 +10,8 @@ use crate::objects::run::RunOutcome;
 use crate::objects::secret::StoredContent;
 use crate::objects::task::TaskPhase;
 use crate::objects::transfer::{CopyReport, TransferChange, TransferRequest, TransferStep};
+use crate::observed::Observed;
+use crate::plan::plan;
 use crate::spec::{Mode, Mount, MountKind};
 use crate::state::tests::Feed;
 use crate::units::Bytes;
@@ -74,7 +76,7 @@ impl Site {
     }
 
     fn complete_task(&mut self, service: ServiceId) {
-        let task = self.feed.state.tasks_of(service).last().unwrap().id;
+        let task = self.feed.state.all_tasks_of(service).last().unwrap().id;
         let edges = vec![TaskEdge { task, phase: TaskPhase::Completed, end: None }];
         self.feed.apply(Command::ReportTasks { node: self.node, edges }).unwrap();
     }
@@ -85,6 +87,21 @@ impl Site {
         for command in schedules::due(&self.feed.state, wall) {
             self.feed.apply(command).unwrap();
         }
+    }
+
+    /// Applies the plan's commands for runs, and returns whether it has placed one.
+    fn place_runs(&mut self) -> bool {
+        let state = &self.feed.state;
+        let mut observed = Observed::default();
+        observed.nodes.entry(self.node).or_default().connected = true;
+        let mut commands = plan(state, &observed, state.time()).commands;
+
+        commands.retain(|command| matches!(command, Command::ChangeRuns { .. }));
+        let has_placed = !commands.is_empty();
+        for command in commands {
+            self.feed.apply(command).unwrap();
+        }
+        has_placed
     }
 
     fn is_backup_due(&self, wall: WallTime) -> bool {
@@ -173,4 +190,54 @@ fn job_resumes_at_its_next_time_after_the_clock_has_been_ahead() {
 
     site.schedule_runs(minute(3 * HOUR));
     assert_eq!(outcomes(&site), [Some(RunOutcome::Missed), None]);
+}
+
+#[test]
+fn backup_waits_for_a_job_with_the_same_schedule() {
+    let mut site = Site::created_at(minute(0));
+    let job = site.add_job();
+    assert!(!site.is_backup_due(minute(3 * HOUR)), "the job is due");
+
+    site.schedule_runs(minute(3 * HOUR));
+    assert!(site.place_runs());
+    assert!(!site.is_backup_due(minute(3 * HOUR + 1)), "the job is running");
+
+    site.complete_task(job);
+    assert!(site.is_backup_due(minute(3 * HOUR + 2)));
+    site.back_up(minute(3 * HOUR + 2));
+    assert_eq!(site.problem(minute(3 * HOUR + 2)), "");
+}
+
+#[test]
+fn backup_waits_for_one_period_and_then_reports_the_job() {
+    let mut site = Site::created_at(minute(0));
+    site.add_job();
+    site.schedule_runs(minute(3 * HOUR));
+    assert!(site.place_runs());
+
+    assert!(!site.is_backup_due(minute(DAY)));
+    assert!(site.problem(minute(DAY)).contains("waiting for the job dump"));
+
+    let following = minute(DAY + 3 * HOUR);
+    assert!(site.is_backup_due(following));
+    site.back_up(following);
+    assert!(site.problem(following).contains("the job dump was writing"));
+}
+
+#[test]
+fn job_waits_until_a_backup_has_its_copy() {
+    let mut site = Site::created_at(minute(0));
+    site.add_job();
+    let id = site.begin_backup(minute(3 * HOUR - 1));
+
+    site.schedule_runs(minute(3 * HOUR));
+    assert!(!site.place_runs());
+
+    // Even its timeout doesn't end that wait.
+    site.feed.clock = Some(site.feed.state.time().after(Duration::from_hours(2)));
+    site.feed.node("m2");
+    assert!(!site.place_runs());
+
+    site.step(id, TransferStep::Copied(CopyReport::default()));
+    assert!(site.place_runs());
 }

@@ -3,7 +3,7 @@
 use super::draft::{Draft, STOP_TIMEOUT};
 use crate::command::Rejection;
 use crate::id::NodeId;
-use crate::objects::backup::{Backup, BackupFailure, Repository, Upload};
+use crate::objects::backup::{Backup, BackupFailure, Caveat, Repository, Upload};
 use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
 use crate::scheduler::rank_new_homes;
 use crate::spec::VolumeName;
@@ -138,7 +138,12 @@ impl State {
 
         let keep = self.volume_settings(&item.volume).backup.keep;
         let created = self.volume(&item.volume).map_or(now.wall, |volume| volume.created);
-        self.catalog_mut(&repository).add(backup, upload, keep, created);
+        let catalog = self.catalog_mut(&repository);
+        catalog.add(backup, upload, keep, created);
+
+        if let Some(job) = transfer.unfinished_jobs.get(&item.volume) {
+            catalog.caveat.get_or_insert_with(|| Caveat::UnfinishedJob(job.clone()));
+        }
     }
 
     /// Records a backup's failure for the volumes that it hasn't got to.

@@ -156,7 +156,10 @@ impl State {
                 self.end_transfer(now, transfer, TransferPhase::Succeeded);
             }
 
-            (Backup, Copying, TransferStep::Copied(_)) => transfer.phase = Uploading,
+            (Backup, Copying, TransferStep::Copied(_)) => {
+                transfer.unfinished_jobs = self.unfinished_jobs(transfer);
+                transfer.phase = Uploading;
+            }
             (Backup, Uploading, TransferStep::Uploaded(result)) => {
                 self.record_upload(now, transfer, result);
                 if transfer.upload_count == transfer.items.len() {

@@ -65,6 +65,7 @@ impl State {
             services: BTreeSet::new(),
             report: CopyReport::default(),
             copied: None,
+            unfinished_jobs: BTreeMap::new(),
             upload_count: 0,
             failure: String::new(),
             replaced: BTreeMap::new(),

@@ -259,3 +259,43 @@ async fn deleted_backups_come_back_from_a_versioned_bucket() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+/// Writes a dump for half of every minute, with the same schedule as the backups of its volume.
+const DUMP: &str = "
+name: dump
+services:
+  dump:
+    image: postgres:17
+    command: sh -c '{ echo begun; sleep 30; echo complete; } >/dumps/db.sql'
+    volumes: ['dumps:/dumps']
+    x-warren: {schedule: '* * * * *'}
+volumes:
+  dumps: {x-warren: {backup: {schedule: '* * * * *'}}}
+";
+
+#[tokio::test]
+async fn backup_has_the_whole_dump_of_a_job_with_its_schedule() {
+    let test = concat!(module_path!(), "::backup_has_the_whole_dump_of_a_job_with_its_schedule");
+    let run = async {
+        let shop = Shop::with_directory().await?;
+        shop.run("warren backup setup $PWD/bucket").await?;
+        shop.project.write("dump.yaml", DUMP)?;
+        shop.run("warren deploy -f dump.yaml").await?;
+
+        let backup = wait::until("it's backed up", Duration::from_secs(400), async || {
+            let copies = shop.project.json("warren volume history").await?;
+            let mut copies = copies.as_array().into_iter().flatten();
+            let copy = copies.find(|copy| copy["volume"] == "dump_dumps").context("no backup")?;
+            Ok(copy["id"].as_str().context("its ID")?.to_owned())
+        })
+        .await?;
+
+        shop.run("warren backup pause").await?;
+        let restore = format!("warren volume restore dump_dumps@{backup} --as look");
+        wait::until("it's restored", SOON, async || shop.run(&restore).await).await?;
+        let dump = std::fs::read_to_string(shop.directory_of("look", 0).await?.join("db.sql"))?;
+        ensure!(dump == "begun\ncomplete\n", "{dump:?}");
+        Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

@@ -97,7 +97,12 @@ impl Shop {
 
     /// The directory of the volume's current copy.
     async fn directory(&self, machine: usize) -> anyhow::Result<PathBuf> {
-        let volume = self.project.json("warren volume inspect shop_db").await?;
+        self.directory_of("shop_db", machine).await
+    }
+
+    /// The same for any volume.
+    async fn directory_of(&self, volume: &str, machine: usize) -> anyhow::Result<PathBuf> {
+        let volume = self.project.json(&format!("warren volume inspect {volume}")).await?;
         let name = volume["docker_volume"].as_str().context("its name in Docker")?;
         Ok(docker(&self.fleet, machine, &["volume", "inspect", "--format={{.Mountpoint}}", name])?
             .trim()
