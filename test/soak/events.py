@@ -213,7 +213,7 @@ def replace_server(soak, random):
     cluster.add_server()
     cluster.remove_from_dns(old)
 
-    cluster.warren("node", "drain", old.name, "--move-volumes", "--wait", "--yes")
+    cluster.warren("node", "drain", old.name, "--move-volumes", "--wait")
     cluster.log("commands", old.run("warren cluster leave --force --yes"))
     old.shut_down()
     old.disk_image.unlink()

@@ -50,6 +50,15 @@ pub enum Hazard {
         /// The successor.
         newer: Image,
     },
+    /// A drain stops a service that can't take what it needs to another node.
+    StopsService {
+        /// The service.
+        service: ServiceName,
+        /// The hostname of the drained node.
+        node: String,
+        /// Its data there. Absent if it's only its app that's tied to the node.
+        data: Option<MountKind>,
+    },
     /// A node leaves the cluster with snapshots or other copies of volumes.
     LosesCopies {
         /// Its hostname.
@@ -91,6 +100,8 @@ pub enum HazardKind {
     LeavesData,
     /// See [`Hazard::OlderImage`].
     OlderImage,
+    /// See [`Hazard::StopsService`].
+    StopsService,
     /// See [`Hazard::LosesCopies`].
     LosesCopies,
     /// See [`Hazard::UncheckedNode`].
@@ -126,6 +137,7 @@ impl Hazard {
             Self::InterruptsMigration { .. } => HazardKind::InterruptsMigration,
             Self::LeavesData { .. } => HazardKind::LeavesData,
             Self::OlderImage { .. } => HazardKind::OlderImage,
+            Self::StopsService { .. } => HazardKind::StopsService,
             Self::LosesCopies { .. } => HazardKind::LosesCopies,
             Self::UncheckedNode { .. } => HazardKind::UncheckedNode,
             Self::DropsGate { .. } => HazardKind::DropsGate,
@@ -140,6 +152,7 @@ impl Hazard {
             Self::InterruptsMigration { service, .. }
             | Self::LeavesData { service, .. }
             | Self::OlderImage { service, .. }
+            | Self::StopsService { service, .. }
             | Self::DropsGate { service, .. }
             | Self::SkipsCheck { service, .. } => service.as_str(),
             Self::LosesCopies { node, .. } | Self::UncheckedNode { node } => node,
@@ -186,6 +199,20 @@ impl fmt::Display for Hazard {
                 "{service} would run the older image {image}, which may not be able to read the data that {newer} \
                  has written"
             ),
+            Self::StopsService { service, node, data: Some(data @ MountKind::Bind(_)) } => {
+                write!(
+                    f,
+                    "{service} would stop on {node}, and no other node has its data in {data}"
+                )
+            }
+            Self::StopsService { service, node, data: Some(data) } => write!(
+                f,
+                "{service} would be down until {node} is activated again, because {data} is there. `warren node \
+                 drain {node} --move-volumes` moves it first"
+            ),
+            Self::StopsService { service, node, data: None } => {
+                write!(f, "{service} can't run anywhere else, because its app is tied to {node}")
+            }
             Self::LosesCopies { node, count } => {
                 let copies = if *count == 1 { "copy of a volume" } else { "copies of volumes" };
                 write!(f, "{node} has {count} {copies}, which Warren could no longer restore")

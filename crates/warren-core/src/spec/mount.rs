@@ -145,13 +145,16 @@ impl Mount {
         }
 
         let MountKind::Bind(path) = &self.kind else { return false };
-        let is_below = |root: &&str| {
-            path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        let is_on_every_node = path == "/" || path == "/etc" || SYSTEM_PATHS.iter().any(is_below);
 
         // Without `create`, a task fails on a node that lacks the path, rather than reading an empty directory.
-        !self.read_only || (self.create && !is_on_every_node)
+        !self.read_only || (self.create && !is_system_path(path))
+    }
+
+    /// The path on the node, if it's a bind mount in which an app may keep its data.
+    #[must_use]
+    pub fn data_path(&self) -> Option<&str> {
+        let MountKind::Bind(path) = &self.kind else { return None };
+        (self.holds_data() && !is_system_path(path)).then_some(path)
     }
 
     /// Checks that the settings suit the kind of mount.
@@ -198,6 +201,14 @@ impl Mount {
         };
         is_lasting && !self.read_only
     }
+}
+
+/// Whether every node has this path.
+fn is_system_path(path: &str) -> bool {
+    let is_below = |root: &&str| {
+        path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    path == "/" || path == "/etc" || SYSTEM_PATHS.iter().any(is_below)
 }
 
 fn is_tmpfs_option(option: &str) -> bool {

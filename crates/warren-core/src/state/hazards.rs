@@ -11,6 +11,7 @@ use crate::hazard::{Consent, Hazard, HazardKind, HazardName};
 use crate::id::{CopyId, NodeId, ServiceId};
 use crate::objects::app::{AppChange, Progress, Release, Step};
 use crate::objects::data_history::DataHistory;
+use crate::objects::node::Availability;
 use crate::objects::scaling::ScaleChange;
 use crate::objects::service::{Actor, Service};
 use crate::objects::source::SourceChange;
@@ -39,6 +40,8 @@ enum Change {
     Release(AppName),
     /// Replaces the data of volumes.
     Restore,
+    /// Drains a node.
+    Drain(NodeId),
     /// Removes a node.
     Removal(NodeId),
 }
@@ -76,6 +79,9 @@ impl Change {
             }
             Command::SteerRollout { service, steer: RolloutAction::Promote { .. }, .. } => {
                 Self::Promotion(*service)
+            }
+            Command::SetAvailability { node, availability: Availability::Drain, .. } => {
+                Self::Drain(*node)
             }
             Command::RemoveNode { node, .. } => Self::Removal(*node),
             _ => return None,
@@ -140,6 +146,7 @@ impl State {
                 let Applied::Transfer(id) = applied else { return Vec::new() };
                 after.hazards_of_restore(*id)
             }
+            Change::Drain(node) => self.hazards_of_drain(*node),
             Change::Removal(node) => self.lost_copies(*node).into_iter().collect(),
         }
     }
@@ -450,14 +457,6 @@ impl State {
         let is_waiting = own.progress == Progress::Stopped && own.member.spec.guards_mounts();
         let is_running = release.failure.is_none() && release.steps.iter().any(converts);
         (is_waiting && is_running).then_some(template)
-    }
-
-    /// The hazard of removing a node, if it has copies that exist nowhere else.
-    #[must_use]
-    pub fn lost_copies(&self, node: NodeId) -> Option<Hazard> {
-        let count =
-            self.copies().filter(|copy| copy.node == node && copy.is_irreplaceable()).count();
-        (count > 0).then(|| Hazard::LosesCopies { node: self.host(node), count })
     }
 
     /// What a release has consent for in one of its steps. If it replaces all the data, only the snapshots matter.

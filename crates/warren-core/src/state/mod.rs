@@ -29,6 +29,7 @@ mod logins;
 mod machine;
 mod members;
 mod named_rollout;
+mod node_hazards;
 mod nodes;
 mod notifications;
 mod outbox;

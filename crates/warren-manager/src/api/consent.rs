@@ -20,6 +20,7 @@ impl Principal {
                 HazardKind::InterruptsMigration
                 | HazardKind::LeavesData
                 | HazardKind::OlderImage
+                | HazardKind::StopsService
                 | HazardKind::LosesCopies
                 | HazardKind::UncheckedNode => continue,
             };

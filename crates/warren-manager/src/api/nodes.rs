@@ -74,7 +74,8 @@ impl Nodes for Api {
             let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
             let by = author.by.clone();
             let command = Command::SetAvailability { node, availability, within, by };
-            self.commit_as(&author, command).await
+            let consent = author.principal.consent(&request.accept)?;
+            self.commit_as(&author, command.accepting(consent)).await
         };
         let respond =
             |written: &Written| Ok(v1::SetNodeAvailabilityResponse { node: Some(written.node()?) });

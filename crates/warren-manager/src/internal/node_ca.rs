@@ -328,6 +328,12 @@ fn check_without_copies(state: &State, node: NodeId) -> Result<(), ApiError> {
     Err(ApiError::new(Code::FailedPrecondition, hazard.to_string()).hint(hint))
 }
 
+fn check_tasks_can_move(state: &State, node: NodeId) -> Result<(), ApiError> {
+    let Some(hazard) = state.hazards_of_drain(node).into_iter().next() else { return Ok(()) };
+    let hint = "move or remove that service first; to leave anyway, add --force";
+    Err(ApiError::new(Code::FailedPrecondition, hazard.to_string()).hint(hint))
+}
+
 impl NodeCa {
     /// Removes the node with this key from the cluster, one step in each call.
     async fn advance_leave(
@@ -360,6 +366,7 @@ impl NodeCa {
             if !request.force {
                 state.check_without_volumes(node.id)?;
                 check_without_copies(&state, node.id)?;
+                check_tasks_can_move(&state, node.id)?;
             }
             if node.role == Role::Manager {
                 check_leave(&self.raft, &state, node.id)?;
@@ -370,7 +377,8 @@ impl NodeCa {
                 let availability = Availability::Drain;
                 let drain =
                     Command::SetAvailability { node: node.id, availability, within: None, by };
-                self.commit(drain).await?;
+                let consent = Consent::to(&state.hazards_of_drain(node.id));
+                self.commit(drain.accepting(consent)).await?;
             } else if task_count == 0 && node.role == Role::Manager {
                 raft_membership::transfer_leadership_first(&self.raft, node.id).await?;
                 self.commit(Command::SetRole { node: node.id, role: Role::Worker, by }).await?;

@@ -408,7 +408,8 @@ pub(crate) fn perform(cluster: &mut Cluster, op: &Op) {
             let within = (*drain && *node == 2).then_some(secs(20));
             let node = nodes[*node as usize - 1];
             let availability = if *drain { Availability::Drain } else { Availability::Active };
-            cluster.submit(Command::SetAvailability { node, availability, within, by: by() });
+            let command = Command::SetAvailability { node, availability, within, by: by() };
+            cluster.submit(crate::releases::accepting("stops-service", command));
         }
         other => {
             let freeze = cluster.state().freeze().cloned();

@@ -11,7 +11,6 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
 use maud::{Markup, html};
-use std::collections::BTreeSet;
 use warren_view::format::counted;
 use warren_wire::v1::{self, NodeAvailability};
 
@@ -23,13 +22,6 @@ const MINUTES: &str = "minutes";
 enum Action {
     Drain,
     Activate,
-}
-
-/// What the confirmation form needs to know about a node.
-struct Data {
-    node: v1::Node,
-    /// The tasks that cannot move, because their volumes are on the node.
-    pinned_tasks: BTreeSet<String>,
 }
 
 impl Action {
@@ -61,7 +53,7 @@ impl Action {
     }
 
     /// What will happen, one sentence each.
-    fn effects(self, Data { node, pinned_tasks }: &Data) -> Vec<String> {
+    fn effects(self, node: &v1::Node) -> Vec<String> {
         let host = &node.hostname;
         if self == Self::Activate {
             return vec![
@@ -78,12 +70,6 @@ impl Action {
                  is ready."
             ));
         }
-        if !pinned_tasks.is_empty() {
-            let tasks = pinned_tasks.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-            effects.push(format!(
-                "These tasks stop until the node is active again, because their volumes are here: {tasks}."
-            ));
-        }
         effects
     }
 
@@ -94,12 +80,13 @@ impl Action {
             Self::Activate => (NodeAvailability::Active, None),
         };
         let availability = availability.into();
-        let request = v1::SetNodeAvailabilityRequest { node_id, availability, within_ms };
+        let accept = form::accepted(visit);
+        let request = v1::SetNodeAvailabilityRequest { node_id, availability, within_ms, accept };
         visit.api().nodes().set_node_availability(visit.change(request)?).await?;
         Ok(())
     }
 
-    fn confirmation(self, visit: &Visit, data: &Data) -> Confirmation {
+    fn confirmation(self, visit: &Visit, node: &v1::Node) -> Confirmation {
         let choices = match self {
             Self::Drain => html! {
                 label for=(MINUTES) {
@@ -112,14 +99,14 @@ impl Action {
             Self::Activate => Markup::default(),
         };
         Confirmation {
-            title: format!("{} {}", self.verb(), data.node.hostname),
-            effects: self.effects(data),
+            title: format!("{} {}", self.verb(), node.hostname),
+            effects: self.effects(node),
             verb: self.verb(),
             permission: Permission::Admin,
             has_reason: false,
             name_to_type: None,
             choices,
-            back: format!("nodes/{}", data.node.id),
+            back: format!("nodes/{}", node.id),
         }
     }
 }
@@ -151,10 +138,10 @@ pub(super) fn buttons(visit: &Visit, node: &v1::Node) -> Markup {
 /// Shows the confirmation form.
 pub(super) async fn show(
     Extension(visit): Extension<Visit>,
-    Path((node, action)): Path<(String, String)>,
+    Path((node_id, action)): Path<(String, String)>,
 ) -> Response {
-    match load(&visit, node, &action).await {
-        Ok((action, data)) => action.confirmation(&visit, &data).show(&visit),
+    match load(&visit, node_id, &action).await {
+        Ok((action, node)) => action.confirmation(&visit, &node).show(&visit),
         Err(failure) => frame::failure(&visit, &failure),
     }
 }
@@ -162,34 +149,25 @@ pub(super) async fn show(
 /// Performs the action.
 pub(super) async fn submit(
     Extension(visit): Extension<Visit>,
-    Path((node, action)): Path<(String, String)>,
+    Path((node_id, action)): Path<(String, String)>,
 ) -> Response {
-    let (action, data) = match load(&visit, node.clone(), &action).await {
+    let (action, node) = match load(&visit, node_id.clone(), &action).await {
         Ok(found) => found,
         Err(failure) => return frame::failure(&visit, &failure),
     };
-    let result = action.send(&visit, node).await;
-    action.confirmation(&visit, &data).respond(&visit, result)
+    let result = action.send(&visit, node_id).await;
+    action.confirmation(&visit, &node).respond(&visit, result)
 }
 
-/// Finds the action with this name, and what it would do to the node.
-async fn load(visit: &Visit, node_id: String, name: &str) -> Result<(Action, Data), Failure> {
+/// Finds the action with this name, and the node.
+async fn load(visit: &Visit, node_id: String, name: &str) -> Result<(Action, v1::Node), Failure> {
     let action = Action::ALL.into_iter().find(|action| action.name() == name);
     let action = action.ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, format!("there is no action {name} for a node"))
     })?;
 
-    let mut nodes = visit.api().nodes();
-    let mut volumes = visit.api().volumes();
-    let (node, volumes) = tokio::try_join!(
-        nodes.get_node(read(v1::GetNodeRequest { node_id })),
-        volumes.list_all_volumes(read(v1::ListVolumesRequest::default())),
-    )?;
-
-    let node = node.into_inner().node.unwrap_or_default();
-    let local = volumes.into_inner().volumes.into_iter().filter(|volume| volume.node_id == node.id);
-    let pinned_tasks = local.flat_map(|volume| volume.tasks).collect();
-    Ok((action, Data { node, pinned_tasks }))
+    let found = visit.api().nodes().get_node(read(v1::GetNodeRequest { node_id })).await?;
+    Ok((action, found.into_inner().node.unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -220,14 +198,10 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_names_the_tasks_that_stop_because_of_their_volumes() {
-        let pinned_tasks = ["db.1".to_owned(), "cache.1".to_owned()].into();
-        let effects =
-            Action::Drain.effects(&Data { node: node(NodeAvailability::Active, 5), pinned_tasks });
+    fn a_drain_counts_the_tasks_that_move() {
+        let effects = Action::Drain.effects(&node(NodeAvailability::Active, 5));
         assert!(effects[1].contains("moves its 5 tasks"), "{effects:?}");
-        assert!(effects[2].ends_with("their volumes are here: cache.1, db.1."), "{effects:?}");
-        let idle = Data { node: node(NodeAvailability::Active, 0), pinned_tasks: BTreeSet::new() };
-        assert_eq!(Action::Drain.effects(&idle).len(), 1);
+        assert_eq!(Action::Drain.effects(&node(NodeAvailability::Active, 0)).len(), 1);
     }
 
     #[test]
@@ -239,8 +213,8 @@ mod tests {
         }
         let fields = Fields::parse(b"minutes=10m");
         let visit = Visit { fields, ..visit("nodes/n3/drain", &["admin"]) };
-        let data = Data { node: node(NodeAvailability::Active, 0), pinned_tasks: BTreeSet::new() };
-        let choices = Action::Drain.confirmation(&visit, &data).choices.into_string();
+        let idle = node(NodeAvailability::Active, 0);
+        let choices = Action::Drain.confirmation(&visit, &idle).choices.into_string();
         assert!(choices.contains(r#"value="10m""#), "{choices}");
     }
 }

@@ -35,6 +35,7 @@ accepts!(
     RollbackAppRequest,
     RollbackServiceRequest,
     ScaleServiceRequest,
+    SetNodeAvailabilityRequest,
     SyncSourceRequest,
     UpdateServiceRequest,
     ValidateServicesRequest

@@ -368,3 +368,33 @@ async fn connect(fleet: &Fleet) -> anyhow::Result<Channel> {
     });
     Ok(Endpoint::from_static("http://warren").connect_with_connector(connector).await?)
 }
+
+/// A database in a directory of its project.
+const IN_PLACE: &str = "
+services:
+  db:
+    image: postgres:17
+    environment: {POSTGRES_PASSWORD: secret}
+    volumes: ['./data:/var/lib/postgresql/data']
+";
+
+#[tokio::test]
+async fn draining_the_node_of_an_in_place_app_needs_consent() {
+    let test = concat!(module_path!(), "::draining_the_node_of_an_in_place_app_needs_consent");
+    let run = async {
+        let fleet = fleet_with(2, &["postgres:17"]).await?;
+        let project = Project::new(&fleet, &[("one/compose.yaml", IN_PLACE)])?;
+        project.expect(0, "cd one && warren deploy --in-place").await?;
+
+        for flags in ["", "--move-volumes", "--accept stops-service:other"] {
+            let drain = format!("warren node drain m1 {flags}");
+            project.says(UNACCEPTED, &drain, "--accept stops-service:one-db").await?;
+        }
+        ensure!(!project.expect(0, "warren node ls").await?.contains("drain"));
+
+        project.expect(0, "warren node drain m2").await?;
+        project.expect(0, "warren node drain m1 --accept stops-service:one-db").await?;
+        project.expect(0, "warren node drain m1 --deadline 1s --wait").await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

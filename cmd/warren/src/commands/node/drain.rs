@@ -1,14 +1,16 @@
 //! `warren node drain`
 
 use crate::client::{Client, ClientArgs, failover_request, node_error, request};
+use crate::commands::Run;
+use crate::commands::accept::AcceptArgs;
 use crate::commands::volume::move_anywhere;
-use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output;
 use clap::Args;
-use std::collections::BTreeSet;
 use std::time::Duration;
+use warren_core::time::millis;
 use warren_core::units::counted;
+use warren_wire::convert::hazard::hazard_names;
 use warren_wire::v1::{self, NodeAvailability};
 
 /// How often the command polls the drained node. It is short because people watch this.
@@ -19,8 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The node gets no new tasks until you run `warren node activate`. A task that its service needs to stay available
 /// stays until a replacement is ready, or until the deadline. If you drain a node again, the new deadline applies.
 ///
-/// Tasks that mount one of the node's volumes stop, and start again after `warren node activate`. With --move-volumes,
-/// they restart on other nodes instead, with their data.
+/// Tasks that mount one of the node's volumes or directories stop, and start again after `warren node activate`. You
+/// have to accept that first. With --move-volumes, tasks with volumes restart on other nodes instead, with their data.
 ///
 /// If each task has a volume of its own, the service keeps the tasks that it cannot spare until the deadline.
 #[derive(Args, Debug)]
@@ -38,9 +40,8 @@ pub struct Drain {
     /// First move the node's volumes to other nodes, one after the other
     #[arg(long)]
     move_volumes: bool,
-    /// Don't ask before stopping tasks whose volumes are on the node
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    accept: AcceptArgs,
     /// Wait until the node has no tasks
     #[arg(long, short)]
     wait: bool,
@@ -53,14 +54,7 @@ pub struct Drain {
 impl Run for Drain {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        if self.move_volumes {
-            Box::pin(move_volumes(&client, &self.name)).await?;
-        }
-        confirm_downtime(&client, &self.name, self.yes).await?;
-
-        let node =
-            super::set_availability(&client, &self.name, NodeAvailability::Drain, self.deadline)
-                .await?;
+        let node = Box::pin(self.begin(&client)).await?;
         match super::drain_left(&node) {
             None => output::say(format_args!("{} takes no new tasks", node.hostname)),
             Some(_) => {
@@ -94,9 +88,36 @@ impl Run for Drain {
     }
 }
 
-/// This precedes the drain, which would stop the volumes' tasks for the whole copy.
-async fn move_volumes(client: &Client, name: &str) -> Result {
+impl Drain {
+    async fn begin(&self, client: &Client) -> Result<v1::Node> {
+        let moved_count =
+            if self.move_volumes { move_volumes(client, &self.name).await? } else { 0 };
+
+        let mut message = v1::SetNodeAvailabilityRequest {
+            node_id: self.name.clone(),
+            availability: NodeAvailability::Drain.into(),
+            within_ms: self.deadline.map(millis),
+            accept: self.accept.names(),
+        };
+        let call = async |message| super::set_availability(client, message).await;
+
+        match self.accept.send(&mut message, call).await {
+            // The usual hint says that nothing was changed.
+            Err(error) if moved_count > 0 && !error.hazards.is_empty() => {
+                let names = hazard_names(&error.hazards);
+                Err(error.hint(format!(
+                    "its volumes have moved, but it isn't drained. To go ahead, repeat the command with --accept {names}"
+                )))
+            }
+            result => result,
+        }
+    }
+}
+
+/// Returns the number of moves. This precedes the drain, which would stop the volumes' tasks for the whole copy.
+async fn move_volumes(client: &Client, name: &str) -> Result<usize> {
     let node = find_node(client, name).await?;
+    let mut count = 0;
 
     // List them again each time, because a move takes linked volumes along.
     while let Some(volume) = volumes_on(client, &node).await?.first() {
@@ -107,8 +128,9 @@ async fn move_volumes(client: &Client, name: &str) -> Result {
             );
             return Err(error);
         }
+        count += 1;
     }
-    Ok(())
+    Ok(count)
 }
 
 async fn find_node(client: &Client, name: &str) -> Result<v1::Node> {
@@ -123,25 +145,6 @@ async fn volumes_on(client: &Client, node: &v1::Node) -> Result<Vec<v1::Volume>>
     let mut volumes = response.into_inner().volumes;
     volumes.retain(|volume| volume.node_id == node.id);
     Ok(volumes)
-}
-
-/// Asks before stopping tasks that cannot start elsewhere.
-async fn confirm_downtime(client: &Client, name: &str, yes: bool) -> Result {
-    let node = find_node(client, name).await?;
-    let volumes = volumes_on(client, &node).await?;
-    let tasks: BTreeSet<&str> =
-        volumes.iter().flat_map(|volume| &volume.tasks).map(String::as_str).collect();
-
-    if !tasks.is_empty() {
-        let host = &node.hostname;
-        let tasks = tasks.into_iter().collect::<Vec<_>>().join(", ");
-        output::say(format_args!(
-            "{host} has the volumes of {tasks}. These tasks stop, and start again after `warren node activate {host}`"
-        ));
-        output::say("to move them to other nodes instead, add --move-volumes");
-        confirm(yes || node.availability() == NodeAvailability::Drain, "Drain it anyway?")?;
-    }
-    Ok(())
 }
 
 async fn await_drained(client: &Client, node: &str, remaining: &mut u32) -> Result {

@@ -15,7 +15,6 @@ use crate::error::Result;
 use crate::output;
 use clap::{Args, Subcommand};
 use std::time::Duration;
-use warren_core::time::millis;
 use warren_wire::v1::{self, NodeAvailability, NodeRole};
 
 /// Add, list, drain, label, promote and remove nodes
@@ -50,7 +49,12 @@ pub struct Activate {
 impl Run for Activate {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let node = set_availability(&client, &self.name, NodeAvailability::Active, None).await?;
+        let message = v1::SetNodeAvailabilityRequest {
+            node_id: self.name,
+            availability: NodeAvailability::Active.into(),
+            ..Default::default()
+        };
+        let node = set_availability(&client, message).await?;
         output::say(format_args!("{} takes tasks again", node.hostname));
         Ok(())
     }
@@ -163,15 +167,8 @@ pub(super) fn drain_left(node: &v1::Node) -> Option<String> {
 /// Sets whether a node accepts tasks.
 async fn set_availability(
     client: &Client,
-    name: &str,
-    availability: NodeAvailability,
-    within: Option<Duration>,
+    message: v1::SetNodeAvailabilityRequest,
 ) -> Result<v1::Node> {
-    let message = v1::SetNodeAvailabilityRequest {
-        node_id: name.to_owned(),
-        availability: availability.into(),
-        within_ms: within.map(millis),
-    };
     let response =
         client.nodes().set_node_availability(change(message)?).await.map_err(node_error)?;
     Ok(response.into_inner().node.unwrap_or_default())

@@ -8,6 +8,7 @@ use crate::commands::confirm;
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, Format};
 use std::time::{Duration, Instant};
+use warren_core::hazard::HazardKind;
 use warren_wire::v1;
 
 /// How long to wait until each silent node is either back or down.
@@ -137,6 +138,8 @@ async fn give_up(client: &Client, names: &str, ids: Vec<String>, consent: Consen
             node_id,
             availability: v1::NodeAvailability::Drain.into(),
             within_ms: None,
+            // The user has just given up whatever runs there.
+            accept: vec![HazardKind::StopsService.to_string()],
         };
         client.nodes().set_node_availability(change(message)?).await?;
     }

@@ -8,6 +8,7 @@ mod volumes;
 
 use super::plan;
 use crate::command::{Command, TaskEdge};
+use crate::hazard::Consent;
 use crate::id::{NodeId, ServiceId, TaskId};
 use crate::invariant;
 use crate::objects::node::Availability;
@@ -294,7 +295,9 @@ pub(super) fn perform(world: &mut World, web: ServiceId, op: &Op) {
             world.apply(Command::SetNodeUp { node: world.nodes[n], up: true });
         }
         Op::Drain(n, within) => {
-            world.apply(availability(world.nodes[n], Availability::Drain, within))
+            let consent = Consent::to(&world.feed.state.hazards_of_drain(world.nodes[n]));
+            let drain = availability(world.nodes[n], Availability::Drain, within);
+            world.apply(drain.accepting(consent));
         }
         Op::Activate(n) => world.apply(availability(world.nodes[n], Availability::Active, None)),
         Op::Rebalance => world.rebalance(),

@@ -263,6 +263,7 @@ async fn nodes_are_drained_labelled_and_named() {
     cluster.node("one").await;
     let mut nodes = cluster.nodes();
     let set = |availability: NodeAvailability| v1::SetNodeAvailabilityRequest {
+        accept: Vec::new(),
         node_id: "one".into(),
         availability: availability.into(),
         within_ms: None,

@@ -78,7 +78,7 @@ async fn peers_are_spread_and_stay_with_their_volumes() {
         }
 
         project.says(1, "warren deploy --on m2", "warren volume move").await?;
-        project.says(2, "warren node drain m2", "m2 has the volumes of").await?;
+        project.says(2, "warren node drain m2", "--accept stops-service:").await?;
         ensure!(!project.expect(0, "warren node ls").await?.contains("drain"));
         Ok(())
     };

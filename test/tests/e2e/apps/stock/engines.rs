@@ -32,7 +32,9 @@ async fn leave() -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    project.expect(0, "warren node drain m2 --yes --wait --wait-timeout 3m").await?;
+    project
+        .expect(0, "warren node drain m2 --accept stops-service --wait --wait-timeout 3m")
+        .await?;
 
     fleet.bed_mut().engine(1).resume().await?;
     project.expect(0, "warren node activate m2").await?;
