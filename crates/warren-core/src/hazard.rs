@@ -41,6 +41,16 @@ pub enum Hazard {
         /// What is mounted there instead, if anything.
         replacement: Option<MountKind>,
     },
+    /// A service begins to write to a directory that something outside its app writes to. Two databases on the same
+    /// files corrupt them, because the lock file of each has a PID that means nothing in the other's container.
+    SharesData {
+        /// The service.
+        service: ServiceName,
+        /// The path on the node.
+        path: String,
+        /// The other writer, in words.
+        other: String,
+    },
     /// An image starts on data that one of its successors may have converted.
     OlderImage {
         /// The service.
@@ -98,6 +108,8 @@ pub enum HazardKind {
     InterruptsMigration,
     /// See [`Hazard::LeavesData`].
     LeavesData,
+    /// See [`Hazard::SharesData`].
+    SharesData,
     /// See [`Hazard::OlderImage`].
     OlderImage,
     /// See [`Hazard::StopsService`].
@@ -136,6 +148,7 @@ impl Hazard {
         match self {
             Self::InterruptsMigration { .. } => HazardKind::InterruptsMigration,
             Self::LeavesData { .. } => HazardKind::LeavesData,
+            Self::SharesData { .. } => HazardKind::SharesData,
             Self::OlderImage { .. } => HazardKind::OlderImage,
             Self::StopsService { .. } => HazardKind::StopsService,
             Self::LosesCopies { .. } => HazardKind::LosesCopies,
@@ -151,6 +164,7 @@ impl Hazard {
         match self {
             Self::InterruptsMigration { service, .. }
             | Self::LeavesData { service, .. }
+            | Self::SharesData { service, .. }
             | Self::OlderImage { service, .. }
             | Self::StopsService { service, .. }
             | Self::DropsGate { service, .. }
@@ -189,6 +203,11 @@ impl fmt::Display for Hazard {
                     None => f.write_str("wouldn't have it any longer"),
                 }
             }
+            Self::SharesData { service, path, other } => write!(
+                f,
+                "{service} would write to the host's {path}, which {other} writes to as well. Two databases on the \
+                 same files corrupt them"
+            ),
             Self::OlderImage { service, image, newer } if image == newer => write!(
                 f,
                 "{service} would run an older build of {image}, which may not be able to read the data that the \

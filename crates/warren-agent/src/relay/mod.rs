@@ -169,6 +169,7 @@ impl Relays {
             | Request::FindRebuilt(_)
             | Request::FindVolumes(_)
             | Request::FindProject(_)
+            | Request::FindPathWriters(_)
             | Request::RemoveVolume(_)
             | Request::MeasureVolume(_)
             | Request::FindVolume(_)
@@ -281,6 +282,10 @@ impl Accepted {
             }
             Request::FindProject(project) => {
                 send_texts(runtime.find_project(&project).await.map_err(to_status)?, replies).await
+            }
+            Request::FindPathWriters(path) => {
+                send_texts(runtime.find_path_writers(&path).await.map_err(to_status)?, replies)
+                    .await
             }
             Request::RemoveVolume(request) => {
                 runtime.remove_volume(&engine_volume(&request.volume)?).await.map_err(to_status)

@@ -161,6 +161,7 @@ impl State {
         if matches!(applied, Applied::Queued { .. }) {
             let Some(queued) = &new.queued else { return Vec::new() };
             let mut hazards = self.hazards_of_spec(old, &queued.spec);
+            hazards.extend(self.shared_data(new.app.as_ref(), &queued.spec));
             hazards.extend(drops_gate(&queued.base, &queued.spec));
             return hazards;
         }
@@ -168,6 +169,7 @@ impl State {
         let stopped = old.filter(|old| old.spec.loses_tasks_to(&new.spec));
         let mut hazards = Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
         hazards.extend(self.hazards_of_spec(old, &new.spec));
+        hazards.extend(self.shared_data(new.app.as_ref(), &new.spec));
         hazards.extend(old.and_then(|old| drops_gate(&old.spec, &new.spec)));
         hazards
     }
@@ -210,6 +212,7 @@ impl State {
             let mut of_step =
                 Vec::from_iter(stopped.and_then(|old| self.interrupted_migration(old)));
             of_step.extend(self.hazards_of_spec(old.as_deref(), &step.member.spec));
+            of_step.extend(self.shared_data(Some(app), &step.member.spec));
             if release.restores.is_none() && !is_repeat {
                 of_step.extend(old.and_then(|old| drops_gate(&old.spec, &step.member.spec)));
             }

@@ -52,6 +52,7 @@ mod scaling;
 mod secret;
 mod service_edit;
 mod services;
+mod shared_data;
 mod sources;
 mod stand_in;
 mod stored;

@@ -71,6 +71,7 @@ measured! {
     image_config(image: &PinnedImage, name: &Image) -> String;
     find_volumes(volumes: &[VolumeName]) -> Vec<String>;
     find_project(project: &str) -> Vec<String>;
+    find_path_writers(path: &str) -> Vec<String>;
     start_attached(container: &ContainerKey, tty: Option<TtySize>, stdin: bool) -> ExecSession;
     create(spec: &ContainerSpec) -> ContainerKey;
     start(container: &ContainerKey) -> ();

@@ -170,6 +170,15 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// The running containers that write to the file or directory at `path`, even if that has been renamed since they
+    /// have mounted it. For a task, it's the name of its service, and otherwise a slash and the container's name.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Unavailable`] while the runtime isn't responding.
+    async fn find_path_writers(&self, _path: &str) -> Result<Vec<String>, RuntimeError> {
+        Ok(Vec::new())
+    }
+
     /// Returns a handle to the same runtime that uses `login` to resolve and pull. `None` if it has no registries.
     ///
     /// # Errors

@@ -19,6 +19,7 @@ impl Principal {
                 // Whoever may make the call may accept what it does to data.
                 HazardKind::InterruptsMigration
                 | HazardKind::LeavesData
+                | HazardKind::SharesData
                 | HazardKind::OlderImage
                 | HazardKind::StopsService
                 | HazardKind::LosesCopies

@@ -10,7 +10,7 @@ use warren_core::State;
 use warren_core::hazard::Hazard;
 use warren_core::id::NodeId;
 use warren_core::objects::app::Member;
-use warren_core::spec::{AppName, MountKind};
+use warren_core::spec::{AppName, HostName, MountKind};
 use warren_wire::convert::text;
 use warren_wire::internal::relay::Request;
 use warren_wire::status::{ApiError, Code};
@@ -19,12 +19,10 @@ use warren_wire::{internal, v1};
 /// How long a node may take to say which data it has.
 const FIND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The nodes that didn't say which data they have.
+/// What the data on nodes means for a release, if it doesn't rule that out.
 #[derive(Default)]
-pub(super) struct Unchecked {
-    /// One for each of them, if the release creates volumes.
+pub(super) struct Findings {
     pub(super) hazards: Vec<Hazard>,
-    /// Otherwise, one of these: such a node could only have containers of the compose project.
     pub(super) warnings: Vec<String>,
 }
 
@@ -36,7 +34,7 @@ impl Api {
         state: &State,
         request: &v1::ReleaseRequest,
         members: &[Member],
-    ) -> Result<Unchecked, ApiError> {
+    ) -> Result<Findings, ApiError> {
         let app: &AppName = &text("app", &request.app)?;
         let volumes = new_volumes(state, members);
         // Only an app's first release looks for the containers of its compose project.
@@ -46,7 +44,7 @@ impl Api {
             &request.project
         };
         if volumes.is_empty() && project.is_empty() {
-            return Ok(Unchecked::default());
+            return Ok(Findings::default());
         }
 
         let creates_volumes = !volumes.is_empty();
@@ -58,16 +56,17 @@ impl Api {
         });
         let responses: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).collect().await;
 
-        let mut unchecked = Unchecked::default();
+        let mut findings = Findings::default();
         let mut problems = Vec::new();
         for (id, response) in responses {
             let node = state.host(id);
             let Ok(Ok(found)) = response else {
+                // Without new volumes, it could only have containers of the compose project.
                 if creates_volumes {
-                    unchecked.hazards.push(Hazard::UncheckedNode { node });
+                    findings.hazards.push(Hazard::UncheckedNode { node });
                 } else {
                     let warning = format!("{node} didn't say whether it has data of {app} already");
-                    unchecked.warnings.push(warning);
+                    findings.warnings.push(warning);
                 }
                 continue;
             };
@@ -85,9 +84,52 @@ impl Api {
         }
 
         if problems.is_empty() {
-            Ok(unchecked)
+            Ok(findings)
         } else {
             Err(ApiError::new(Code::FailedPrecondition, problems.join("\n")))
+        }
+    }
+
+    /// Asks an app's node what else writes to the directories that are new to its members. The state only knows paths,
+    /// and a project whose directory was renamed has new ones for the same data.
+    pub(super) async fn check_directories(
+        &self,
+        state: &State,
+        app: &AppName,
+        host: &HostName,
+        members: &[Member],
+        findings: &mut Findings,
+    ) {
+        let Some(node) = state.nodes().find(|node| node.facts.hostname == *host) else { return };
+        let is_own = |writer: &String| {
+            state.services_of(app).any(|service| service.spec.name.as_str() == writer)
+        };
+
+        for Member { spec, .. } in members {
+            for path in state.new_data_paths(spec) {
+                let relay = self.manager.relay();
+                let lookup = relay.texts(node.id, Request::FindPathWriters(path.to_owned()));
+                let Ok(Ok(writers)) = tokio::time::timeout(FIND_TIMEOUT, lookup).await else {
+                    let warning =
+                        format!("{host} didn't say whether anything else writes to {path}");
+                    findings.warnings.push(warning);
+                    return;
+                };
+
+                if let Some(writer) = writers.iter().find(|writer| !is_own(writer)) {
+                    let other = match writer.strip_prefix('/') {
+                        Some(container) => format!("the container {container:.128}"),
+                        None => format!("the service {writer:.128}"),
+                    };
+                    let service = spec.name.clone();
+                    findings.hazards.push(Hazard::SharesData {
+                        service,
+                        path: path.to_owned(),
+                        other,
+                    });
+                    break;
+                }
+            }
         }
     }
 

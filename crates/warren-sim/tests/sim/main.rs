@@ -25,6 +25,7 @@ mod profiles;
 mod releases;
 mod runs;
 mod scenarios;
+mod shared_data;
 mod smoke;
 mod verdicts;
 mod visitors;

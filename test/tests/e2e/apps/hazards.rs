@@ -398,3 +398,29 @@ async fn draining_the_node_of_an_in_place_app_needs_consent() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn second_database_on_the_same_directory_needs_consent() {
+    let test = concat!(module_path!(), "::second_database_on_the_same_directory_needs_consent");
+    let run = async {
+        let fleet = fleet_with(1, &["postgres:17"]).await?;
+        let project = Project::new(&fleet, &[("one/compose.yaml", IN_PLACE)])?;
+        project.expect(0, "cd one && warren deploy --in-place").await?;
+
+        // The directory has the same path, a symlink, and then another path.
+        for line in [
+            "cd one && warren deploy --in-place -p staging",
+            "mkdir linked && cd linked && cp ../one/compose.yaml . && ln -s ../one/data && warren deploy --in-place",
+            "mv one two && cd two && warren deploy --in-place",
+        ] {
+            project.says(UNACCEPTED, line, "which the service one-db writes to").await?;
+        }
+        ensure!(
+            project.json("warren app ls").await?.as_array().is_some_and(|apps| apps.len() == 1)
+        );
+
+        project.expect(0, "warren app rm one --yes").await?;
+        project.expect(0, "cd two && warren deploy --in-place").await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

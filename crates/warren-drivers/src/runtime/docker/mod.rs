@@ -16,6 +16,7 @@ mod loopback;
 mod mounts;
 mod network;
 mod options;
+mod path_writers;
 mod pause;
 mod platforms;
 mod progress;
@@ -182,6 +183,10 @@ impl ContainerRuntime for Docker {
 
     async fn find_project(&self, project: &str) -> Result<Vec<String>, RuntimeError> {
         volume::find_project(&self.client, project).await
+    }
+
+    async fn find_path_writers(&self, path: &str) -> Result<Vec<String>, RuntimeError> {
+        path_writers::find(&self.client, path).await
     }
 
     async fn with_login(

@@ -121,22 +121,26 @@ impl Api {
         // Signatures are for digests, so the images must be resolved before the policy is checked.
         let refresh = Refresh::of(origin, &request, &members)?;
         let kept_images = self.pin_members(&state, &app, &mut members, &refresh).await?;
-        for Member { spec, .. } in &members {
-            self.check_policy_on(&mut state, spec)
-                .await
-                .map_err(|error| with_context(spec.name.as_str(), error))?;
-        }
+        self.check_policy_on_members(&mut state, &members).await?;
 
         if let Some(once) = &request.once {
             override_checks(&mut members, once)?;
         }
 
-        let unchecked = self.check_data(principal, &state, &request, &members).await?;
+        let mut findings = self.check_data(principal, &state, &request, &members).await?;
+        // An adoption stops the containers that use its directories now.
+        if let Some(host) = &node
+            && request.adoption.is_none()
+        {
+            self.check_directories(&state, &app, host, &members, &mut findings).await;
+        }
         choose_homes(&state, snapshot.sources().observed, &mut members);
 
         let release = release_command(&app, request, commit, members, node, principal.actor());
         let Trial { applied, mut hazards } = try_despite_hazards(&mut state, &release, &consent)?;
-        hazards.extend(unchecked.hazards.into_iter().filter(|hazard| !consent.accepts(hazard)));
+        let known = Consent::to(&hazards);
+        findings.hazards.retain(|hazard| !consent.accepts(hazard) && !known.accepts(hazard));
+        hazards.append(&mut findings.hazards);
 
         Ok(Prepared {
             app,
@@ -145,10 +149,23 @@ impl Api {
             before,
             state,
             result: response(&applied),
-            warnings: unchecked.warnings,
+            warnings: findings.warnings,
             hazards,
             kept_images,
         })
+    }
+
+    async fn check_policy_on_members(
+        &self,
+        state: &mut State,
+        members: &[Member],
+    ) -> Result<(), ApiError> {
+        for Member { spec, .. } in members {
+            self.check_policy_on(state, spec)
+                .await
+                .map_err(|error| with_context(spec.name.as_str(), error))?;
+        }
+        Ok(())
     }
 
     /// Commits what a release needs first, and returns the command that starts it.
