@@ -121,4 +121,6 @@ pub mod traffic;
 pub mod units;
 mod variants;
 
-pub use state::{BackupStatus, Changes, Cluster, ClusterId, EPOCH_GAP, State, next_epoch_start};
+pub use state::{
+    BackupStatus, Changes, Cluster, ClusterId, EPOCH_GAP, OutdatedData, State, next_epoch_start,
+};

@@ -2,7 +2,7 @@
 
 use crate::id::{CopyId, LogIndex, ServiceId};
 use crate::objects::secret::StoredContent;
-use crate::objects::volume_copy::DataOwner;
+use crate::objects::volume_copy::{DataOwner, DataRelease};
 use crate::spec::{Image, ServiceName, VolumeName};
 use crate::time::WallTime;
 use crate::units::Bytes;
@@ -109,6 +109,8 @@ pub struct Backup {
     pub pause: Option<Duration>,
     /// Whose data it is.
     pub owner: DataOwner,
+    /// The release that its data is from.
+    pub release: Option<DataRelease>,
 }
 
 /// A backup that has failed.

@@ -4,7 +4,7 @@
 use crate::id::{CopyId, NodeId, RolloutId, ServiceId};
 use crate::objects::actor::Actor;
 use crate::objects::backup::{ResticId, Upload};
-use crate::objects::volume_copy::{DataOwner, EngineVolume, Storage};
+use crate::objects::volume_copy::{DataOwner, DataRelease, EngineVolume, Storage};
 use crate::spec::{AppName, ServiceName, VolumeName};
 use crate::time::{ClusterTime, WallTime};
 use crate::units::Bytes;
@@ -101,6 +101,8 @@ pub struct TransferItem {
     pub volume: VolumeName,
     /// Who owns the new copy.
     pub owner: DataOwner,
+    /// The release that the source's data is from.
+    pub release: Option<DataRelease>,
     /// The last known size of the source.
     pub size: Option<Bytes>,
     /// Whether a backup uploads the source itself, without a copy. Such items come last.

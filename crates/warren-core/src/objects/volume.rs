@@ -2,7 +2,7 @@
 
 use crate::id::NodeId;
 use crate::objects::data_history::DataHistory;
-use crate::objects::volume_copy::{EngineVolume, Storage};
+use crate::objects::volume_copy::{DataRelease, EngineVolume, Storage};
 use crate::spec::{AppName, ServiceName, VolumeName};
 use crate::time::WallTime;
 use crate::units::Bytes;
@@ -38,6 +38,8 @@ pub struct Volume {
     /// The images that have written to its current copy.
     #[serde(default, skip_serializing_if = "DataHistory::is_empty")]
     pub history: DataHistory,
+    /// The release that its current data is from. Absent if it has no app, or after an import.
+    pub release: Option<DataRelease>,
 }
 
 impl Volume {

@@ -91,6 +91,8 @@ pub struct VolumeCopy {
     /// The images that had written to it when it was taken.
     #[serde(default, skip_serializing_if = "DataHistory::is_empty")]
     pub history: DataHistory,
+    /// The release that its data is from.
+    pub release: Option<DataRelease>,
     /// How long it stays.
     pub retention: Retention,
 }
@@ -116,6 +118,17 @@ pub struct DataOwner {
     pub app: Option<AppName>,
     /// Whether a service with access to its node mounted it, or it gave such access itself.
     pub has_host_access: bool,
+}
+
+/// The last release that has succeeded on some data, and so has run its migrations there. Rollbacks run none, and don't
+/// count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataRelease {
+    /// Its number.
+    pub number: u32,
+    /// When it started. An app that's deleted and deployed again counts from 1, so the number isn't unique.
+    pub started: WallTime,
 }
 
 /// Why a copy exists.

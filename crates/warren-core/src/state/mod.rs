@@ -65,6 +65,7 @@ mod volumes;
 mod waivers;
 mod writers;
 
+pub use apps::OutdatedData;
 pub use backups::BackupStatus;
 pub use changes::Changes;
 pub use cluster::{Cluster, ClusterId};

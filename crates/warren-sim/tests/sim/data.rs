@@ -1,14 +1,18 @@
 //! Releases of images that convert data. The simulator itself checks that no older image gets that data (I22).
 
-use crate::history::secs;
+use crate::history::{by, secs};
 use crate::managers::draw_plain;
 use crate::releases::{accepting, change, deploy, finish, last, member, refused_hazards, rollback};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
+use warren_core::leader::transfers::advance;
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::data_step::DataProgress;
 use warren_core::objects::service::Service;
+use warren_core::objects::transfer::{
+    CopyReport, TransferChange, TransferPhase, TransferRequest, TransferStep,
+};
 use warren_core::objects::volume_copy::CopyCause;
 use warren_core::split_mix::SplitMix;
 use warren_sim::{Behaviour, Cluster};
@@ -412,4 +416,59 @@ fn rollback_with_data_keeps_what_was_written_after_a_harmless_failure() {
     let latest = snapshots(&cluster);
     cluster.request(rollback_with_data()).unwrap();
     assert_eq!((latest.len(), snapshots(&cluster)), (1, latest));
+}
+
+/// Restores the volume's oldest snapshot, and returns the warnings about that.
+fn restore_first_snapshot(cluster: &mut Cluster) -> String {
+    let copy = cluster.state().copies().next().unwrap();
+    let request = TransferRequest::Restore {
+        copies: [(copy.location.volume.clone(), copy.id)].into(),
+        new_name: None,
+        to: None,
+        accepts_loss: false,
+    };
+    let change = TransferChange::Start(request);
+    cluster.request(Command::ChangeTransfer { change, by: by() }).unwrap();
+
+    let restore = cluster.state().active_transfers().next().unwrap().id;
+    let copied = TransferStep::Copied(CopyReport::default());
+    cluster.request(advance(restore, TransferPhase::Queued, TransferStep::Begin)).unwrap();
+    cluster.request(advance(restore, TransferPhase::Copying, copied)).unwrap();
+    cluster.advance(secs(120));
+
+    let restore = cluster.state().transfer(restore).unwrap();
+    assert_eq!(restore.phase, TransferPhase::Succeeded);
+    cluster.state().outdated_data(restore).iter().map(ToString::to_string).collect()
+}
+
+/// Deploys a version, and returns whether that has run its job.
+fn runs_job(cluster: &mut Cluster, tag: u32) -> bool {
+    let before = last(cluster).number;
+    cluster.request(with_job(tag, "never")).unwrap();
+    assert_eq!(finish(cluster), Outcome::Succeeded);
+
+    let release = last(cluster);
+    release.number > before && release.steps.iter().any(|step| step.run.is_some())
+}
+
+#[test]
+fn deploy_migrates_restored_data_once() {
+    let mut cluster = updating_with_job(2, "never");
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert!(!runs_job(&mut cluster, 2));
+
+    let warning = restore_first_snapshot(&mut cluster);
+    assert!(warning.contains("`warren deploy`") && warning.contains("--to 1`"), "{warning}");
+    assert!(runs_job(&mut cluster, 2));
+    assert!(!runs_job(&mut cluster, 2));
+}
+
+#[test]
+fn data_of_the_release_that_a_rollback_has_returned_to_is_not_outdated() {
+    let mut cluster = updating_with_job(2, "never");
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.request(accepting("older-image", rollback())).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    assert_eq!(restore_first_snapshot(&mut cluster), "");
 }

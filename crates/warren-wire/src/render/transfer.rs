@@ -33,6 +33,7 @@ impl Sources<'_> {
             size_bytes: copy.size.map(|size| size.0),
             pause_ms: copy.pause.map(millis),
             restic_snapshot: String::new(),
+            release: copy.release.map(|release| release.number),
             expires_unix_ms: match copy.retention {
                 Retention::Until(end) => Some(end.0),
                 Retention::Indefinite | Retention::Deleting => None,
@@ -56,6 +57,7 @@ impl Sources<'_> {
             pause_ms: transfer.report.pause.map(millis),
             services: transfer.services.iter().map(ToString::to_string).collect(),
             failure: transfer.failure.clone(),
+            warnings: self.state.outdated_data(transfer).iter().map(ToString::to_string).collect(),
             replaced_ids: transfer
                 .replaced
                 .iter()

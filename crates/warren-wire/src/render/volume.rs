@@ -77,6 +77,7 @@ impl v1::VolumeCopy {
             taken_unix_ms: if is_misdated { 0 } else { backup.taken.0 },
             size_bytes: Some(backup.size.0),
             pause_ms: backup.pause.map(millis),
+            release: backup.release.map(|release| release.number),
             restic_snapshot: backup.snapshot.as_str().to_owned(),
             ..Self::default()
         }

@@ -28,6 +28,7 @@ impl FollowArgs {
     ) -> Result {
         let transfer = started.into_inner().transfer.unwrap_or_default();
         if self.detach {
+            warn(&transfer);
             return output::print(self.output.output, &transfer, |transfer| {
                 format!("{}\n", continue_hint(transfer))
             });
@@ -43,7 +44,14 @@ impl FollowArgs {
         if let Some(undo) = undo_hint(&transfer) {
             output::say(undo);
         }
+        warn(&transfer);
         await_services(client, &transfer.services).await
+    }
+}
+
+pub(super) fn warn(transfer: &v1::Transfer) {
+    for warning in &transfer.warnings {
+        output::say(format_args!("warning: {warning}"));
     }
 }
 

@@ -28,7 +28,7 @@ impl Run for History {
         let copies = list(&client, &self.name.unwrap_or_default()).await?;
         output::print(self.output.output, &copies, |copies| {
             output::table(
-                &["COPY", "CAUSE", "NODE", "AGE", "SIZE", "PAUSE", "EXPIRES"],
+                &["COPY", "CAUSE", "NODE", "AGE", "RELEASE", "SIZE", "PAUSE", "EXPIRES"],
                 copies.iter().map(row),
             )
         })
@@ -59,6 +59,7 @@ fn row(copy: &v1::VolumeCopy) -> Vec<String> {
         copy.cause().to_string(),
         node,
         age(copy),
+        copy.release.map(|number| number.to_string()).unwrap_or_default(),
         copy.size_bytes.map_or_else(|| "unknown".to_owned(), output::size),
         copy.pause_ms.map(|ms| output::duration(Duration::from_millis(ms))).unwrap_or_default(),
         copy.expires_unix_ms.map_or_else(|| lifetime.to_owned(), output::moment),

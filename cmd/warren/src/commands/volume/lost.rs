@@ -1,6 +1,6 @@
 //! `warren volume restore --all`
 
-use super::follow::{await_services, await_success, summary};
+use super::follow::{await_services, await_success, summary, warn};
 use super::history;
 use crate::client::{Client, change, failover_request};
 use crate::commands::accept::AcceptArgs;
@@ -50,6 +50,7 @@ pub(super) async fn restore(client: &Client, options: &Options) -> Result {
         match restore_group(client, group, options).await {
             Ok(transfer) => {
                 output::say(summary(&transfer));
+                warn(&transfer);
                 still_lost.retain(|name| !transfer.volumes.contains(name));
                 restored.push(transfer);
             }

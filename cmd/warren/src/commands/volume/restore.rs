@@ -102,10 +102,12 @@ impl Restore {
                     .hint("choose one copy of it"));
             }
 
+            let release = copy.release.map(|number| format!(" (release {number})"));
             output::say(format_args!(
-                "{} is from {} ago",
+                "{} is from {} ago{}",
                 history::reference(&copy),
-                history::age(&copy)
+                history::age(&copy),
+                release.unwrap_or_default()
             ));
             copies.push(copy);
         }

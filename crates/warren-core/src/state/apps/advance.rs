@@ -103,6 +103,10 @@ impl State {
         let Some(release) = self.last_release_mut(name) else { return };
         release.end = Some((outcome, now.wall));
         let event = AppEvent::Ended(release.number, outcome);
+        if outcome == Outcome::Succeeded {
+            self.record_data_release(name);
+        }
+
         self.record_app(now, name, Actor::warren(), event);
         self.notify_of_release(now, name, outcome);
         self.request_state_backup(now);

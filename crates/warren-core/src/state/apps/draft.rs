@@ -53,9 +53,14 @@ impl State {
             steps.push(step);
         }
 
-        // A rollback runs no jobs.
-        let due: Vec<bool> =
-            steps.iter().map(|step| restores.is_none() && self.is_due(step, &steps)).collect();
+        // A rollback runs no jobs, and restored data needs all that a deploy can run.
+        let has_outdated_data = self.has_outdated_data(name);
+        let is_due = |step: &Step| {
+            restores.is_none()
+                && step.member.runs
+                && (has_outdated_data || self.is_due(step, &steps))
+        };
+        let due: Vec<bool> = steps.iter().map(is_due).collect();
         for (step, is_due) in steps.iter_mut().zip(due) {
             if is_due {
                 step.progress = Progress::Pending;
@@ -179,7 +184,7 @@ impl State {
         });
 
         let mut dependents = steps.iter().filter(|step| step.member.depends_on(name));
-        job.member.runs && (is_changed(job) || !has_succeeded || dependents.any(is_changed))
+        is_changed(job) || !has_succeeded || dependents.any(is_changed)
     }
 }
 

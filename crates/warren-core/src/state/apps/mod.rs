@@ -1,6 +1,7 @@
 //! Starts releases. All members are checked first, so a release that's refused changes nothing.
 
 mod advance;
+mod data_releases;
 mod draft;
 mod handover;
 mod pins;
@@ -9,6 +10,8 @@ mod stop;
 mod update_snapshots;
 mod volumes;
 mod with_data;
+
+pub use data_releases::OutdatedData;
 
 use super::sources::HoldScope;
 use super::{Now, State};

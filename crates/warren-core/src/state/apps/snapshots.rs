@@ -223,7 +223,7 @@ fn before_release(steps: &[Step], volume: &VolumeName) -> BeforeRelease {
     settings.map(|settings| settings.before_release).unwrap_or_default()
 }
 
-fn writes_to(step: &Step, volume: &VolumeName) -> bool {
+pub(super) fn writes_to(step: &Step, volume: &VolumeName) -> bool {
     step.member
         .spec
         .template

@@ -298,6 +298,7 @@ impl State {
                     size: upload.size,
                     pause: None,
                     owner: DataOwner::default(),
+                    release: None,
                 };
                 return self.catalog_mut(&Repository::Cluster).add(
                     backup,

@@ -216,6 +216,7 @@ mod tests {
             size: Bytes(bytes),
             pause: None,
             owner: DataOwner { app: Some(app.parse().unwrap()), has_host_access: false },
+            release: None,
         };
         let upload = Upload {
             repository_id: restic_id(0),

@@ -127,6 +127,7 @@ impl State {
             size: copied_size.map_or(upload.size, |copied| copied.min(upload.size)),
             pause: if item.is_live { None } else { transfer.report.pause },
             owner: item.owner.clone(),
+            release: item.release,
         };
 
         // With a creation time from a wrong clock, this would pass for the backup of an earlier volume.
@@ -160,6 +161,7 @@ pub(super) fn download_item(volume: &VolumeName, backup: &Backup) -> TransferIte
         source: DataSource::Backup(volume.clone(), backup.snapshot.clone()),
         volume: volume.clone(),
         owner: backup.owner.clone(),
+        release: backup.release,
         size: Some(backup.size),
         is_live: false,
     }

@@ -41,6 +41,7 @@ impl State {
             },
             volume: volume.name.clone(),
             owner: self.data_owner(&volume.name),
+            release: volume.release,
             size: volume.size.map(|recorded| recorded.size.bytes),
             is_live: false,
         }

@@ -258,6 +258,9 @@ impl State {
             };
             volume.current = Storage::Copy(transfer.id);
             volume.node = Some(transfer.to);
+            if !is_move {
+                volume.release = item.release;
+            }
             volume.size = transfer.report.sizes.get(index).map(|bytes| RecordedSize {
                 size: VolumeSize { bytes: *bytes, is_partial: false },
                 at: now.wall,
@@ -363,6 +366,7 @@ impl State {
                 pause: transfer.report.pause,
                 owner: item.owner.clone(),
                 history: history.unwrap_or_default(),
+                release: item.release,
                 retention,
             });
         }

@@ -32,6 +32,7 @@ impl State {
                 source: DataSource::Volume(copy.location.clone()),
                 volume: volume.clone(),
                 owner: copy.owner.clone(),
+                release: copy.release,
                 size: copy.size,
                 is_live: false,
             });
@@ -82,6 +83,7 @@ impl State {
         item.volume = new_name;
         // Like any volume that a user has created, it isn't deleted with an app.
         item.owner.app = None;
+        item.release = None;
         Ok(())
     }
 

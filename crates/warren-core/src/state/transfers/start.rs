@@ -119,6 +119,7 @@ impl State {
             source,
             owner: self.data_owner(&volume),
             volume,
+            release: None,
             size: None,
             is_live: false,
         };

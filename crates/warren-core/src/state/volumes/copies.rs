@@ -121,6 +121,7 @@ impl State {
             pause: None,
             owner: self.data_owner(name),
             history: volume.history.clone(),
+            release: volume.release,
             retention,
         };
 

@@ -449,6 +449,7 @@ impl State {
         // If it was known before, its data must be on the new node.
         let used = self.volume(&name).and_then(|known| known.used);
         let history = self.volume(&name).map(|known| known.history.clone()).unwrap_or_default();
+        let release = self.volume(&name).and_then(|known| known.release);
         let app = service.as_ref().and_then(|service| self.owner_of_new_volume(service, &name));
         let app = app.or_else(|| self.volume(&name)?.app.clone());
 
@@ -473,6 +474,7 @@ impl State {
             used,
             size: None,
             history,
+            release,
         };
         self.stored.volumes.remove(&name);
         Arc::make_mut(self.stored.volumes.entry(name).or_insert_with(|| Arc::new(volume)))

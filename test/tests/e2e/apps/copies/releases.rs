@@ -46,6 +46,28 @@ async fn rollback_with_data_undoes_a_migration_that_drops_a_table() {
     testbed::or_skip(test, Box::pin(run).await);
 }
 
+#[tokio::test]
+async fn deploy_migrates_the_restored_data_of_an_earlier_release() {
+    let test = concat!(module_path!(), "::deploy_migrates_the_restored_data_of_an_earlier_release");
+    let run = async {
+        let shop = Shop::start(1).await?;
+        shop.run("warren volume snapshot shop_db").await?;
+        shop.project.write("compose.yaml", &COMPOSE.replace("\nvolumes:", MIGRATION))?;
+        let deploy = "export THEN='select 1'; warren deploy";
+        shop.run(deploy).await?;
+        ensure!(!shop.has_orders_table().await?);
+
+        let restore = "warren volume restore shop_db --yes";
+        shop.project.says(0, restore, "shop_db is from release 1").await?;
+        ensure!(shop.has_orders_table().await?);
+
+        shop.run(deploy).await?;
+        ensure!(!shop.has_orders_table().await?);
+        shop.project.says(0, deploy, "up to date").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
 /// Version 1 adds a note as it starts and as it stops, and shows their number. Version 2 drops them, and crashes.
 const NOTES: &str = r"
 name: notes
