@@ -138,6 +138,13 @@ impl Node {
         self
     }
 
+    /// Gives a node in a testbed a wall clock of its own, from its next start on.
+    pub fn set_clock(&mut self, clock: Clock) {
+        if let Some(seat) = &mut self.seat {
+            seat.clock = Some(clock);
+        }
+    }
+
     /// Overrides the small address pool that each test gets by default.
     #[must_use]
     pub fn with_pool(mut self, pool: &str) -> Self {

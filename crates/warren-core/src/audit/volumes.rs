@@ -44,6 +44,7 @@ pub(super) fn of_transfer(change: &TransferChange, by: &Actor) -> Option<AuditAc
         }
         // Scheduled backups would crowd out what people have done.
         TransferRequest::Backup(_) if !by.is_person() => return None,
+        TransferRequest::ExtraBackup(_) => return None,
         TransferRequest::Backup(volume) => AuditAction::new(by, "backup run", volume),
         TransferRequest::Verification(volume) => AuditAction::new(by, "backup verify", volume),
         TransferRequest::Restore { copies, new_name, .. } => {

@@ -68,6 +68,10 @@ pub struct Catalog {
     pub caveat: Option<Caveat>,
     /// A recent sharp drop in size, from which the volume hasn't recovered.
     pub size_drop: Option<SizeDrop>,
+    /// Whether the latest backup was small and its pause short, counting all volumes that shared it.
+    pub is_cheap: bool,
+    /// When extra backups have given up since the latest backup.
+    pub give_ups: Vec<WallTime>,
 }
 
 /// Something that's wrong although a backup has succeeded. It's reported until the next one.

@@ -37,6 +37,8 @@ pub struct Transfer {
     pub limit: Duration,
     /// Whether it may replace a volume whose node is down, or separate it from the other volumes of its tasks.
     pub accepts_loss: bool,
+    /// Whether it's an [extra backup](TransferRequest::ExtraBackup).
+    pub is_extra: bool,
     /// Who started it.
     pub by: Actor,
     /// What it's a part of, if anything.
@@ -197,6 +199,9 @@ pub enum TransferRequest {
     },
     /// A backup of a volume, with those that should share its pause.
     Backup(VolumeName),
+    /// The same between the nightly ones, while the app has visitors. It gives up rather than pause tasks for long, and
+    /// yields to releases and to other transfers. Neither counts as a failed backup.
+    ExtraBackup(VolumeName),
     /// A verification of a volume's latest backup.
     Verification(VolumeName),
     /// A restore of kept copies or backups. Their volumes switch together.
@@ -268,6 +273,8 @@ pub enum TransferStep {
     Stopped,
     /// It fails, because the backup of this volume can't be read although its repository opens.
     Damaged(VolumeName, String),
+    /// An extra backup makes way for something else.
+    Yield,
     /// It can't go on, for this reason.
     Fail(String),
 }

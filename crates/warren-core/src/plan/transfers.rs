@@ -75,6 +75,9 @@ fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferS
             return Some(TransferStep::Fail(format!("{} went down", state.host(node))));
         }
     }
+    if state.must_yield(transfer) {
+        return Some(TransferStep::Yield);
+    }
     if let Err(why) = state.check_parent(transfer) {
         return Some(TransferStep::Fail(why));
     }

@@ -15,6 +15,8 @@ use strum::{Display, EnumString, VariantNames};
 pub const PAUSE_DEFAULT: Duration = seconds::<30>();
 /// No task with data starts on a node during a pause, so that can't be arbitrarily long.
 pub const PAUSE_MAX: Duration = seconds::<600>();
+/// When a volume without a schedule is backed up, whatever that costs.
+const NIGHTLY: &str = "0 3 * * *";
 /// The days that are always kept, so that whoever may deploy can't erase the recent backups along with the data.
 const DAILY_MIN: u32 = 7;
 /// The maximum of each count in [`Keep`]. Every backup has a record in the state.
@@ -59,8 +61,10 @@ pub struct BackupSettings {
     /// Whether it's left out of backups.
     #[serde(skip_serializing_if = "is_unset")]
     pub disable: bool,
-    /// Five cron fields, or a word such as `@hourly`.
-    pub schedule: String,
+    /// Five cron fields, or a word such as `@daily`. Without it, backups are made at 03:00, after migrations, and every
+    /// hour while that's cheap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<String>,
     /// The IANA time zone of `schedule`, such as `Europe/Berlin`.
     pub time_zone: String,
     /// Whether to upload it without a pause or a local copy. That's only safe for files that are written once.
@@ -88,7 +92,7 @@ impl Default for BackupSettings {
     fn default() -> Self {
         Self {
             disable: false,
-            schedule: "0 3 * * *".to_owned(),
+            schedule: None,
             time_zone: "UTC".to_owned(),
             live: false,
             keep: Keep::default(),
@@ -131,8 +135,8 @@ impl VolumeSettings {
 
 impl BackupSettings {
     pub(crate) fn calendar(&self) -> Result<Calendar, FieldError> {
-        let calendar =
-            Calendar::parse(&self.schedule).map_err(|why| FieldError::new("schedule", why))?;
+        let schedule = self.schedule.as_deref().unwrap_or(NIGHTLY);
+        let calendar = Calendar::parse(schedule).map_err(|why| FieldError::new("schedule", why))?;
         calendar.in_zone(&self.time_zone).map_err(|why| FieldError::new("time_zone", why))
     }
 

@@ -17,7 +17,7 @@ use warren_core::command::Command;
 use warren_core::id::NodeId;
 use warren_core::objects::backup::{BackupChange, Repository, Upload};
 use warren_core::objects::service::Actor;
-use warren_core::objects::transfer::{DataSource, TransferChange, TransferRequest};
+use warren_core::objects::transfer::{DataSource, TransferChange};
 use warren_wire::backup::{IMAGES_DIRECTORY, STATE_FILE};
 
 /// How often the schedules are checked, which looks at every volume.
@@ -32,13 +32,13 @@ pub(super) async fn schedule(relay: Relay) {
     loop {
         sleep(SCHEDULE_INTERVAL).await;
         let state = Arc::clone(&relay.raft.state().borrow());
-        let Some(volume) = state.next_backup(wall_now()) else { continue };
+        let Some(request) = state.next_backup(wall_now()) else { continue };
 
-        let change = TransferChange::Start(TransferRequest::Backup(volume.clone()));
+        let change = TransferChange::Start(request.clone());
         if let Err(error) =
             relay.raft.write(Command::ChangeTransfer { change, by: Actor::warren() }).await
         {
-            tracing::warn!(%volume, %error, "cannot start a backup");
+            tracing::warn!(?request, %error, "cannot start a backup");
         }
     }
 }

@@ -3,9 +3,10 @@
 use crate::history::{by, secs};
 use crate::managers::draw_plain;
 use crate::releases::{accepting, change, deploy, finish, last, member, refused_hazards, rollback};
+use crate::volumes::{set_up_backups, uploaded};
 use serde_json::{Value, json};
 use warren_core::command::Command;
-use warren_core::id::RevisionNumber;
+use warren_core::id::{CopyId, RevisionNumber};
 use warren_core::leader::transfers::advance;
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome};
 use warren_core::objects::data_step::DataProgress;
@@ -15,6 +16,7 @@ use warren_core::objects::transfer::{
 };
 use warren_core::objects::volume_copy::CopyCause;
 use warren_core::split_mix::SplitMix;
+use warren_core::units::Bytes;
 use warren_sim::{Behaviour, Cluster};
 
 const V2: RevisionNumber = RevisionNumber(2);
@@ -471,4 +473,49 @@ fn data_of_the_release_that_a_rollback_has_returned_to_is_not_outdated() {
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
 
     assert_eq!(restore_first_snapshot(&mut cluster), "");
+}
+
+/// An app with backups, and the ID of an extra backup that has begun to copy.
+fn during_extra_backup() -> (Cluster, CopyId) {
+    let mut cluster = Cluster::with_managers(3, 3, 1);
+    cluster.request(with_job(1, "never")).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.request(set_up_backups()).unwrap();
+    cluster.advance(secs(600));
+
+    let change = TransferChange::Start(TransferRequest::ExtraBackup("data".parse().unwrap()));
+    cluster.request(Command::ChangeTransfer { change, by: by() }).unwrap();
+    let backup = cluster.state().active_transfers().next().unwrap().id;
+    cluster.request(advance(backup, TransferPhase::Queued, TransferStep::Begin)).unwrap();
+    (cluster, backup)
+}
+
+#[test]
+fn release_does_not_wait_for_an_hourly_backup() {
+    let (mut cluster, backup) = during_extra_backup();
+    cluster.request(with_job(2, "never")).unwrap();
+
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert!(last(&cluster).data.values().any(|step| step.snapshot.is_some()));
+    assert_eq!(cluster.state().transfer(backup).unwrap().phase, TransferPhase::Failed);
+}
+
+#[test]
+fn large_volume_is_backed_up_after_a_migration() {
+    let (mut cluster, backup) = during_extra_backup();
+    let large = CopyReport { sizes: vec![Bytes::from_mib(1024)], pause: None };
+    cluster.request(advance(backup, TransferPhase::Copying, TransferStep::Copied(large))).unwrap();
+    cluster.request(advance(backup, TransferPhase::Uploading, uploaded())).unwrap();
+
+    let is_extra_due = |cluster: &Cluster| {
+        let (_, ended) = last(cluster).end.unwrap();
+        let next = cluster.state().next_backup(ended.after(secs(2 * 3600)));
+        matches!(next, Some(TransferRequest::ExtraBackup(_)))
+    };
+    assert!(!is_extra_due(&cluster));
+
+    cluster.request(with_job(2, "never")).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(600));
+    assert!(is_extra_due(&cluster));
 }

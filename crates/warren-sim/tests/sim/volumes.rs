@@ -126,7 +126,7 @@ fn restic_id() -> ResticId {
     "0".repeat(64).try_into().unwrap()
 }
 
-fn set_up_backups() -> Command {
+pub(crate) fn set_up_backups() -> Command {
     let target = BackupTarget {
         bucket: "/backups".parse().unwrap(),
         id: restic_id(),
@@ -134,6 +134,16 @@ fn set_up_backups() -> Command {
         secrets: StoredContent(Vec::new()),
     };
     Command::ChangeBackups { change: Box::new(BackupChange::SetUp(target)), by: by() }
+}
+
+pub(crate) fn uploaded() -> TransferStep {
+    TransferStep::Uploaded(Ok(Box::new(Upload {
+        repository_id: restic_id(),
+        snapshot: restic_id(),
+        size: Bytes(1),
+        check: None,
+        cleanup: Ok(0),
+    })))
 }
 
 /// A user starts or cancels a transfer, or removes a copy. Many of these are refused.
@@ -151,7 +161,8 @@ fn use_copies(cluster: &mut Cluster, rng: &mut SplitMix) {
     let copy = (!copies.is_empty()).then(|| one_of(rng, &copies));
     let backup = state.backups_of(&volume).last().map(|backup| backup.id);
     let change = match (rng.between(0, 11), copy) {
-        (8 | 9, _) => TransferChange::Start(TransferRequest::Backup(volume)),
+        (8, _) => TransferChange::Start(TransferRequest::Backup(volume)),
+        (9, _) => TransferChange::Start(TransferRequest::ExtraBackup(volume)),
         (10, _) => TransferChange::Start(TransferRequest::Verification(volume)),
         (11, _) => TransferChange::Start(TransferRequest::Restore {
             copies: backup.map(|id| (volume, id)).into_iter().collect(),
@@ -195,13 +206,7 @@ fn report_copying(cluster: &mut Cluster, rng: &mut SplitMix) {
             _ if rng.one_in(10) => TransferStep::Fail("the disk is full".to_owned()),
             TransferPhase::Queued => TransferStep::Begin,
             TransferPhase::Stopping => continue,
-            TransferPhase::Uploading => TransferStep::Uploaded(Ok(Box::new(Upload {
-                repository_id: restic_id(),
-                snapshot: restic_id(),
-                size: Bytes(1),
-                check: None,
-                cleanup: Ok(0),
-            }))),
+            TransferPhase::Uploading => uploaded(),
             TransferPhase::Copying if transfer.kind == TransferKind::Move => TransferStep::CaughtUp,
             _ => TransferStep::Copied(CopyReport::default()),
         };

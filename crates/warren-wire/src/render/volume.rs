@@ -55,6 +55,7 @@ impl From<BackupStatus> for v1::BackupStatus {
             last_unix_ms: status.last.map(|time| time.0),
             next_unix_ms: status.next.map(|time| time.0),
             exclusion: status.exclusion.unwrap_or_default().to_owned(),
+            frequency: status.frequency,
             damaged: status.is_damaged,
             problem: status.problem.unwrap_or_default(),
         }

@@ -29,7 +29,7 @@ pub enum Backup {
 
 run_subcommand!(Backup: Setup, Run, Ls, Verify, Pause, Resume);
 
-/// Back up every volume and the cluster's state, now and every night
+/// Back up every volume and the cluster's state, now and from now on
 ///
 /// This tests the bucket, prints the key that encrypts the backups, and makes the first ones. Each pauses the tasks
 /// that write to a volume, usually for less than a second, and needs the volume's size in free space.
@@ -83,7 +83,7 @@ impl Run for Setup {
 
         run::back_up(&client, None).await?;
         output::say(
-            "backups now run on schedule, by default every night; `warren backup ls` shows them",
+            "backups now run on schedule, by default every night, and every hour for small apps; `warren backup ls` shows them",
         );
         Ok(())
     }

@@ -77,9 +77,9 @@ impl Overview {
                 Some(due) => output::moment(due),
                 None => format!("never: {}", status.exclusion),
             };
-            vec![(*name).to_owned(), backups::last(status), next]
+            vec![(*name).to_owned(), backups::last(status), next, status.frequency.clone()]
         });
-        let table = output::table(&["VOLUME", "LAST BACKUP", "NEXT"], rows);
+        let table = output::table(&["VOLUME", "LAST BACKUP", "NEXT", "SCHEDULE"], rows);
         let mut text = format!("backups: {}\n\n{table}", self.headline());
 
         for (name, status) in all.iter().filter(|(_, status)| !status.problem.is_empty()) {

@@ -1,5 +1,6 @@
 //! Records the bucket and the backups in it. The state decides which backups expire, and restic is only told their IDs.
 
+mod extra;
 mod jobs;
 mod retention;
 mod schedule;

@@ -31,6 +31,8 @@ pub struct BackupStatus {
     pub last: Option<WallTime>,
     /// When the next one is due, which may be in the past.
     pub next: Option<WallTime>,
+    /// How often it's backed up: its cron expression, or a phrase such as `hourly`. Empty if it gets no backups.
+    pub frequency: String,
     /// Why it gets no backups, if it doesn't.
     pub exclusion: Option<&'static str>,
     /// What needs a user's attention.
@@ -40,25 +42,37 @@ pub struct BackupStatus {
 }
 
 impl State {
-    /// The volume whose backup should start at `now`, the leader's wall clock.
+    /// The backup that should start at `now`, the leader's wall clock.
     #[must_use]
-    pub fn next_backup(&self, now: WallTime) -> Option<&VolumeName> {
+    pub fn next_backup(&self, now: WallTime) -> Option<TransferRequest> {
         self.check_backups_enabled().ok()?;
 
-        let mut queue = Vec::new();
+        let mut scheduled = Vec::new();
+        let mut extra = Vec::new();
         for volume in self.volumes() {
-            if volume.node.is_some_and(|node| self.has_room_for_backup(node, now))
-                && let Some(due) = self.backup_due(volume, now)
-                && due <= now
-            {
-                queue.push((due, volume));
+            if !volume.node.is_some_and(|node| self.has_room_for_backup(node, now)) {
+                continue;
+            }
+
+            if let Some(due) = self.backup_due(volume, now).filter(|due| *due <= now) {
+                scheduled.push((due, volume));
+            } else if let Some(due) = self.extra_backup_due(volume).filter(|due| *due <= now) {
+                extra.push((due, volume));
             }
         }
-        queue.sort_by_key(|(due, volume)| (*due, &volume.name));
+        scheduled.sort_by_key(|(due, volume)| (*due, &volume.name));
+        extra.sort_by_key(|(due, volume)| (*due, &volume.name));
 
+        for (due, volume) in scheduled {
+            if self.check_turn(volume, due, now).is_ok() {
+                return Some(TransferRequest::Backup(volume.name.clone()));
+            }
+        }
+
+        // An extra one waits for as long as it takes, so it never counts as late.
         let (_, volume) =
-            queue.into_iter().find(|(due, volume)| self.check_turn(volume, *due, now).is_ok())?;
-        Some(&volume.name)
+            extra.into_iter().find(|(_, volume)| self.check_turn(volume, now, now).is_ok())?;
+        Some(TransferRequest::ExtraBackup(volume.name.clone()))
     }
 
     /// How well a volume is backed up.
@@ -70,17 +84,25 @@ impl State {
         }
 
         let name = &volume.name;
-        let next = self.backup_due(volume, now);
+        let scheduled = self.backup_due(volume, now);
         let catalog = self.catalog(&Repository::Volume(name.clone()));
         let mut problem = catalog.problem().or_else(|| catalog.suspected_wipe());
 
         let is_running = self.repository_user(name).is_some();
-        if !is_running && let Some(due) = next.filter(|due| due.after(OVERDUE_AFTER) <= now) {
+        if !is_running && let Some(due) = scheduled.filter(|due| due.after(OVERDUE_AFTER) <= now) {
             let obstacle = self.check_turn(volume, due, now).err();
             let why = obstacle.unwrap_or_else(|| "its node is busy with other backups".to_owned());
             problem = Some(format!("its backup is overdue, because {why}"));
         }
-        BackupStatus { last, next, exclusion: None, is_damaged: catalog.damage.is_some(), problem }
+
+        BackupStatus {
+            last,
+            next: scheduled.into_iter().chain(self.extra_backup_due(volume)).min(),
+            frequency: self.backup_frequency(volume),
+            exclusion: None,
+            is_damaged: catalog.damage.is_some(),
+            problem,
+        }
     }
 
     /// How well the cluster's state is backed up.
@@ -104,6 +126,7 @@ impl State {
         BackupStatus {
             last,
             next,
+            frequency: "daily, and after releases and backups".to_owned(),
             exclusion: None,
             is_damaged: catalog.damage.is_some(),
             // Its size says nothing, because pushed images come and go.
@@ -245,7 +268,7 @@ impl State {
         Ok(())
     }
 
-    fn is_rolling_out(&self, transfer: &Transfer) -> bool {
+    pub(super) fn is_rolling_out(&self, transfer: &Transfer) -> bool {
         self.services_affected_by(transfer).iter().any(|service| {
             let is_releasing =
                 self.last_release_of(service).is_some_and(|release| release.end.is_none());

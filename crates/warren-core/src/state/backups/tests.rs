@@ -8,11 +8,12 @@ use crate::leader::transfers::advance;
 use crate::objects::backup::ResticId;
 use crate::objects::run::RunOutcome;
 use crate::objects::secret::StoredContent;
+use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::objects::transfer::{CopyReport, TransferChange, TransferRequest, TransferStep};
 use crate::observed::Observed;
 use crate::plan::plan;
-use crate::spec::{Mode, Mount, MountKind};
+use crate::spec::{Mode, Mount, MountKind, VolumeSettings};
 use crate::state::tests::Feed;
 use crate::units::Bytes;
 
@@ -75,6 +76,11 @@ impl Site {
         job
     }
 
+    fn db(&mut self) -> &mut Service {
+        let id = self.feed.state.service_named(&"db".parse().unwrap()).unwrap().id;
+        self.feed.state.service_mut(id).unwrap()
+    }
+
     fn complete_task(&mut self, service: ServiceId) {
         let task = self.feed.state.all_tasks_of(service).last().unwrap().id;
         let edges = vec![TaskEdge { task, phase: TaskPhase::Completed, end: None }];
@@ -105,12 +111,25 @@ impl Site {
     }
 
     fn is_backup_due(&self, wall: WallTime) -> bool {
-        self.feed.state.next_backup(wall).is_some()
+        self.feed.state.next_backup(wall) == Some(TransferRequest::Backup(data()))
+    }
+
+    fn is_extra_due(&self, wall: WallTime) -> bool {
+        self.feed.state.next_backup(wall) == Some(TransferRequest::ExtraBackup(data()))
     }
 
     fn begin_backup(&mut self, wall: WallTime) -> CopyId {
+        self.begin(wall, TransferRequest::Backup(data()))
+    }
+
+    fn begin_extra(&mut self, wall: WallTime) -> CopyId {
+        assert!(self.is_extra_due(wall));
+        self.begin(wall, TransferRequest::ExtraBackup(data()))
+    }
+
+    fn begin(&mut self, wall: WallTime, request: TransferRequest) -> CopyId {
         self.feed.wall = wall;
-        let change = TransferChange::Start(TransferRequest::Backup(data()));
+        let change = TransferChange::Start(request);
         let started = self.feed.apply(Command::ChangeTransfer { change, by: Actor::warren() });
         let Ok(Applied::Transfer(id)) = started else { panic!("{started:?}") };
 
@@ -120,7 +139,11 @@ impl Site {
 
     fn back_up(&mut self, wall: WallTime) {
         let id = self.begin_backup(wall);
-        self.step(id, TransferStep::Copied(CopyReport::default()));
+        self.complete_backup(id, CopyReport::default());
+    }
+
+    fn complete_backup(&mut self, id: CopyId, report: CopyReport) {
+        self.step(id, TransferStep::Copied(report));
 
         let upload = Upload {
             repository_id: restic_id(),
@@ -240,4 +263,84 @@ fn job_waits_until_a_backup_has_its_copy() {
 
     site.step(id, TransferStep::Copied(CopyReport::default()));
     assert!(site.place_runs());
+}
+
+#[test]
+fn only_cheap_backups_are_repeated_every_hour() {
+    for (mebibytes, pause_ms, is_hourly) in [(512, 999, true), (513, 10, false), (1, 1_000, false)]
+    {
+        let mut site = Site::created_at(minute(4 * HOUR));
+        assert!(!site.is_extra_due(minute(5 * HOUR - 1)));
+
+        let id = site.begin_extra(minute(5 * HOUR));
+        assert_eq!(site.feed.state.transfer(id).unwrap().limit, Duration::from_secs(2));
+        let pause = Some(Duration::from_millis(pause_ms));
+        site.complete_backup(id, CopyReport { sizes: vec![Bytes::from_mib(mebibytes)], pause });
+
+        assert!(!site.is_extra_due(minute(6 * HOUR - 1)));
+        assert_eq!(site.is_extra_due(minute(6 * HOUR)), is_hourly);
+        assert!(site.is_backup_due(minute(DAY + 3 * HOUR)));
+    }
+}
+
+#[test]
+fn own_schedule_turns_hourly_backups_off() {
+    let mut site = Site::created_at(minute(4 * HOUR));
+    site.back_up(minute(4 * HOUR));
+
+    let mut settings = VolumeSettings::new(data());
+    settings.backup.schedule = Some("0 3 * * *".to_owned());
+    site.db().spec.volume_settings.push(settings);
+    assert!(!site.is_extra_due(minute(DAY)));
+}
+
+#[test]
+fn hourly_backups_that_give_up_twice_wait_for_the_night() {
+    let mut site = Site::created_at(minute(4 * HOUR));
+    for hour in [5, 6] {
+        assert!(!site.is_extra_due(minute(hour * HOUR - 1)));
+        let id = site.begin_extra(minute(hour * HOUR));
+        site.step(id, TransferStep::Fail("the pause would be too long".to_owned()));
+    }
+    assert_eq!(site.feed.state.next_backup(minute(DAY)), None);
+    assert_eq!(site.problem(minute(DAY)), "");
+
+    assert!(site.is_backup_due(minute(DAY + 3 * HOUR)));
+    site.back_up(minute(DAY + 3 * HOUR));
+    assert!(site.is_extra_due(minute(DAY + 4 * HOUR)));
+}
+
+#[test]
+fn hourly_backup_reports_a_bucket_that_refuses_it() {
+    let mut site = Site::created_at(minute(4 * HOUR));
+    let id = site.begin_extra(minute(5 * HOUR));
+    site.step(id, TransferStep::Copied(CopyReport::default()));
+    site.step(id, TransferStep::Uploaded(Err("access denied".to_owned())));
+
+    assert!(site.problem(minute(5 * HOUR)).contains("access denied"));
+}
+
+#[test]
+fn hourly_backup_yields_to_a_restore() {
+    for is_uploading in [false, true] {
+        let mut site = Site::created_at(minute(4 * HOUR));
+        site.back_up(minute(4 * HOUR));
+        let extra = site.begin_extra(minute(5 * HOUR));
+        if is_uploading {
+            site.step(extra, TransferStep::Copied(CopyReport::default()));
+        }
+
+        let request = TransferRequest::Restore {
+            copies: [(data(), site.feed.state.backups_of(&data())[0].id)].into(),
+            new_name: None,
+            to: None,
+            accepts_loss: false,
+        };
+        let change = TransferChange::Start(request);
+        site.feed.apply(Command::ChangeTransfer { change, by: Actor::named("ada") }).unwrap();
+
+        assert!(!site.feed.state.transfer(extra).unwrap().is_active());
+        assert_eq!(site.feed.state.next_backup(minute(5 * HOUR)), None);
+        assert_eq!(site.problem(minute(5 * HOUR)), "");
+    }
 }

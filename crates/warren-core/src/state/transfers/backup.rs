@@ -4,14 +4,18 @@ use super::draft::{Draft, STOP_TIMEOUT};
 use crate::command::Rejection;
 use crate::id::NodeId;
 use crate::objects::backup::{Backup, BackupFailure, Caveat, Repository, Upload};
-use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
+use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind, TransferPhase};
+use crate::objects::volume_copy::{CopyCause, Retention};
 use crate::scheduler::rank_new_homes;
 use crate::spec::VolumeName;
 use crate::state::{Now, State};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Backups outlive their volumes, so the limit for those doesn't bound them.
 const REPOSITORIES_MAX: usize = 10_000;
+/// How long an extra backup may pause tasks. Requests wait meanwhile, and few clients time out this soon.
+pub(super) const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl State {
     pub(super) fn draft_backup(&self, name: &VolumeName) -> Result<Draft, Rejection> {
@@ -35,6 +39,17 @@ impl State {
 
         let limit = self.max_pause(items.iter().map(|item| &item.volume));
         Ok(Draft { kind: TransferKind::Backup, items, from: node, to: node, limit })
+    }
+
+    pub(super) fn draft_extra_backup(&self, name: &VolumeName) -> Result<Draft, Rejection> {
+        if self.is_bound_to_schedule(name) {
+            return Err(Rejection::Stale(format!("volume {name} has a schedule")));
+        }
+
+        let mut draft = self.draft_backup(name)?;
+        draft.items.retain(|item| !self.is_bound_to_schedule(&item.volume));
+        draft.limit = draft.limit.min(EXTRA_PAUSE_MAX);
+        Ok(draft)
     }
 
     pub(super) fn draft_verification(&self, name: &VolumeName) -> Result<Draft, Rejection> {
@@ -141,6 +156,7 @@ impl State {
         let created = self.volume(&item.volume).map_or(now.wall, |volume| volume.created);
         let catalog = self.catalog_mut(&repository);
         catalog.add(backup, upload, keep, created);
+        catalog.record_cost(transfer);
 
         if let Some(job) = transfer.unfinished_jobs.get(&item.volume) {
             catalog.caveat.get_or_insert_with(|| Caveat::UnfinishedJob(job.clone()));
@@ -150,9 +166,37 @@ impl State {
     /// Records a backup's failure for the volumes that it hasn't got to.
     pub(super) fn record_backup_failure(&mut self, now: Now, transfer: &Transfer, why: &str) {
         for name in transfer.volumes().skip(transfer.upload_count) {
-            let failure = BackupFailure { at: now.wall, why: why.to_owned() };
-            self.catalog_mut(&Repository::Volume(name.clone())).failure = Some(failure);
+            let catalog = self.catalog_mut(&Repository::Volume(name.clone()));
+            if transfer.is_extra {
+                catalog.give_ups.push(now.wall);
+            } else {
+                catalog.failure = Some(BackupFailure { at: now.wall, why: why.to_owned() });
+            }
         }
+    }
+
+    /// Ends the extra backups that use a volume or a repository of `new`.
+    pub(super) fn displace_extra_backups(&mut self, now: Now, new: &Transfer) {
+        let is_in_the_way = |other: &&Arc<Transfer>| {
+            let has_volume = |name| other.volumes().any(|own| own == name);
+            let blocks_copy = other.is_exclusive() && new.volumes().any(has_volume);
+            other.is_extra && (blocks_copy || new.repositories().any(has_volume))
+        };
+        let extras: Vec<_> = self.active_transfers().filter(is_in_the_way).cloned().collect();
+
+        for extra in extras {
+            let mut extra = Transfer::clone(&extra);
+            self.yield_backup(now, &mut extra);
+            self.stored.transfers.insert(extra.id, Arc::new(extra));
+        }
+    }
+
+    /// Ends an extra backup without recording a failure, so that it's due again at once.
+    pub(super) fn yield_backup(&mut self, now: Now, transfer: &mut Transfer) {
+        if transfer.phase != TransferPhase::Queued {
+            self.record_new_copies(now, transfer, CopyCause::Incomplete, Retention::Deleting);
+        }
+        self.end_transfer(now, transfer, TransferPhase::Failed);
     }
 }
 

@@ -20,6 +20,7 @@ use crate::objects::transfer::{
 use crate::objects::volume::{RecordedSize, VolumeSize};
 use crate::objects::volume_copy::{CopyCause, Retention, Storage, VolumeCopy};
 use crate::spec::VolumeName;
+use crate::units::Span;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +92,11 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let transfer = match change {
-            TransferChange::Start(request) => self.draft_transfer(now, request, by, None)?,
+            TransferChange::Start(request) => {
+                let transfer = self.draft_transfer(now, request, by, None)?;
+                self.displace_extra_backups(now, &transfer);
+                transfer
+            }
             TransferChange::Cancel(volume) => {
                 let Some(active) = self.any_transfer_of(&volume) else {
                     return Err(Rejection::NotNow(format!("nothing is copying volume {volume}")));
@@ -144,6 +149,7 @@ impl State {
                 self.catalog_mut(&Repository::Volume(volume.clone())).damage = Some(why.clone());
                 return Err(format!("the backup of {volume} may be damaged: {why}"));
             }
+            (Backup, _, TransferStep::Yield) => self.yield_backup(now, transfer),
             (_, Queued, TransferStep::Begin) => transfer.phase = Copying,
 
             (Snapshot, Copying, TransferStep::Copied(_)) => {
@@ -313,6 +319,12 @@ impl State {
         }
 
         why.truncate(why.floor_char_boundary(FAILURE_BYTES_MAX));
+        if transfer.is_extra {
+            why += &format!(
+                " (this was an extra backup, which pauses tasks for at most {}; the nightly ones go on)",
+                Span(backup::EXTRA_PAUSE_MAX)
+            );
+        }
         if transfer.kind == TransferKind::Backup {
             self.record_backup_failure(now, transfer, &why);
         }
@@ -377,19 +389,9 @@ impl State {
         transfer.since = now.at;
         self.report_to_parent(now, transfer);
 
-        for name in transfer.volumes() {
-            let has_failed =
-                phase == TransferPhase::Failed && self.backup(name, transfer.id).is_none();
-            let failure = has_failed.then(|| transfer.failure.clone());
-            self.record(
-                now,
-                EventKind::Transfer {
-                    name: name.clone(),
-                    kind: transfer.kind,
-                    node: transfer.to,
-                    failure,
-                },
-            );
+        // Hourly backups would crowd out all other events, unless they only appear when they fail.
+        if !transfer.is_extra || !transfer.failure.is_empty() {
+            self.record_transfer_events(now, transfer);
         }
 
         let has_switched = transfer.switches() && phase == TransferPhase::Succeeded;
@@ -403,6 +405,23 @@ impl State {
             && let Some((_, oldest)) = ended.iter().min()
         {
             self.stored.transfers.remove(oldest);
+        }
+    }
+
+    fn record_transfer_events(&mut self, now: Now, transfer: &Transfer) {
+        for name in transfer.volumes() {
+            let has_failed =
+                transfer.phase == TransferPhase::Failed && self.backup(name, transfer.id).is_none();
+            let failure = has_failed.then(|| transfer.failure.clone());
+            self.record(
+                now,
+                EventKind::Transfer {
+                    name: name.clone(),
+                    kind: transfer.kind,
+                    node: transfer.to,
+                    failure,
+                },
+            );
         }
     }
 }

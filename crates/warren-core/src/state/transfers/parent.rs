@@ -22,6 +22,8 @@ impl State {
         parent: Parent,
     ) -> Result<CopyId, Rejection> {
         let transfer = self.draft_transfer(now, request, by, Some(parent))?;
+        self.displace_extra_backups(now, &transfer);
+
         let id = transfer.id;
         self.stored.transfers.insert(id, Arc::new(transfer));
         Ok(id)

@@ -1,6 +1,7 @@
 //! Turns a user's request into a transfer. Nothing here changes the state.
 
 use super::draft::{Draft, STOP_TIMEOUT};
+use super::in_progress;
 use crate::command::Rejection;
 use crate::id::NodeId;
 use crate::objects::service::Actor;
@@ -13,6 +14,7 @@ use crate::objects::volume_copy::{COPIES_MAX, SNAPSHOTS_MAX};
 use crate::spec::VolumeName;
 use crate::state::{Now, State};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of active transfers. Every placement of a task with a volume searches them.
@@ -33,11 +35,13 @@ impl State {
             TransferRequest::Restore { accepts_loss: true, .. }
                 | TransferRequest::Import { accepts_loss: true, .. }
         );
+        let is_extra = matches!(request, TransferRequest::ExtraBackup(_));
         let Draft { kind, items, from, to, limit } = match request {
             TransferRequest::Snapshot { volumes, to, max_pause } => {
                 self.draft_snapshot(&volumes, to, max_pause)?
             }
             TransferRequest::Backup(volume) => self.draft_backup(&volume)?,
+            TransferRequest::ExtraBackup(volume) => self.draft_extra_backup(&volume)?,
             TransferRequest::Verification(volume) => self.draft_verification(&volume)?,
             TransferRequest::Restore { copies, new_name, to, .. } => {
                 self.draft_restore(&copies, new_name, to)?
@@ -58,6 +62,7 @@ impl State {
             to,
             limit,
             accepts_loss,
+            is_extra,
             by,
             parent,
             phase: TransferPhase::Queued,
@@ -151,14 +156,21 @@ impl State {
         Rejection::limit("transfers", self.active_transfers().count() + 1, TRANSFERS_MAX)?;
         Rejection::limit("volumes in a transfer", transfer.items.len(), ITEMS_MAX)?;
 
+        // An extra backup is displaced by whatever users and releases start.
+        let displaces_extras = transfer.by.is_person() || transfer.parent.is_some();
+        let blocks = |other: &&Arc<Transfer>| !(other.is_extra && displaces_extras);
         for name in transfer.repositories() {
-            self.check_repository_idle(name)?;
+            if let Some(other) = self.repository_user(name).filter(blocks) {
+                return Err(in_progress(other, name));
+            }
         }
 
         let keeps_copy = transfer.switches() || transfer.kind == TransferKind::Snapshot;
         let copies_max = if transfer.switches() { COPIES_MAX } else { SNAPSHOTS_MAX };
         for name in transfer.volumes() {
-            self.check_no_transfer(name)?;
+            if let Some(other) = self.transfer_of(name).filter(blocks) {
+                return Err(in_progress(other, name));
+            }
             if keeps_copy {
                 self.check_copy_count(name, copies_max)?;
             }

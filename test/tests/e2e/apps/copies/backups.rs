@@ -7,6 +7,7 @@ use anyhow::{Context as _, ensure};
 use std::time::Duration;
 use warren_test::fleet::SOON;
 use warren_test::images::Image;
+use warren_test::testbed::clock::Clock;
 use warren_test::testbed::disk::Disk;
 use warren_test::{testbed, wait};
 
@@ -296,6 +297,37 @@ async fn backup_has_the_whole_dump_of_a_job_with_its_schedule() {
         let dump = std::fs::read_to_string(shop.directory_of("look", 0).await?.join("db.sql"))?;
         ensure!(dump == "begun\ncomplete\n", "{dump:?}");
         Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
+async fn small_app_is_backed_up_every_hour_without_losing_a_connection() {
+    let test =
+        concat!(module_path!(), "::small_app_is_backed_up_every_hour_without_losing_a_connection");
+    let run = async {
+        let mut shop = Shop::with_directory().await?;
+        let clock = Clock::make(shop.fleet.bed().machine(0).directory())?;
+        shop.fleet.node_mut(0).crash()?;
+        shop.fleet.node_mut(0).set_clock(clock.clone());
+        shop.fleet.resume(&[0]).await?;
+
+        shop.sql("select 1").await?;
+        shop.run("warren backup setup $PWD/bucket").await?;
+        let _writer = shop.project.command(WRITER)?.spawn()?;
+
+        // At most one of these can be the nightly backup.
+        for hour in 1..=2 {
+            shop.next_commit().await?;
+            clock.show(hour * 3_900)?;
+            wait::until("the next backup is made", Duration::from_secs(240), async || {
+                ensure!(shop.backup_count().await? == 1 + usize::try_from(hour)?);
+                Ok(())
+            })
+            .await?;
+        }
+        shop.next_commit().await?;
+        shop.project.says(0, "warren backup ls", "hourly").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
