@@ -103,12 +103,24 @@ pub(super) fn check_restart(planner: &mut Planner<'_>, service: &Service) {
     }
     let Some(back_at) = tasks_back_at(planner, service) else { return };
 
+    // An app's volumes are restored one after another, and its pages may need all of them.
+    let mut changed = since.max(back_at);
+    let mut are_all_back = true;
+    for sibling in planner.state.app_services(service) {
+        let Some(since) = sibling.unchecked_since else { continue };
+        match tasks_back_at(planner, sibling) {
+            Some(back_at) => changed = changed.max(since).max(back_at),
+            None => are_all_back = false,
+        }
+    }
+
     // Another service's rollout answers for that service's pages.
     let mut fronts = planner.state.app_services(service);
     fronts.retain(|front| front.active_rollout().is_none());
-    match check_pages(planner, fronts, since.max(back_at)) {
+    match check_pages(planner, fronts, changed) {
         SiteHealth::Works => planner.plan.commands.push(end),
         SiteHealth::Waiting(..) => {}
+        SiteHealth::Down(_) if !are_all_back => {}
         SiteHealth::Down(why) => {
             planner.plan.report.failing_pages.insert(service.id, why);
         }

@@ -333,6 +333,28 @@ fn restart_only_succeeds_once_the_pages_work() {
 }
 
 #[test]
+fn pages_get_more_time_while_another_restarted_service_is_starting() {
+    let stores = ["db", "cache"].map(|name| with_volume(json!({ "name": name, "image": name })));
+    let mut cluster = live(with_volume(web(&json!({ "NEVER_RECONNECTS": "1" }))), &stores, 1);
+    let restart = |cluster: &mut Cluster, name: &str| {
+        let service = service(cluster, name).id;
+        cluster.request(Command::RestartService { service, by: Actor::named("ann") }).unwrap();
+    };
+    let is_down = |cluster: &Cluster| !cluster.report().failing_pages.is_empty();
+
+    restart(&mut cluster, "db");
+    within(&mut cluster, 60, is_down);
+
+    cluster.set_behaviour(V1, Behaviour::Slow { by: secs(100) });
+    restart(&mut cluster, "cache");
+    for _ in 0..11 {
+        cluster.advance(secs(10));
+        assert!(!is_down(&cluster), "after {:?}", cluster.elapsed());
+    }
+    within(&mut cluster, 60, is_down);
+}
+
+#[test]
 fn nodes_that_an_update_may_exclude_get_no_image() {
     for (constraints, is_fetched) in [(json!([]), true), (json!(["node.role==manager"]), false)] {
         let mut manifest = web(&json!({}));
