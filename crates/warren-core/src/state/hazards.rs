@@ -10,7 +10,6 @@ use crate::command::{Applied, Command, Rejection, RolloutAction};
 use crate::hazard::{Consent, Hazard, HazardKind, HazardName};
 use crate::id::{CopyId, NodeId, ServiceId};
 use crate::objects::app::{AppChange, Progress, Release, Step};
-use crate::objects::data_history::DataHistory;
 use crate::objects::node::Availability;
 use crate::objects::scaling::ScaleChange;
 use crate::objects::service::{Actor, Service};
@@ -223,7 +222,8 @@ impl State {
 
         if !is_repeat {
             for old in release.removed.iter().filter_map(|name| self.own_service(app, name)) {
-                hazards.extend(self.hazards_of_pruning(release, &old));
+                hazards.extend(self.interrupted_by_deletion(&old));
+                hazards.extend(self.data_left_by_pruning(release, &old));
             }
         }
         hazards
@@ -295,74 +295,6 @@ impl State {
         Some(Hazard::InterruptsMigration { service: service.spec.name.clone(), migrating })
     }
 
-    fn data_left_behind(&self, old: &Service, new: &ServiceSpec) -> Vec<Hazard> {
-        let current = &old.spec.template;
-        // Undoing or correcting an unaccepted update leaves nothing behind, and neither does repeating it.
-        let is_established = |mount: &Mount| {
-            let stable = old.stable_template().unwrap_or(current);
-            stable.mounts_left_behind(&new.template).any(|left| left.kind == mount.kind)
-        };
-
-        let mut hazards = Vec::new();
-        for mount in current.mounts_left_behind(&new.template) {
-            if self.has_data_in(old, mount) && is_established(mount) {
-                let successor = new.template.mounts.iter().find(|new| new.target == mount.target);
-                hazards.push(Hazard::LeavesData {
-                    service: new.name.clone(),
-                    source: mount.kind.clone(),
-                    target: mount.target.clone(),
-                    replacement: successor.map(|successor| successor.kind.clone()),
-                });
-            }
-        }
-        hazards
-    }
-
-    /// Whether `service` may have written to one of its mounts, even if that's read-only now.
-    fn has_data_in(&self, service: &Service, mount: &Mount) -> bool {
-        if mount.holds_data() {
-            let volumes = self.volumes_of_mount(&mount.kind);
-            return matches!(mount.kind, MountKind::Bind(_))
-                || volumes.iter().any(|volume| volume.used.is_some());
-        }
-
-        let data = self.data_of_mount(&mount.kind);
-        let histories = data.iter().filter_map(|data| self.history(data));
-        histories.flat_map(DataHistory::services).any(|name| *name == service.spec.name)
-    }
-
-    /// The hazards of deleting the service `old` in a release. A new service with an unused mount at the same path is
-    /// probably the same one, renamed along with its volume.
-    fn hazards_of_pruning(&self, release: &Release, old: &Service) -> Vec<Hazard> {
-        let mut hazards = Vec::from_iter(self.interrupted_by_deletion(old));
-        let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
-        let is_kept = |mount: &Mount| {
-            specs.iter().flat_map(|spec| &spec.template.mounts).any(|own| own.kind == mount.kind)
-        };
-        let is_unused = |mount: &Mount| {
-            let volumes = self.volumes_of_mount(&mount.kind);
-            mount.holds_data() && volumes.iter().all(|volume| volume.used.is_none())
-        };
-
-        for mount in &old.spec.template.mounts {
-            if is_kept(mount) || !self.has_data_in(old, mount) {
-                continue;
-            }
-            for new in specs.iter().filter(|spec| !self.has_service_named(&spec.name)) {
-                let successor = new.template.mounts.iter().find(|own| own.target == mount.target);
-                if let Some(successor) = successor.filter(|successor| is_unused(successor)) {
-                    hazards.push(Hazard::LeavesData {
-                        service: new.name.clone(),
-                        source: mount.kind.clone(),
-                        target: mount.target.clone(),
-                        replacement: Some(successor.kind.clone()),
-                    });
-                }
-            }
-        }
-        hazards
-    }
-
     /// Deleting a service stops its runs too.
     fn interrupted_by_deletion(&self, service: &Service) -> Option<Hazard> {
         if service.deleting {
@@ -414,7 +346,7 @@ impl State {
         None
     }
 
-    fn has_service_named(&self, name: &ServiceName) -> bool {
+    pub(super) fn has_service_named(&self, name: &ServiceName) -> bool {
         self.service_named(name).is_some_and(|service| !service.deleting)
     }
 

@@ -24,6 +24,7 @@ mod freezes;
 mod hazards;
 mod image_facts;
 mod images;
+mod left_data;
 mod levels;
 mod logins;
 mod machine;
