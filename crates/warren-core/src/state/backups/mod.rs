@@ -112,7 +112,10 @@ impl State {
         by: &Actor,
     ) -> Result<Applied, Rejection> {
         match change {
-            BackupChange::SetUp(target) => self.set_backup_target(now, target)?,
+            BackupChange::SetUp(target) => {
+                self.check_not_emptied(&target)?;
+                self.set_backup_target(now, target)?;
+            }
             BackupChange::Restored(target) => {
                 self.set_backup_target(now, target)?;
                 self.pause_automation(now, by)?;
@@ -218,6 +221,23 @@ impl State {
             ));
         }
         Ok(())
+    }
+
+    /// Refuses to start over in the current bucket. Its user only means to change the credentials, perhaps after an
+    /// attack, and needs the list of backups to restore them from the bucket's older versions.
+    fn check_not_emptied(&self, target: &BackupTarget) -> Result<(), Rejection> {
+        let Some(current) = self.backup_target() else { return Ok(()) };
+        if current.bucket != target.bucket
+            || current.id == target.id
+            || self.backups().next().is_none()
+        {
+            return Ok(());
+        }
+        Err(Rejection::NotNow(format!(
+            "{} no longer has this cluster's backups. If it has versioning, recover them first, as the guide to \
+             backups describes. To give them up, run `warren backup setup` with another path",
+            target.bucket
+        )))
     }
 
     fn set_backup_target(&mut self, now: Now, target: BackupTarget) -> Result<(), Rejection> {

@@ -253,6 +253,10 @@ async fn deleted_backups_come_back_from_a_versioned_bucket() {
         let restore = format!("warren volume restore shop_db@{backup} --yes");
         shop.project.expect(1, &restore).await?;
 
+        // Changing the credentials must not make Warren forget the backups.
+        let setup = "warren backup setup s3:https://s3.example.com/acme --env-file s3.env";
+        shop.project.says(1, &Bucket::localize(setup), "recover them first").await?;
+
         shop.run(&format!("set -e; BEFORE={}; {recipe}", before.trim())).await?;
         shop.run(&restore).await?;
         ensure!(shop.order_count().await? == 1);
