@@ -200,7 +200,7 @@ pub enum TransferRequest {
     /// A backup of a volume, with those that should share its pause.
     Backup(VolumeName),
     /// The same between the nightly ones, while the app has visitors. It gives up rather than pause tasks for long, and
-    /// yields to releases and to other transfers. Neither counts as a failed backup.
+    /// yields to releases and to other transfers. It only counts as a failed backup if the bucket refuses it.
     ExtraBackup(VolumeName),
     /// A verification of a volume's latest backup.
     Verification(VolumeName),
@@ -273,6 +273,8 @@ pub enum TransferStep {
     Stopped,
     /// It fails, because the backup of this volume can't be read although its repository opens.
     Damaged(VolumeName, String),
+    /// A backup fails before its copy, because its repository can't be opened for this reason.
+    Unreachable(String),
     /// An extra backup makes way for something else.
     Yield,
     /// It can't go on, for this reason.

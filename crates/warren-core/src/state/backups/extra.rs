@@ -26,7 +26,9 @@ impl State {
         self.backup_settings(volume).ok()?;
         let catalog = self.catalog(&Repository::Volume(volume.name.clone()));
         let has_given_up = catalog.give_ups.len() >= GIVE_UPS_MAX;
-        if self.is_bound_to_schedule(&volume.name) || catalog.failure.is_some() || has_given_up {
+        // After a failure, there are retries. After damage, each backup reads the whole repository.
+        let is_impaired = catalog.failure.is_some() || catalog.damage.is_some();
+        if self.is_bound_to_schedule(&volume.name) || is_impaired || has_given_up {
             return None;
         }
 
@@ -46,7 +48,7 @@ impl State {
     }
 
     /// How often a volume is backed up and why, as a phrase for users.
-    pub(super) fn backup_frequency(&self, volume: &Volume) -> String {
+    pub(super) fn backup_frequency(&self, volume: &Volume, now: WallTime) -> String {
         if let Some(schedule) = self.volume_settings(&volume.name).backup.schedule {
             return schedule;
         }
@@ -56,6 +58,10 @@ impl State {
             "nightly, and with the other volumes of its tasks".to_owned()
         } else if catalog.give_ups.len() >= GIVE_UPS_MAX {
             "nightly: hourly backups have given up, see `warren events`".to_owned()
+        } else if catalog.damage.is_some() {
+            "nightly, until its backups pass a check".to_owned()
+        } else if let Some(why) = self.obstacle_to_extra(volume, now) {
+            format!("nightly for now, because {why}")
         } else if self.last_backup(volume).is_none() {
             "hourly, if it's small enough".to_owned()
         } else if catalog.is_cheap {
@@ -79,12 +85,21 @@ impl State {
             && self.is_rolling_out(transfer)
     }
 
-    /// When the last release that may have migrated a volume has succeeded. Such a release has saved it first.
+    /// What a volume's extra backup is waiting for, if it's an hour late.
+    fn obstacle_to_extra(&self, volume: &Volume, now: WallTime) -> Option<String> {
+        self.extra_backup_due(volume).filter(|due| due.after(INTERVAL) <= now)?;
+        self.check_turn(volume, now, now).err()
+    }
+
+    /// When the last release that may have migrated a volume has succeeded. Such a release has saved it first, or has
+    /// run a job on it although it's too large for that.
     fn last_migration(&self, volume: &Volume) -> Option<WallTime> {
         let app = self.app(self.app_of(volume)?).ok()?;
         let migration = app.succeeded().find(|release| {
             let step = release.data.get(&volume.name);
-            release.restores.is_none() && step.is_some_and(|step| step.snapshot.is_some())
+            let has_run_job = release.steps.iter().any(|step| step.run.is_some());
+            release.restores.is_none()
+                && step.is_some_and(|step| step.snapshot.is_some() || has_run_job)
         })?;
         migration.end.map(|(_, ended)| ended)
     }

@@ -88,6 +88,13 @@ impl State {
         let catalog = self.catalog(&Repository::Volume(name.clone()));
         let mut problem = catalog.problem().or_else(|| catalog.suspected_wipe());
 
+        // Such a backup is always due just now, so it would never become overdue.
+        if let Some(taken) = last.filter(|taken| taken.is_far_ahead_of(now)) {
+            problem = Some(format!(
+                "the leader's clock is wrong, or has been: its last backup is dated {taken}"
+            ));
+        }
+
         let is_running = self.repository_user(name).is_some();
         if !is_running && let Some(due) = scheduled.filter(|due| due.after(OVERDUE_AFTER) <= now) {
             let obstacle = self.check_turn(volume, due, now).err();
@@ -98,7 +105,7 @@ impl State {
         BackupStatus {
             last,
             next: scheduled.into_iter().chain(self.extra_backup_due(volume)).min(),
-            frequency: self.backup_frequency(volume),
+            frequency: self.backup_frequency(volume, now),
             exclusion: None,
             is_damaged: catalog.damage.is_some(),
             problem,
@@ -248,7 +255,12 @@ impl State {
     }
 
     /// Checks that the backup of `volume` that's been `due` can start at `wall`. An error says what it waits for.
-    fn check_turn(&self, volume: &Volume, due: WallTime, wall: WallTime) -> Result<(), String> {
+    pub(super) fn check_turn(
+        &self,
+        volume: &Volume,
+        due: WallTime,
+        wall: WallTime,
+    ) -> Result<(), String> {
         let now = Now { index: self.applied(), at: self.time(), wall };
         let request = TransferRequest::Backup(volume.name.clone());
         let drafted = self.draft_transfer(now, request, Actor::warren(), None);
@@ -258,7 +270,7 @@ impl State {
             return Err("its app is in a rollout".to_owned());
         }
 
-        // A job that never rests only costs one backup. The next is taken anyway, and reported.
+        // A job that never rests costs every second backup. The others are taken anyway, and reported.
         if let Some(job) = self.job_before(&backup, wall)
             && let Ok(calendar) = self.volume_settings(&volume.name).backup.calendar()
             && calendar.next(due).is_some_and(|following| wall < following)

@@ -174,6 +174,7 @@ fn backups_go_on_after_the_clock_has_been_ahead() {
         let mut site = Site::created_at(created);
         site.back_up(ahead);
 
+        assert!(site.problem(minute(DAY)).contains("clock"));
         assert!(site.is_backup_due(minute(DAY)));
         site.back_up(minute(DAY));
         assert!(site.problem(minute(DAY)).contains("clock"));
@@ -312,12 +313,19 @@ fn hourly_backups_that_give_up_twice_wait_for_the_night() {
 
 #[test]
 fn hourly_backup_reports_a_bucket_that_refuses_it() {
-    let mut site = Site::created_at(minute(4 * HOUR));
-    let id = site.begin_extra(minute(5 * HOUR));
-    site.step(id, TransferStep::Copied(CopyReport::default()));
-    site.step(id, TransferStep::Uploaded(Err("access denied".to_owned())));
+    let why = || "access denied".to_owned();
+    let before_copy = vec![TransferStep::Unreachable(why())];
+    let after_copy =
+        vec![TransferStep::Copied(CopyReport::default()), TransferStep::Uploaded(Err(why()))];
 
-    assert!(site.problem(minute(5 * HOUR)).contains("access denied"));
+    for steps in [before_copy, after_copy] {
+        let mut site = Site::created_at(minute(4 * HOUR));
+        let id = site.begin_extra(minute(5 * HOUR));
+        for step in steps {
+            site.step(id, step);
+        }
+        assert!(site.problem(minute(5 * HOUR)).contains("access denied"));
+    }
 }
 
 #[test]
@@ -343,4 +351,17 @@ fn hourly_backup_yields_to_a_restore() {
         assert_eq!(site.feed.state.next_backup(minute(5 * HOUR)), None);
         assert_eq!(site.problem(minute(5 * HOUR)), "");
     }
+}
+
+#[test]
+fn status_says_what_holds_up_the_hourly_backups() {
+    let mut site = Site::created_at(minute(0));
+    site.add_job();
+    site.back_up(minute(3 * HOUR));
+    site.schedule_runs(minute(3 * HOUR));
+    assert!(site.place_runs());
+
+    let state = &site.feed.state;
+    let status = state.backup_status(state.volume(&data()).unwrap(), minute(6 * HOUR));
+    assert!(status.frequency.contains("waiting for the job dump"), "{status:?}");
 }

@@ -149,6 +149,11 @@ impl State {
                 self.catalog_mut(&Repository::Volume(volume.clone())).damage = Some(why.clone());
                 return Err(format!("the backup of {volume} may be damaged: {why}"));
             }
+            (Backup, _, TransferStep::Unreachable(why)) => {
+                // The nightly backup would fail in the same way, so users shouldn't have to wait for it to find out.
+                transfer.is_extra = false;
+                return Err(why);
+            }
             (Backup, _, TransferStep::Yield) => self.yield_backup(now, transfer),
             (_, Queued, TransferStep::Begin) => transfer.phase = Copying,
 

@@ -79,7 +79,9 @@ impl Runner {
 
         // Don't pause a database for a bucket that's unreachable.
         if let Some(first) = items.first().filter(|first| !first.is_live) {
-            self.restic(&first.volume, ResticAction::Prepare).await?;
+            if let Err(why) = self.restic(&first.volume, ResticAction::Prepare).await {
+                return self.advance(TransferPhase::Copying, TransferStep::Unreachable(why)).await;
+            }
             self.copy().await?;
         } else {
             self.advance(TransferPhase::Copying, TransferStep::Copied(CopyReport::default()))
