@@ -466,6 +466,20 @@ fn deploy_migrates_restored_data_once() {
 }
 
 #[test]
+fn deploy_migrates_data_that_was_restored_during_the_last_release() {
+    let mut cluster = updating_with_job(2, "never");
+    cluster.set_behaviour(V2, Behaviour::Slow { by: secs(20) });
+    while service(&cluster).current != V2 {
+        cluster.advance(secs(1));
+    }
+
+    restore_first_snapshot(&mut cluster);
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert!(runs_job(&mut cluster, 2));
+    assert!(!runs_job(&mut cluster, 2));
+}
+
+#[test]
 fn data_of_the_release_that_a_rollback_has_returned_to_is_not_outdated() {
     let mut cluster = updating_with_job(2, "never");
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);

@@ -4,7 +4,7 @@
 use super::snapshots::writes_to;
 use crate::objects::app::{App, Release};
 use crate::objects::transfer::{Transfer, TransferKind};
-use crate::objects::volume_copy::DataRelease;
+use crate::objects::volume_copy::{CopyCause, DataRelease};
 use crate::spec::{AppName, Mode, ServiceSpec, VolumeName};
 use crate::state::State;
 use std::collections::BTreeMap;
@@ -20,6 +20,8 @@ pub struct OutdatedData {
     release: u32,
     /// Whether the app still has that release, and can roll back to it.
     is_kept: bool,
+    /// Whether a release is in progress, whose jobs may have run already.
+    is_releasing: bool,
     /// Whether a deploy would run any job.
     has_jobs: bool,
     /// Whether any service has `pre_start` steps, which only run once for each version.
@@ -38,7 +40,8 @@ impl State {
         for item in &transfer.items {
             let Some(release) = item.release else { continue };
             let Some(app) = self.app_writing_to(&item.volume) else { continue };
-            if !app.is_ahead_of(release) {
+            let is_releasing = app.active_release().is_some_and(|active| active.restores.is_none());
+            if !is_releasing && !app.is_ahead_of(release) {
                 continue;
             }
 
@@ -48,6 +51,7 @@ impl State {
                     volumes: Vec::new(),
                     release: release.number,
                     is_kept: app.has_release(release),
+                    is_releasing,
                     has_jobs: app.running_specs().any(is_unscheduled_job),
                     has_pre_start: app
                         .running_specs()
@@ -71,9 +75,19 @@ impl State {
     pub(super) fn record_data_release(&mut self, name: &AppName) {
         let Ok(app) = self.app(name) else { return };
         let Some(last) = app.releases.last().filter(|last| last.restores.is_none()) else { return };
+        let Some((_, ended)) = last.end else { return };
         let release = last.data_release();
 
-        for name in self.volumes_written_by(app) {
+        // Data that was restored in the middle of the release has missed the jobs before that.
+        let mut migrated = self.volumes_written_by(app);
+        migrated.retain(|name| {
+            let mut copies = self.copies_of(name).iter();
+            !copies.any(|copy| {
+                copy.cause == CopyCause::Replaced && (last.started..=ended).contains(&copy.taken)
+            })
+        });
+
+        for name in migrated {
             if let Some(volume) = self.stored.volumes.get_mut(&name) {
                 Arc::make_mut(volume).release = Some(release);
             }
@@ -135,7 +149,8 @@ impl fmt::Display for OutdatedData {
         )?;
 
         if self.has_jobs {
-            write!(f, ". To migrate it, run `warren deploy`, which runs the app's jobs again")?;
+            let when = if self.is_releasing { " once the current release has ended" } else { "" };
+            write!(f, ". To run the app's jobs on it, run `warren deploy`{when}")?;
         }
         if self.has_pre_start {
             write!(f, ". `pre_start` steps don't run again, so repeat them with `warren run`")?;
