@@ -18,7 +18,8 @@ mod release;
 mod yaml;
 
 pub use convert::{
-    Build, Deployed, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert, service_name,
+    Build, Deployed, Facts, Member, PathKind, Plan, Source, Upload, app_name, convert,
+    service_name, volume_for_path,
 };
 pub use file_tree::{FileTree, FileType};
 pub use keys::{Support, key_support};

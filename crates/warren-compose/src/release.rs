@@ -93,6 +93,7 @@ pub fn release(project: &Project, inputs: &Inputs<'_>) -> Result<Release, Vec<Pr
     let request = v1::ReleaseRequest {
         app: plan.app.clone(),
         project: project.name.clone(),
+        project_directory: project.directory.display().to_string(),
         members: plan.members.iter().map(|member| render(member, inputs.unset_replicas)).collect(),
         uploads,
         ..v1::ReleaseRequest::default()

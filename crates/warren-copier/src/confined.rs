@@ -10,6 +10,12 @@ pub(crate) fn open_root(path: &Path) -> Result<OwnedFd> {
     rustix::fs::open(path, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
+/// Opens a directory whose path has been resolved. A symlink in it has been swapped in since (TOCTOU).
+pub(crate) fn open_resolved(path: &Path) -> Result<OwnedFd> {
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    openat2(rustix::fs::CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
+}
+
 /// Opens `path` below `directory`. The kernel refuses every symlink, mount point and `..` that would leave it, except
 /// that `O_PATH` opens a symlink itself.
 pub(crate) fn open(directory: impl AsFd, path: &[u8], flags: OFlags) -> Result<OwnedFd> {

@@ -17,6 +17,15 @@ pub fn check_room(directory: &Path, bytes: u64) -> Result<(), Error> {
     check_room_at(&confined::open_root(directory)?, bytes)
 }
 
+/// How many more bytes a directory's disk can take, and still keep its reserve.
+///
+/// # Errors
+/// The directory is missing.
+pub fn room(directory: &Path) -> Result<u64, Error> {
+    let disk = fs::fstatvfs(confined::open_root(directory)?)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve(&disk)))
+}
+
 /// Flushes the filesystem of a directory to its disk.
 ///
 /// # Errors
@@ -27,7 +36,7 @@ pub fn sync(directory: &Path) -> Result<(), Error> {
 
 pub(crate) fn check_room_at(directory: &OwnedFd, bytes: u64) -> Result<(), Error> {
     let disk = fs::fstatvfs(directory)?;
-    let reserve = RESERVE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
+    let reserve = reserve(&disk);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < reserve.saturating_add(bytes) {
         return Err(Error::DiskFull { reserve_mib: reserve >> 20 });
     }
@@ -35,4 +44,8 @@ pub(crate) fn check_room_at(directory: &OwnedFd, bytes: u64) -> Result<(), Error
         return Err(Error::TooLarge("more files than the disk has inodes for"));
     }
     Ok(())
+}
+
+fn reserve(disk: &fs::StatVfs) -> u64 {
+    RESERVE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10)
 }

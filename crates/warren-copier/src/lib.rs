@@ -19,11 +19,11 @@ mod protocol;
 mod receiver;
 mod sender;
 
-pub use disk::{check_room, sync};
+pub use disk::{check_room, room, sync};
 pub use error::Error;
 pub use protocol::Sink;
 pub use receiver::{Received, Receiver};
-pub use sender::Sender;
+pub use sender::{Sender, Source};
 
 #[cfg(test)]
 mod tests;

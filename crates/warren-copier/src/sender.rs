@@ -13,7 +13,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How old a ctime must be before the next write is sure to change it. Some filesystems only count whole seconds.
@@ -32,13 +32,34 @@ pub struct Sender {
     trees: Vec<Tree>,
 }
 
+/// One of the trees that a [`Sender`] reads.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// A directory or a regular file. No part of the path may be a symlink.
+    pub path: PathBuf,
+    /// The relative paths in it that are left out.
+    pub skipped: Vec<PathBuf>,
+    /// If it's a file, its copy is a directory with one entry of this name.
+    pub file_entry: &'static str,
+}
+
 struct Tree {
+    /// For a single file, this is its parent. Editors replace a file rather than write to it.
     root: OwnedFd,
+    file: Option<SingleFile>,
+    /// These start with `./`, as the paths of a walk do.
+    skipped: BTreeSet<PathBuf>,
     sent: SentEntries,
     /// The space that its files took in the latest pass.
     size: u64,
     /// A file whose ctime is before this Unix time will get another one from any write. Absent if that isn't certain.
     settled_before: Option<i64>,
+}
+
+struct SingleFile {
+    name: ByteBuf,
+    /// Its name in the copy.
+    entry: ByteBuf,
 }
 
 /// What the receiver has in a directory.
@@ -76,16 +97,15 @@ impl Stamp {
 }
 
 impl Sender {
-    /// Opens the trees at `roots`.
+    /// Opens the trees of `sources`.
     ///
     /// # Errors
-    /// One isn't a readable directory.
-    pub fn open(roots: &[PathBuf]) -> Result<Self, Error> {
+    /// One is missing or unreadable, or its path has a symlink.
+    pub fn open(sources: &[Source]) -> Result<Self, Error> {
         let mut trees = Vec::new();
-        for path in roots {
-            let root = confined::open_root(path)
-                .map_err(|errno| Error::Unreadable { path: path.clone(), cause: errno.into() })?;
-            trees.push(Tree { root, sent: SentEntries::new(), size: 0, settled_before: None });
+        for source in sources {
+            let unreadable = |cause| Error::Unreadable { path: source.path.clone(), cause };
+            trees.push(Tree::open(source).map_err(unreadable)?);
         }
         Ok(Self { trees })
     }
@@ -146,6 +166,7 @@ impl Sender {
             let mut walk = Walk {
                 out: Batcher::new(sink),
                 settled_before: tree.settled_before,
+                skipped: &tree.skipped,
                 path: PathBuf::from("."),
                 first_links: BTreeMap::new(),
                 index_bytes,
@@ -153,7 +174,12 @@ impl Sender {
             };
 
             walk.out.push(&Op::EnterTree { index })?;
-            tree.sent = match walk.send_directory(&tree.root, std::mem::take(&mut tree.sent)) {
+            let before = std::mem::take(&mut tree.sent);
+            let sent = match &tree.file {
+                Some(file) => walk.send_single_file(&tree.root, file, before),
+                None => walk.send_directory(&tree.root, before),
+            };
+            tree.sent = match sent {
                 Err(Error::Io(cause)) => return Err(Error::Unreadable { path: walk.path, cause }),
                 sent => sent?,
             };
@@ -162,6 +188,22 @@ impl Sender {
             tree.size = walk.size;
         }
         Ok(())
+    }
+}
+
+impl Tree {
+    fn open(source: &Source) -> io::Result<Self> {
+        let (root, file) = match confined::open_resolved(&source.path) {
+            Err(Errno::NOTDIR) => {
+                let name = ByteBuf::from(source.path.file_name().unwrap_or_default().as_bytes());
+                let file = SingleFile { name, entry: ByteBuf::from(source.file_entry) };
+                (confined::open_resolved(source.path.parent().ok_or(Errno::NOTDIR)?)?, Some(file))
+            }
+            directory => (directory?, None),
+        };
+
+        let skipped = source.skipped.iter().map(|path| Path::new(".").join(path)).collect();
+        Ok(Self { root, file, skipped, sent: SentEntries::new(), size: 0, settled_before: None })
     }
 }
 
@@ -175,6 +217,7 @@ fn send_alone(sink: &mut dyn Sink, op: &Op) -> Result<(), Error> {
 struct Walk<'s> {
     out: Batcher<'s>,
     settled_before: Option<i64>,
+    skipped: &'s BTreeSet<PathBuf>,
     /// The current entry. After an error, it's the one that has failed.
     path: PathBuf,
     /// The first path of each inode with several, by device and inode number.
@@ -215,12 +258,40 @@ impl Walk<'_> {
         Ok(after)
     }
 
+    /// Sends a tree that's only one file of `parent`, and leaves it.
+    fn send_single_file(
+        &mut self,
+        parent: &OwnedFd,
+        file: &SingleFile,
+        mut before: SentEntries,
+    ) -> Result<SentEntries, Error> {
+        self.path.push(OsStr::from_bytes(&file.name));
+        let is_regular = |(_, stat): &(OwnedFd, Stat)| {
+            FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile
+        };
+        let Some((handle, stat)) = open_entry(parent, &file.name)?.filter(is_regular) else {
+            return Err(io::Error::other("it's neither a directory nor a regular file").into());
+        };
+
+        let before = match before.remove(&file.entry) {
+            Some(Sent::File(sent)) => sent,
+            Some(Sent::Directory(_) | Sent::Other) | None => SentFile::default(),
+        };
+        self.record_inode(&stat)?;
+        let sent = self.send_file(&file.entry, &handle, &stat, before)?;
+
+        self.out.push(&Op::Leave(Attributes::read(parent, &fs::fstat(parent)?)?))?;
+        Ok(SentEntries::from([(file.entry.clone(), Sent::File(sent))]))
+    }
+
     fn list(&mut self, directory: &OwnedFd) -> Result<BTreeSet<ByteBuf>, Error> {
         let mut names = BTreeSet::new();
         for entry in Dir::new(confined::reopen(directory)?)? {
             let entry = entry?;
             let name = entry.file_name().to_bytes();
-            if name != b"." && name != b".." {
+            let is_skipped = !self.skipped.is_empty()
+                && self.skipped.contains(&self.path.join(OsStr::from_bytes(name)));
+            if name != b"." && name != b".." && !is_skipped {
                 self.reserve_memory(ENTRY_BYTES + name.len())?;
                 names.insert(ByteBuf::from(name));
             }
@@ -359,7 +430,8 @@ impl Walk<'_> {
         self.index_bytes += bytes;
         if self.index_bytes > INDEX_BYTES_MAX {
             return Err(Error::TooLarge(
-                "more than Warren can copy, which is about a million files or 100 GiB",
+                "more than Warren can copy at once, which is about a million files or 100 GiB. If its files never \
+                 change, back it up with `backup: {live: true}`, which has no limit",
             ));
         }
         Ok(())

@@ -51,6 +51,12 @@ impl FromStr for OpenPath {
     }
 }
 
+/// Whether every service may have this mount, although it's a bind mount.
+#[must_use]
+pub fn is_open(mount: &Mount, open: &[OpenPath]) -> bool {
+    mount_use(0, &Mount { as_volume: None, ..mount.clone() }, open).is_none()
+}
+
 /// Checks a list of open paths. None may be below one that tasks can write to, because a task could replace it.
 ///
 /// # Errors
@@ -178,10 +184,11 @@ pub fn node_mounts(state: &State, template: &Template) -> Vec<HostUse> {
     uses
 }
 
-/// Whether a volume was adopted with a driver or options, so that it may be any directory of its node.
+/// Whether a volume stands for a path of its node, or was adopted with a driver or options, so that it may be any.
 #[must_use]
 pub fn is_node_mount(state: &State, name: &VolumeName) -> bool {
-    state.volume(name).is_some_and(|volume| volume.current == Storage::AdoptedMount)
+    state.path_of(name).is_some()
+        || state.volume(name).is_some_and(|volume| volume.current == Storage::AdoptedMount)
 }
 
 /// Finds a port that belongs to the node. It may be free only for a moment, for example while sshd restarts.
@@ -305,7 +312,7 @@ fn mount_use(index: usize, mount: &Mount, open: &[OpenPath]) -> Option<HostUse> 
 
     let MountKind::Bind(source) = &mount.kind else { return None };
     let allows = |open: &OpenPath| open.path == *source && (mount.read_only || !open.read_only);
-    if mount.propagation.is_none() && open.iter().any(allows) {
+    if mount.propagation.is_none() && mount.as_volume.is_none() && open.iter().any(allows) {
         return None;
     }
     Some(HostUse {

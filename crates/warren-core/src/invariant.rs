@@ -143,7 +143,7 @@ fn check_copies(state: &State) -> Result<(), Violation> {
     for copy in state.copies() {
         let location = &copy.location;
         let is_current = state.volume(&location.volume).is_some_and(|volume| {
-            volume.node == Some(copy.node) && volume.current.id() == location.storage.id()
+            volume.node == Some(copy.node) && volume.current.is_same(&location.storage)
         });
         ensure(!is_current, "a kept copy isn't the current one", location)?;
         ensure(

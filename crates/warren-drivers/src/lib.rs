@@ -11,6 +11,7 @@ mod disk_usage;
 pub mod files;
 mod fingerprint;
 pub mod gpu;
+mod host_paths;
 pub mod metrics;
 pub mod network;
 pub mod priority;

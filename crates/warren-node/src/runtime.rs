@@ -35,7 +35,7 @@ pub(crate) struct NodeRuntime {
 /// How to open the runtime for a cluster and a node.
 #[derive(Clone)]
 enum Recipe {
-    Docker { endpoint: String },
+    Docker { endpoint: String, data_dir: PathBuf },
     Process { directory: PathBuf },
 }
 
@@ -47,7 +47,8 @@ pub(crate) fn supervisor() -> Vec<OsString> {
 impl Recipe {
     fn options(&self, scope: Scope) -> Options {
         match self {
-            Self::Docker { endpoint } => Options::Docker(DockerOptions {
+            Self::Docker { endpoint, data_dir } => Options::Docker(DockerOptions {
+                data_dir: Some(data_dir.clone()),
                 endpoint: endpoint.clone(),
                 log_bytes_max: LOG_BYTES_MAX,
                 registry_config: registry_config(),
@@ -153,8 +154,10 @@ impl NodeRuntime {
         data_dir: &Path,
         stored: Option<&StoredRuntime>,
     ) -> Result<Recipe> {
-        let docker =
-            Recipe::Docker { endpoint: format!("unix://{}", config.docker_socket.display()) };
+        let docker = Recipe::Docker {
+            endpoint: format!("unix://{}", config.docker_socket.display()),
+            data_dir: data_dir.to_owned(),
+        };
         let process = Recipe::Process { directory: tasks_dir(data_dir) };
 
         let previous = stored.map(|stored| stored.runtime.as_str());

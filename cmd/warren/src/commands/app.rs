@@ -325,9 +325,7 @@ impl Run for Rm {
 
         // A volume can't be deleted while a task uses it, so this has to come last.
         for name in volumes_to_delete {
-            let message = v1::DeleteVolumeRequest { name: name.clone() };
-            client.volumes().delete_volume(change(message)?).await?;
-            super::volume::mention_copies(&client, &name).await;
+            super::volume::delete(&client, &name).await?;
         }
 
         let verb = if wait.detach { "deleting" } else { "deleted" };
@@ -349,7 +347,7 @@ async fn mention_renamed(client: &Client, names: &[String]) {
         return;
     };
     for v1::Volume { name, docker_volume, .. } in listed.into_inner().volumes {
-        if names.contains(&name) && docker_volume != name {
+        if names.contains(&name) && !docker_volume.is_empty() && docker_volume != name {
             output::say(format_args!(
                 "outside Warren, use the Docker volume {docker_volume}: that has the current data of {name}"
             ));

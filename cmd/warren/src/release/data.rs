@@ -30,8 +30,8 @@ pub async fn preview_restore(
     }
 
     output::say(
-        "the app loses what it wrote since, and what it only had in memory then, as Redis does by default. Bind mounts \
-         stay as they are, and `warren volume history` keeps the replaced data",
+        "the app loses what it wrote since, and what it only had in memory then, as Redis does by default. \
+         `warren volume history` keeps the replaced data",
     );
     Ok(format!("Stop {}, and return to release {} with this data?", rollback.app, plan.restores()))
 }

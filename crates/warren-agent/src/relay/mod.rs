@@ -9,6 +9,7 @@ mod copy;
 mod exec;
 mod forward;
 mod logs;
+mod paths;
 mod restic;
 
 use crate::log_archive::LogArchive;
@@ -174,6 +175,7 @@ impl Relays {
             | Request::MeasureVolume(_)
             | Request::FindVolume(_)
             | Request::MarkOutdated(_)
+            | Request::AboutPaths(_)
             | Request::ReadMetrics(_) => {
                 (&self.lookups, LOOKUPS_MAX, "looks up images and volumes")
             }
@@ -313,6 +315,7 @@ impl Accepted {
             Request::MarkOutdated(request) => {
                 runtime.mark_outdated(&engine_volume(&request.volume)?).await.map_err(to_status)
             }
+            Request::AboutPaths(request) => paths::run(&request, &*runtime, replies).await,
             Request::RunRestic(request) => restic::run(&request, &*runtime, replies).await,
             Request::ReadMetrics(request) => read_metrics(&request, &assignments, replies).await,
             Request::Logs(request) => {

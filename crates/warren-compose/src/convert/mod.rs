@@ -344,12 +344,18 @@ impl<'a> Converter<'a> {
 
     /// A name for something that the project only knows by its path. The hash keeps it apart from declared names.
     fn name_for(&self, path: &str) -> String {
-        format!("{}_{}-{}", self.plan.app, label(path, 16), hash(path))
+        volume_for_path(&self.plan.app, path)
     }
 
     fn service_name(&self, service: &str) -> String {
         service_name(&self.plan.app, service)
     }
+}
+
+/// The name of the volume that a relative path of `app` becomes, such as `data/db`, unless it's mounted in place.
+#[must_use]
+pub fn volume_for_path(app: &str, path: &str) -> String {
+    format!("{app}_{}-{}", label(path, 16), hash(path))
 }
 
 /// Turns a name into a DNS label of at most `length` bytes. One that is too long ends in a hash of the whole.

@@ -2,7 +2,7 @@
 //! may not be a node. The decision is made once for the whole project, so that all services see the same data.
 
 use super::{Converter, PathKind, Source, Upload};
-use crate::node::{Node, join, relative_to};
+use crate::node::{Node, Value, join, relative_to};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use warren_core::spec::FileKind;
@@ -144,7 +144,10 @@ impl<'a> Converter<'a> {
 
     fn choice_for(&self, path: &Path) -> Option<&'a str> {
         let mut choices = self.project.root.entries("x-warren.paths");
-        let (_, choice) = choices.find(|(key, _)| join(&self.project.directory, key) == path)?;
+        // A map has the settings of whatever the path becomes.
+        let (_, choice) = choices.find(|(key, choice)| {
+            join(&self.project.directory, key) == path && !matches!(choice.value, Value::Map(_))
+        })?;
         Some(choice.as_str().unwrap_or_default())
     }
 
@@ -154,7 +157,7 @@ impl<'a> Converter<'a> {
             "files" => Ok(self.read_only_copy(usage, (self.facts.path)(usage.path))),
             _ if choice.starts_with('/') => Ok(Storage::Bind(choice.into())),
             _ => Err(format!(
-                "is {choice:.80?} in x-warren.paths: write volume, files or an absolute path"
+                "is {choice:.80?} in x-warren.paths: write volume, files, an absolute path or its `backup` settings"
             )),
         }
     }

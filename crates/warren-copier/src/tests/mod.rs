@@ -58,7 +58,8 @@ impl Job {
             read_bytes: 0,
             interfere: Box::new(|| {}),
         };
-        Self { sender: Sender::open(std::slice::from_ref(&source)).unwrap(), source, target, sink }
+        let tree = crate::Source { path: source.clone(), skipped: Vec::new(), file_entry: "file" };
+        Self { sender: Sender::open(&[tree]).unwrap(), source, target, sink }
     }
 
     fn pass(&mut self) {

@@ -211,7 +211,7 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::CreateFile { file, .. } => of_file(file, "create"),
         Command::UpdateFile { file, version } => of_file_update(file, *version),
         Command::RemoveFile { kind, name, by } => AuditAction::new(by, format!("{kind} rm"), name),
-        Command::ChangeVolume { name, change, by } => return of_volume(name, *change, by),
+        Command::ChangeVolume { name, change, by } => return of_volume(name, change, by),
         Command::ChangeBackups { change, by } => return of_backups(change, by),
         Command::ChangeCopy { volume, id, change, by } => return of_copy(volume, *id, *change, by),
         Command::ChangeTransfer { change, by } => return of_transfer(change, by),

@@ -11,7 +11,7 @@ use crate::spec::VolumeName;
 
 pub(super) fn of_volume(
     name: &VolumeName,
-    change: VolumeChange,
+    change: &VolumeChange,
     by: &Actor,
 ) -> Option<AuditAction> {
     let is_report = matches!(change, VolumeChange::Measured { .. });
@@ -76,8 +76,6 @@ pub(super) fn of_backups(change: &BackupChange, by: &Actor) -> Option<AuditActio
         BackupChange::Remove { volume, id } => {
             AuditAction::new(by, "volume rm", format!("{volume}@{id}"))
         }
-        BackupChange::MountsLost(_)
-        | BackupChange::Resealed(_)
-        | BackupChange::StateUploaded { .. } => return None,
+        BackupChange::Resealed(_) | BackupChange::StateUploaded { .. } => return None,
     })
 }

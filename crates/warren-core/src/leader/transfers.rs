@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// With a single one, a long move would hold up an urgent restore.
 pub const TRANSFERS_PER_NODE: usize = 2;
 
-/// The queued transfers that may begin, besides those that this leader is `running`.
+/// The queued transfers that may begin and those that wait for their exchange, besides those that this leader is `running`.
 #[must_use]
 pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Transfer>> {
     let mut busy: Vec<_> = running.iter().filter_map(|id| state.transfer(*id)).collect();
@@ -28,7 +28,13 @@ pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Tran
         .collect();
     queue.sort_by_key(|transfer| (!is_urgent(transfer), transfer.since));
 
-    let mut due = Vec::new();
+    // Tasks are waiting for an exchange, and it takes no time.
+    let mut due: Vec<_> = state
+        .active_transfers()
+        .filter(|transfer| {
+            transfer.phase == TransferPhase::Exchanging && !running.contains(&transfer.id)
+        })
+        .collect();
     for transfer in queue {
         let has_room = |node: NodeId| {
             let mut on_node: Vec<_> =
@@ -74,9 +80,8 @@ pub fn expire_copies(state: &State, now: WallTime) -> Vec<Command> {
     for copy in state.copies() {
         // The record of a copy with the volume's own name stays as a tombstone, so that a new volume avoids that name
         // in case the machine rejoins.
-        let is_abandoned = !copy.is_kept()
-            && state.node(copy.node).is_none()
-            && copy.location.storage.id().is_some();
+        let is_abandoned =
+            !copy.is_kept() && state.node(copy.node).is_none() && !copy.location.storage.is_named();
 
         let change = if is_abandoned {
             CopyChange::Deleted

@@ -1,6 +1,6 @@
 //! Off-site backups (ADR-049). The bucket has a restic repository for each volume, and one for the cluster's state.
 
-use crate::id::{CopyId, LogIndex, ServiceId};
+use crate::id::{CopyId, LogIndex};
 use crate::objects::secret::StoredContent;
 use crate::objects::volume_copy::{DataOwner, DataRelease};
 use crate::spec::{Image, ServiceName, VolumeName};
@@ -162,8 +162,6 @@ pub enum BackupChange {
     SetUp(BackupTarget),
     /// The cluster was restored from this bucket. Scheduled jobs and sources pause, in case that's only a drill.
     Restored(BackupTarget),
-    /// The cluster was restored on a machine that lacks the bind mounts of these services, so they're stopped.
-    MountsLost(Vec<ServiceId>),
     /// Stops starting backups.
     Pause,
     /// Resumes backups, and whatever [`Self::Restored`] has paused.

@@ -438,8 +438,9 @@ impl TaskChange {
 }
 
 impl VolumeChange {
-    fn text(self, host: impl Fn(NodeId) -> String) -> String {
-        match self {
+    fn text(&self, host: impl Fn(NodeId) -> String) -> String {
+        match *self {
+            Self::Tracked(ref tracked) => format!("created on {}", host(tracked.node)),
             Self::Created(Some(node)) => format!("created on {}", host(node)),
             Self::Created(None) => "created for all nodes".to_owned(),
             Self::Adopted(node) => format!("adopted on {}", host(node)),

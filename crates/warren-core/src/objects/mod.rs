@@ -8,6 +8,7 @@ pub mod certificate;
 pub mod credentials;
 pub mod data_history;
 pub mod data_step;
+pub mod directory;
 pub mod event;
 pub mod hook_call;
 pub mod image;

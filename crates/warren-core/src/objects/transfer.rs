@@ -4,6 +4,7 @@
 use crate::id::{CopyId, NodeId, RolloutId, ServiceId};
 use crate::objects::actor::Actor;
 use crate::objects::backup::{ResticId, Upload};
+use crate::objects::directory::Exchanged;
 use crate::objects::volume_copy::{DataOwner, DataRelease, EngineVolume, Storage};
 use crate::spec::{AppName, ServiceName, VolumeName};
 use crate::time::{ClusterTime, WallTime};
@@ -101,6 +102,12 @@ pub struct TransferItem {
     pub source: DataSource,
     /// The volume that gets the new copy.
     pub volume: VolumeName,
+    /// The path that this volume stands for, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// The relative paths below that one which are volumes of their own. They're neither copied nor replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nested: Vec<String>,
     /// Who owns the new copy.
     pub owner: DataOwner,
     /// The release that the source's data is from.
@@ -129,6 +136,11 @@ pub enum DataSource {
 impl fmt::Display for DataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Volume(volume) | Self::UnusedVolume(volume)
+                if volume.storage.path().is_some() =>
+            {
+                volume.fmt(f)
+            }
             Self::Volume(volume) | Self::UnusedVolume(volume) => {
                 write!(f, "Docker volume {volume}")
             }
@@ -154,6 +166,8 @@ pub enum TransferPhase {
     Stopping,
     /// They've exited, and a move makes its last pass.
     Finishing,
+    /// Its node is putting the new copies at their paths. It may be halfway, so only its answer ends this.
+    Exchanging,
     /// The new copies are kept or current.
     Succeeded,
     /// No data has changed.
@@ -177,11 +191,21 @@ pub struct CopyOrder {
     /// The kind of the transfer.
     pub kind: TransferKind,
     /// What the node reads. Empty if it only receives.
-    pub sources: Vec<DataSource>,
+    pub sources: Vec<CopySource>,
     /// What the node creates and fills. Empty if it only sends.
     pub targets: Vec<EngineVolume>,
     /// How long the last pass may hold up tasks.
     pub limit: Duration,
+}
+
+/// One of the trees that a node reads.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CopySource {
+    /// The data.
+    pub data: DataSource,
+    /// The relative paths in it that are left out.
+    pub skipped: Vec<String>,
 }
 
 /// What a user asks for.
@@ -271,6 +295,8 @@ pub enum TransferStep {
     Uploaded(Result<Box<Upload>, String>),
     /// No task mounts the volumes any longer.
     Stopped,
+    /// The node has exchanged all paths, or none.
+    Exchanged(Exchanged),
     /// It fails, because the backup of this volume can't be read although its repository opens.
     Damaged(VolumeName, String),
     /// A backup fails before its copy, because its repository can't be opened for this reason.
@@ -321,14 +347,18 @@ impl Transfer {
     /// Whether the tasks of its volumes are down because of it.
     #[must_use]
     pub const fn is_in_downtime(&self) -> bool {
-        matches!(self.phase, TransferPhase::Stopping | TransferPhase::Finishing)
+        matches!(
+            self.phase,
+            TransferPhase::Stopping | TransferPhase::Finishing | TransferPhase::Exchanging
+        )
     }
 
     /// Whether it depends on open requests to its nodes, which end with the leader's term.
     #[must_use]
     pub fn is_streaming(&self) -> bool {
-        matches!(self.phase, TransferPhase::Copying | TransferPhase::Uploading)
-            || (self.kind == TransferKind::Move && self.is_in_downtime())
+        use TransferPhase::{Copying, Finishing, Stopping, Uploading};
+        matches!(self.phase, Copying | Uploading)
+            || (self.kind == TransferKind::Move && matches!(self.phase, Stopping | Finishing))
     }
 
     /// The volumes that get a new copy.
@@ -339,7 +369,17 @@ impl Transfer {
     /// Where the new copy of `item` is.
     #[must_use]
     pub fn target(&self, item: &TransferItem) -> EngineVolume {
-        EngineVolume { volume: item.volume.clone(), storage: Storage::Copy(self.id) }
+        let storage = match &item.path {
+            Some(path) if self.switches() => Storage::Staged(path.clone(), self.id),
+            Some(_) | None => Storage::Copy(self.id),
+        };
+        EngineVolume { volume: item.volume.clone(), storage }
+    }
+
+    /// Whether its node has to exchange directories before it can switch.
+    #[must_use]
+    pub fn exchanges(&self) -> bool {
+        self.switches() && self.items.iter().any(|item| item.path.is_some())
     }
 
     /// What `node` has to do.
@@ -353,7 +393,9 @@ impl Transfer {
         };
         for item in self.items.iter().filter(|item| !item.is_live) {
             if node == self.from {
-                order.sources.push(item.source.clone());
+                order
+                    .sources
+                    .push(CopySource { data: item.source.clone(), skipped: item.nested.clone() });
             }
             if node == self.to {
                 order.targets.push(self.target(item));

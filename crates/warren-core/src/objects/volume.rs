@@ -20,6 +20,9 @@ pub struct Volume {
     pub name: VolumeName,
     /// The copy that tasks mount.
     pub current: Storage,
+    /// What the path is to its project, if the volume stands for one and a release has said so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<Place>,
     /// The node that has the data. Absent if every node can mount it, as with NFS.
     pub node: Option<NodeId>,
     /// The service whose task created it. Absent if a user did.
@@ -46,8 +49,33 @@ impl Volume {
     /// Where its current copy is on its node.
     #[must_use]
     pub fn location(&self) -> EngineVolume {
-        EngineVolume { volume: self.name.clone(), storage: self.current }
+        EngineVolume { volume: self.name.clone(), storage: self.current.clone() }
     }
+
+    /// Whether its data is on one node, rather than wherever a driver puts it.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.node.is_some() && self.current != Storage::AdoptedMount
+    }
+
+    /// The path on its node, if it stands for a bind mount.
+    #[must_use]
+    pub fn path(&self) -> Option<&str> {
+        self.current.path()
+    }
+}
+
+/// Where a bind-mounted path is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Place {
+    /// It's the directory of its compose project, or contains that.
+    Project,
+    /// Below that directory.
+    InProject,
+    /// Elsewhere on the node's own disks.
+    Outside,
+    /// On a network filesystem.
+    Network,
 }
 
 /// How much data a volume has, as its node has measured it.
@@ -91,6 +119,13 @@ pub fn missing_message(name: &VolumeName) -> String {
 #[must_use]
 pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
     let name = &location.volume;
+    if let Some(path) = location.storage.path() {
+        return format!(
+            "{path} is missing on {node}. Run `warren volume restore {name}` if it has a backup. If you've put it back, \
+             run `warren volume create {name} --node {node}`. To start without its data, run `warren volume forget {name}`"
+        );
+    }
+
     format!(
         "volume {name} is missing on {node}. Run `warren volume restore {name}` if it has a backup, or `warren \
          volume import {name} --node {node} --from DIRECTORY` with your own backup. If Docker has {location} again, \
@@ -101,7 +136,7 @@ pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
 }
 
 /// A change of a volume.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum VolumeChange {
     /// It exists from now on: on this node, or on every node if absent. If it was missing, its data is back.
@@ -110,6 +145,8 @@ pub enum VolumeChange {
     Adopted(NodeId),
     /// The same for one that isn't a plain volume: see [`Storage::AdoptedMount`].
     AdoptedMount(NodeId),
+    /// It stands for a path that a release is about to mount.
+    Tracked(Box<TrackedPath>),
     /// Its data is only kept as a copy. The next task that mounts it creates a new one.
     Forgotten,
     /// It was deleted from its node.
@@ -123,12 +160,28 @@ pub enum VolumeChange {
     },
 }
 
+/// A path of a node, as a release has found it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TrackedPath {
+    /// The node.
+    pub node: NodeId,
+    /// The normalized path.
+    pub path: String,
+    /// The app of the release.
+    pub app: AppName,
+    /// Where it is.
+    pub place: Place,
+    /// How much data it has, if that's known.
+    pub size: Option<VolumeSize>,
+}
+
 impl VolumeChange {
     /// The verb of the command that makes the change, as in `warren volume rm`.
     #[must_use]
-    pub const fn verb(self) -> &'static str {
+    pub const fn verb(&self) -> &'static str {
         match self {
-            Self::Created(_) => "create",
+            Self::Created(_) | Self::Tracked(_) => "create",
             Self::Adopted(_) | Self::AdoptedMount(_) => "adopt",
             Self::Forgotten => "forget",
             Self::Deleted => "rm",

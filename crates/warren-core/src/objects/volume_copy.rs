@@ -14,8 +14,8 @@ pub const SNAPSHOTS_MAX: usize = 32;
 /// The same for everything else, so that too many snapshots don't prevent a restore.
 pub const COPIES_MAX: usize = 2 * SNAPSHOTS_MAX;
 
-/// Where a node's container engine keeps one copy of a volume.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+/// Where a node keeps one copy of a volume.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Storage {
     /// Under the volume's own name, as Compose would.
     #[default]
@@ -27,23 +27,46 @@ pub enum Storage {
     AdoptedMount,
     /// Under the name `VOLUME.copy_ID`.
     Copy(CopyId),
+    /// At this normalized path, which tasks bind-mount (ADR-058). It may be a single file. Warren never deletes it.
+    Directory(String),
+    /// On the same filesystem as this path, so that the two can be exchanged. It has the new data until then, and the
+    /// displaced data afterwards, which Warren never deletes either.
+    Staged(String, CopyId),
 }
 
 impl Storage {
     /// Whether something other than Warren has created it.
     #[must_use]
-    pub const fn is_adopted(self) -> bool {
+    pub const fn is_adopted(&self) -> bool {
         matches!(self, Self::Adopted | Self::AdoptedMount)
     }
 
-    /// The ID in its name, if there is one.
+    /// Whether the container engine has it under the volume's own name.
     #[must_use]
-    pub const fn id(self) -> Option<CopyId> {
-        if let Self::Copy(id) = self { Some(id) } else { None }
+    pub const fn is_named(&self) -> bool {
+        matches!(self, Self::Named | Self::Adopted | Self::AdoptedMount)
+    }
+
+    /// The ID in its name in the container engine, if there is one.
+    #[must_use]
+    pub const fn id(&self) -> Option<CopyId> {
+        if let Self::Copy(id) = self { Some(*id) } else { None }
+    }
+
+    /// The user's path that it is.
+    #[must_use]
+    pub fn path(&self) -> Option<&str> {
+        if let Self::Directory(path) = self { Some(path) } else { None }
+    }
+
+    /// Whether both are the same data, if they belong to the same volume and node.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        self == other || (self.is_named() && other.is_named())
     }
 }
 
-/// A volume of a container engine. It prints as its name there.
+/// One copy of a volume on a node. It prints as its name in the container engine, or as its path.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EngineVolume {
@@ -61,9 +84,11 @@ impl From<VolumeName> for EngineVolume {
 
 impl fmt::Display for EngineVolume {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.storage {
+        match &self.storage {
             Storage::Named | Storage::Adopted | Storage::AdoptedMount => self.volume.fmt(f),
             Storage::Copy(id) => write!(f, "{}{}{id}", self.volume, VolumeName::COPY_INFIX),
+            Storage::Directory(path) => f.write_str(path),
+            Storage::Staged(path, id) => write!(f, "copy {id} of {path}"),
         }
     }
 }
@@ -78,6 +103,9 @@ pub struct VolumeCopy {
     pub node: NodeId,
     /// Where it is on that node.
     pub location: EngineVolume,
+    /// Where its node says that it has put the data that an exchange has displaced. This is only ever shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced_to: Option<String>,
     /// Why it exists.
     pub cause: CopyCause,
     /// When it was recorded, by the leader's wall clock.
@@ -102,6 +130,12 @@ impl VolumeCopy {
     #[must_use]
     pub fn is_kept(&self) -> bool {
         self.retention != Retention::Deleting
+    }
+
+    /// Its path, if it's or was a user's own directory. Removing such a copy only forgets it.
+    #[must_use]
+    pub fn path(&self) -> Option<&str> {
+        self.location.storage.path().or(self.displaced_to.as_deref())
     }
 
     /// Whether it stays until somebody deletes it. What a move leaves behind expires, because its data lives on.

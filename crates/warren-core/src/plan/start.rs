@@ -9,7 +9,7 @@ use crate::id::{NodeId, Slot};
 use crate::objects::service::{Revision, Service};
 use crate::report::WaitReason;
 use crate::scheduler::{self, Explain, Group, ImageFit, Obstacle, Presence};
-use crate::spec::{Mode, MountKind, Order, Template, VolumeName};
+use crate::spec::{Mode, Mount, Order, Template, VolumeName};
 use crate::state::State;
 use crate::time::ClusterTime;
 use std::collections::BTreeSet;
@@ -385,10 +385,8 @@ impl<'a> SlotPlanner<'_, 'a> {
 
     /// Whether the next task creates a volume that other tasks of the service share.
     fn makes_shared_volume(&self, template: &Template) -> bool {
-        template.mounts.iter().any(|mount| match &mount.kind {
-            MountKind::Volume(name) => self.planner.state.volume(name).is_none(),
-            MountKind::VolumePerTask(_) | MountKind::Bind(_) | MountKind::Tmpfs { .. } => false,
-        })
+        let mut shared = template.mounts.iter().filter_map(Mount::shared_volume);
+        shared.any(|name| self.planner.state.volume(name).is_none())
     }
 }
 

@@ -70,6 +70,11 @@ pub(super) fn awaited_by_release(state: &State, app: &AppName) -> Option<WaitRea
 
 fn next_step(planner: &mut Planner<'_>, transfer: &Transfer) -> Option<TransferStep> {
     let state = planner.state;
+    if transfer.phase == TransferPhase::Exchanging {
+        let why = format!("{} was given up while it replaced the data", state.host(transfer.to));
+        return state.is_given_up(transfer.to).then_some(TransferStep::Fail(why));
+    }
+
     for node in [transfer.from, transfer.to] {
         if !state.is_up(node) {
             return Some(TransferStep::Fail(format!("{} went down", state.host(node))));

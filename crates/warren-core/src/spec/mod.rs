@@ -88,7 +88,7 @@ pub use metric::{
     Measuring, MeasuringChanges, MetricLimits, MetricSource, RequestMetric,
 };
 pub use metric_check::MetricCheck;
-pub use mount::{Mount, MountKind, Propagation};
+pub use mount::{Mount, MountKind, Propagation, is_system_path, normalize_path, path_below};
 pub use name::{
     Alias, AppName, ChannelName, ClusterName, FileName, HostName, Image, InvalidName, LabelKey,
     MetricName, NetworkName, PortName, RoleName, ServiceName, TokenName, VolumeName,

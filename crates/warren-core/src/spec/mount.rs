@@ -14,17 +14,34 @@ use std::fmt;
 use strum::{Display, EnumString, VariantNames};
 
 /// Paths that belong to the operating system, as opposed to an app.
-const SYSTEM_PATHS: [&str; 9] = [
+const SYSTEM_PATHS: [&str; 24] = [
+    "/bin",
+    "/boot",
     "/dev",
+    "/etc/group",
+    "/etc/hostname",
+    "/etc/hosts",
     "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/passwd",
+    "/etc/resolv.conf",
     "/etc/ssl/certs",
     "/etc/timezone",
-    "/lib/modules",
+    "/lib",
     "/proc",
     "/run",
+    "/sbin",
     "/sys",
+    "/tmp/.X11-unix",
+    "/usr/bin",
+    "/usr/lib",
+    "/usr/sbin",
+    "/usr/share/zoneinfo",
     "/var/run",
 ];
+/// Directories of the operating system in which an app may have a subdirectory of its own.
+const SYSTEM_PARENTS: [&str; 7] = ["/", "/etc", "/tmp", "/usr", "/var", "/var/lib", "/var/log"];
 /// There are only four different ones.
 const TMPFS_OPTIONS_MAX: usize = 4;
 
@@ -103,6 +120,10 @@ pub struct Mount {
     /// `device` and `size`. Needs the role `host`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub driver_opts: BTreeMap<String, String>,
+    /// The name of the volume that stands for a `bind` path, so that it gets snapshots and backups. All tasks then run
+    /// on one node. `warren deploy` sets it. Needs the role `host`.
+    #[serde(default, skip_serializing_if = "is_unset")]
+    pub as_volume: Option<VolumeName>,
 }
 
 /// A propagation type of mount_namespaces(7), other than Docker's default, `rprivate`.
@@ -133,7 +154,34 @@ impl Mount {
             create: false,
             propagation: None,
             driver_opts: BTreeMap::new(),
+            as_volume: None,
         }
+    }
+
+    /// The volume that the task in `slot` mounts, which may stand for a path.
+    #[must_use]
+    pub fn volume(&self, slot: Slot) -> Option<VolumeName> {
+        self.as_volume.clone().or_else(|| self.kind.volume(slot))
+    }
+
+    /// The volume that all tasks share, which may stand for a path.
+    #[must_use]
+    pub const fn shared_volume(&self) -> Option<&VolumeName> {
+        if let MountKind::Volume(name) = &self.kind { Some(name) } else { self.as_volume.as_ref() }
+    }
+
+    /// Whether a task in any slot would mount this volume, which may stand for a path.
+    #[must_use]
+    pub fn may_be(&self, volume: &VolumeName) -> bool {
+        self.as_volume.as_ref() == Some(volume) || self.kind.may_be(volume)
+    }
+
+    /// The path on the node, if it's a bind mount with an app's own files, even read-only ones. It's normalized.
+    #[must_use]
+    pub fn app_path(&self) -> Option<String> {
+        let MountKind::Bind(path) = &self.kind else { return None };
+        let path = normalize_path(path);
+        (!is_system_path(&path) && !path.ends_with(".sock")).then_some(path)
     }
 
     /// Whether an app with this mount must stay on one node, because its tasks would find other files on another.
@@ -162,6 +210,10 @@ impl Mount {
         const ONLY_BIND: &str = "is only for `bind`: leave it out";
         let is_bind = matches!(self.kind, MountKind::Bind(_));
         require("create", is_bind || !self.create, || ONLY_BIND)?;
+        if self.as_volume.is_some() {
+            require("as_volume", is_bind, || ONLY_BIND)?;
+            require("as_volume", self.app_path().is_some(), || "isn't for the system's own paths")?;
+        }
         require("propagation", is_bind || self.propagation.is_none(), || ONLY_BIND)?;
 
         for (key, value) in &self.driver_opts {
@@ -203,12 +255,31 @@ impl Mount {
     }
 }
 
+/// Spells an absolute path without `.`, `..`, and repeated or trailing slashes, as Docker does before it mounts one.
+#[must_use]
+pub fn normalize_path(path: &str) -> String {
+    let mut names = Vec::new();
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    format!("/{}", names.join("/"))
+}
+
+/// The way from `outer` to `inner`, if that's strictly below it. Both must be normalized.
+#[must_use]
+pub fn path_below<'p>(outer: &str, inner: &'p str) -> Option<&'p str> {
+    inner.strip_prefix(outer)?.strip_prefix('/')
+}
+
 /// Whether every node has this path.
-fn is_system_path(path: &str) -> bool {
-    let is_below = |root: &&str| {
-        path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    path == "/" || path == "/etc" || SYSTEM_PATHS.iter().any(is_below)
+#[must_use]
+pub fn is_system_path(path: &str) -> bool {
+    let is_in = |root: &&str| path == *root || path_below(root, path).is_some();
+    SYSTEM_PARENTS.contains(&path) || SYSTEM_PATHS.iter().any(is_in)
 }
 
 fn is_tmpfs_option(option: &str) -> bool {

@@ -2,6 +2,7 @@
 
 use crate::id::Slot;
 use crate::spec::RULE_BYTES_MAX;
+use crate::split_mix::mix;
 use serde::{Deserialize, Serialize};
 
 /// The maximum length of an image name with its registry, but without tag and digest.
@@ -240,6 +241,24 @@ impl ServiceName {
 impl VolumeName {
     /// What the names of copies have in the container engine. No volume's name has it, so no task can mount a snapshot.
     pub const COPY_INFIX: &str = ".copy_";
+
+    /// The name for a [normalized](super::normalize_path) path that `app` mounts, as in `shop_data-5f3a91c2`. Backups
+    /// are stored under it, so it must never change.
+    #[must_use]
+    pub fn of_path(app: &AppName, path: &str) -> Self {
+        const LABEL_CHARS_MAX: usize = 20;
+        let file_name = path.rsplit('/').next().unwrap_or_default();
+        let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || *letter == '-';
+        let label: String = file_name
+            .replace(['.', '_'], "-")
+            .chars()
+            .filter(is_plain)
+            .take(LABEL_CHARS_MAX)
+            .collect();
+
+        let hash = path.bytes().fold(0, |hash, byte| mix(hash ^ u64::from(byte)));
+        Self(format!("{app}_{}-{:08x}", label.trim_matches('-'), hash >> 32))
+    }
 
     /// The name of the per-task volume for `slot`, as in `data-2`.
     #[must_use]

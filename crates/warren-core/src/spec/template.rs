@@ -198,12 +198,12 @@ impl Template {
         }
     }
 
-    /// The volumes that the task in `slot` mounts.
+    /// The volumes that the task in `slot` mounts, including those that stand for paths.
     pub fn volumes(&self, slot: Slot) -> impl Iterator<Item = VolumeName> {
-        self.mounts.iter().filter_map(move |mount| mount.kind.volume(slot))
+        self.mounts.iter().filter_map(move |mount| mount.volume(slot))
     }
 
-    /// The volumes that the task in `slot` can write to.
+    /// The volumes that the task in `slot` can write to, without those that stand for paths.
     pub fn writable_volumes(&self, slot: Slot) -> impl Iterator<Item = VolumeName> {
         let writable = self.mounts.iter().filter(|mount| !mount.read_only);
         writable.filter_map(move |mount| mount.kind.volume(slot))
@@ -212,7 +212,7 @@ impl Template {
     /// Whether a task in any slot would mount this volume.
     #[must_use]
     pub fn may_mount(&self, volume: &VolumeName) -> bool {
-        self.mounts.iter().any(|mount| mount.kind.may_be(volume))
+        self.mounts.iter().any(|mount| mount.may_be(volume))
     }
 
     /// A volume that has a single writer in a service of `replicas` tasks, so a task must exit before its replacement

@@ -2,7 +2,7 @@
 
 use super::form::{As, is_unset, seconds};
 use super::require::{Checked, at_least, at_most, require};
-use super::{FieldError, MOUNTS_MAX, MountKind, ServiceSpec, VolumeName};
+use super::{FieldError, MOUNTS_MAX, Mount, MountKind, ServiceSpec, VolumeName};
 use crate::calendar::Calendar;
 use crate::units::Span;
 use crate::variants::unknown_variant;
@@ -26,7 +26,7 @@ const KEEP_MAX: u32 = 120;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeSettings {
-    /// A `volume` or `volume_per_task` of `mounts`.
+    /// A `volume`, `volume_per_task` or `as_volume` of `mounts`.
     pub volume: VolumeName,
     /// Its backups, once the cluster has a bucket.
     #[serde(default)]
@@ -118,9 +118,9 @@ impl VolumeSettings {
         }
     }
 
-    fn is_for(&self, mount: &MountKind) -> bool {
-        let (MountKind::Volume(name) | MountKind::VolumePerTask(name)) = mount else {
-            return false;
+    fn is_for(&self, mount: &Mount) -> bool {
+        let (MountKind::Volume(name) | MountKind::VolumePerTask(name)) = &mount.kind else {
+            return mount.as_volume.as_ref() == Some(&self.volume);
         };
         *name == self.volume
     }
@@ -155,8 +155,8 @@ impl BackupSettings {
 impl ServiceSpec {
     /// What it says about a volume that it mounts.
     pub(crate) fn settings_of(&self, volume: &VolumeName) -> Option<&VolumeSettings> {
-        let mount = self.template.mounts.iter().find(|mount| mount.kind.may_be(volume))?;
-        self.volume_settings.iter().find(|settings| settings.is_for(&mount.kind))
+        let mount = self.template.mounts.iter().find(|mount| mount.may_be(volume))?;
+        self.volume_settings.iter().find(|settings| settings.is_for(mount))
     }
 
     pub(super) fn check_volume_settings(&self) -> Checked {
@@ -166,7 +166,7 @@ impl ServiceSpec {
             let field = format!("volume_settings[{index}]");
             let name = &settings.volume;
 
-            let is_mounted = self.template.mounts.iter().any(|mount| settings.is_for(&mount.kind));
+            let is_mounted = self.template.mounts.iter().any(|mount| settings.is_for(mount));
             require(&field, is_mounted, || format!("the service doesn't mount {name}"))?;
             let is_first = self.volume_settings[..index].iter().all(|other| other.volume != *name);
             require(&field, is_first, || format!("{name} is listed twice"))?;

@@ -259,7 +259,7 @@ impl State {
 
             // A migration needn't finish if all that it writes to is replaced.
             let is_restored =
-                |mount: &Mount| transfer.items.iter().any(|item| mount.kind.may_be(&item.volume));
+                |mount: &Mount| transfer.items.iter().any(|item| mount.may_be(&item.volume));
             if !template.mounts.iter().filter(|mount| mount.holds_data()).all(is_restored) {
                 hazards.extend(self.interrupted_migration(&service));
             }
@@ -267,7 +267,7 @@ impl State {
             let mut items = transfer.items.iter().filter(|item| template.may_mount(&item.volume));
             let newer = items.find_map(|item| match self.restored_history(item) {
                 Some(history) => history.newer_than(name, template),
-                None => self.volume(&item.volume)?.history.successor_of(name, template),
+                None => self.history_of(&item.volume)?.successor_of(name, template),
             });
 
             if let Some(newer) = newer

@@ -21,12 +21,16 @@ impl State {
         for task in self.tasks_on(node.id).filter(|task| task.is_wanted() && !task.slot.is_run()) {
             let Some(service) = self.service(task.service) else { continue };
             let app = service.app.as_ref().and_then(|app| self.app(app).ok());
-            let is_tied = app.is_some_and(|app| app.node.as_ref() == Some(hostname));
+            let tied_app = app.filter(|app| app.node.as_ref() == Some(hostname));
 
-            // A drain can move a volume, but not that of a tied app, and never a directory.
-            let volume = if is_tied { None } else { self.volume_on(node, task) };
-            let data = data_directory(service, task).or(volume);
-            if data.is_some() || is_tied {
+            // A tied app moves with any of its volumes.
+            let of_app = tied_app.and_then(|app| {
+                let first = *self.volumes_of_app(&app.name, Some(node.id)).first()?;
+                Some(MountKind::Volume(first.name.clone()))
+            });
+            let data =
+                data_directory(service, task).or_else(|| self.volume_on(node, task)).or(of_app);
+            if data.is_some() || tied_app.is_some() {
                 let name = &service.spec.name;
                 let hazard = Hazard::StopsService {
                     service: name.clone(),
@@ -55,7 +59,7 @@ impl State {
     }
 }
 
-/// A directory of its node in which a task keeps data.
+/// A directory of its node in which a task keeps data, and which no volume stands for.
 fn data_directory(service: &Service, task: &Task) -> Option<MountKind> {
     // A global service, such as a log shipper, writes to the same directory on every node.
     if service.spec.mode == Mode::Global {
@@ -63,6 +67,9 @@ fn data_directory(service: &Service, task: &Task) -> Option<MountKind> {
     }
 
     let template = service.template_of(task)?;
-    let mount = template.mounts.iter().find(|mount| mount.data_path().is_some())?;
+    let mount = template
+        .mounts
+        .iter()
+        .find(|mount| mount.as_volume.is_none() && mount.data_path().is_some())?;
     Some(mount.kind.clone())
 }

@@ -141,8 +141,6 @@ pub(super) struct Backups {
     pub(super) paused_jobs: BTreeSet<ServiceId>,
     /// The same for sources.
     pub(super) paused_sources: BTreeSet<AppName>,
-    /// The services that it has stopped for lack of their bind mounts, until a user starts them.
-    pub(super) without_mounts: BTreeSet<ServiceId>,
     pub(super) volumes: OrdMap<VolumeName, Arc<Catalog>>,
     pub(super) cluster: Arc<Catalog>,
     /// The last entry that calls for a backup of the state, until the leader has tried to upload it.

@@ -10,7 +10,7 @@ use crate::objects::service::Service;
 use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
 use crate::objects::volume::Volume;
 use crate::rollout::{Mounts, Outcome, ResolvedImage};
-use crate::spec::{MountKind, ServiceName, Template, VolumeName};
+use crate::spec::{MountKind, ServiceName, Template, VolumeName, normalize_path};
 use std::sync::Arc;
 
 /// The number of bind mounts with a history. Nothing tells Warren that a directory is gone, so the oldest are dropped.
@@ -27,8 +27,7 @@ pub(super) enum DataRef {
 impl DataRef {
     /// The data in a directory, whether or not its path has repeated or trailing slashes.
     pub(super) fn bind(path: &str) -> Self {
-        let names: Vec<_> = path.split('/').filter(|name| !matches!(*name, "" | ".")).collect();
-        Self::Bind(format!("/{}", names.join("/")))
+        Self::Bind(normalize_path(path))
     }
 }
 
@@ -93,6 +92,15 @@ impl State {
                 source.volume(Slot(1)).and_then(|name| self.volume(&name)).into_iter().collect()
             }
         }
+    }
+
+    /// The history of a volume's current data. That of a path is shared with the mounts that are no volumes.
+    pub(super) fn history_of(&self, name: &VolumeName) -> Option<&DataHistory> {
+        self.history(&self.data_of_volume(name))
+    }
+
+    fn data_of_volume(&self, name: &VolumeName) -> DataRef {
+        self.path_of(name).map_or_else(|| DataRef::Volume(name.clone()), DataRef::Bind)
     }
 
     pub(super) fn history(&self, data: &DataRef) -> Option<&DataHistory> {
@@ -195,28 +203,30 @@ impl State {
                 }
             }
 
-            if let Some(volume) = self.stored.volumes.get_mut(&item.volume) {
-                Arc::make_mut(volume).history.restore(&history);
-            }
+            self.edit_history(self.data_of_volume(&item.volume), |own| own.restore(&history));
         }
     }
 
     fn edit_histories(&mut self, template: &Template, edit: impl Fn(&mut DataHistory)) {
         for data in self.data_of(template) {
-            let mut history = self.history(&data).cloned().unwrap_or_default();
-            edit(&mut history);
-            if self.history(&data) == Some(&history) {
-                continue;
-            }
+            self.edit_history(data, &edit);
+        }
+    }
 
-            match data {
-                DataRef::Volume(name) => {
-                    if let Some(volume) = self.stored.volumes.get_mut(&name) {
-                        Arc::make_mut(volume).history = history;
-                    }
+    fn edit_history(&mut self, data: DataRef, edit: impl Fn(&mut DataHistory)) {
+        let mut history = self.history(&data).cloned().unwrap_or_default();
+        edit(&mut history);
+        if self.history(&data) == Some(&history) {
+            return;
+        }
+
+        match data {
+            DataRef::Volume(name) => {
+                if let Some(volume) = self.stored.volumes.get_mut(&name) {
+                    Arc::make_mut(volume).history = history;
                 }
-                DataRef::Bind(path) => self.store_bind_history(path, history),
             }
+            DataRef::Bind(path) => self.store_bind_history(path, history),
         }
     }
 

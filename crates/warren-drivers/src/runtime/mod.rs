@@ -39,6 +39,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use warren_core::objects::directory::{Exchange, ExchangeOrder, Exchanged, PathFacts};
 use warren_core::objects::restic::{ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
@@ -350,7 +351,7 @@ pub trait ContainerRuntime: Send + Sync {
     }
 
     /// Deletes a volume with its data, and any exited containers that mounted it. Does nothing if there is no such
-    /// volume.
+    /// volume, or if the data is or was at a user's own path.
     ///
     /// # Errors
     /// [`RuntimeError::Conflict`] if a running container uses it, [`RuntimeError::Refused`] if it was neither created
@@ -377,6 +378,46 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::NotFound`] if it doesn't exist, [`RuntimeError::Refused`] if it isn't a plain directory here.
     async fn locate_data(&self, _: &DataSource) -> Result<PathBuf, RuntimeError> {
         Err(data::unsupported())
+    }
+
+    /// What is at a path of this machine. This measures it, and so takes a few seconds at most.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Refused`] if it can't be looked up.
+    async fn inspect_path(&self, _path: &str) -> Result<PathFacts, RuntimeError> {
+        Ok(PathFacts::NotData)
+    }
+
+    /// An existing directory on the disk that would get the data for a path, or else for a new volume.
+    ///
+    /// # Errors
+    /// As for [`locate_data`](Self::locate_data).
+    async fn locate_disk(&self, _path: Option<&str>) -> Result<PathBuf, RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// Checks that no other process has a path mounted, or a file in it open.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Refused`] with that process.
+    async fn check_unused(&self, _path: &str) -> Result<(), RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// Checks that a path could be exchanged once its tasks have stopped.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Refused`] with the reason.
+    async fn check_exchange(&self, _: &Exchange) -> Result<(), RuntimeError> {
+        Err(data::unsupported())
+    }
+
+    /// Puts staged copies at their paths. Repeating an order gives the same result.
+    ///
+    /// # Errors
+    /// After any, the order may be half done, and has to be repeated.
+    async fn exchange(&self, _: &ExchangeOrder) -> Result<Exchanged, RuntimeError> {
+        Ok(Exchanged::Refused(data::unsupported().to_string()))
     }
 
     /// Creates a volume if it's missing, and returns its directory.

@@ -3,11 +3,10 @@
 use super::lookup;
 use warren_core::State;
 use warren_core::id::Slot;
-use warren_core::objects::app::Member;
+use warren_core::objects::app::{App, Member};
 use warren_core::spec::{
     AppName, HostName, Mode, Mount, MountKind, NetworkMode, ServiceSpec, Subject,
 };
-use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 
 /// Constrains all members to the app's node, if it has one. An app that uses a directory of a node needs one, or
@@ -40,7 +39,7 @@ pub(super) fn pin_to_node(
     if let Some(node) = &node {
         check_move(state, app, node)?;
         for member in members {
-            let constraint = text("node_id", &format!("node.hostname=={node}"))?;
+            let constraint = App::constraint(node)?;
             member.spec.placement.constraints.push(constraint);
         }
     }
@@ -59,7 +58,7 @@ fn needs_fixed_node(spec: &ServiceSpec) -> bool {
     spec.mode != Mode::Global && (uses_network || spec.template.mounts.iter().any(ties))
 }
 
-/// Refuses to move an app away from the node whose directories it writes to. They would be created anew, empty.
+/// Refuses to move an app away from directories that no volume stands for. They would be created anew, empty.
 fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiError> {
     let Some(from) = state.app(app).ok().and_then(|app| app.node.as_ref()) else { return Ok(()) };
 
@@ -79,6 +78,7 @@ fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiErro
     for mount in state.services_of(app).flat_map(|service| &service.spec.template.mounts) {
         if let MountKind::Bind(path) = &mount.kind
             && mount.holds_data()
+            && mount.as_volume.is_none()
         {
             let message =
                 format!("{app} keeps data in {path} on {from}, which doesn't move to {to}");

@@ -7,6 +7,7 @@ use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot};
 use futures::TryFutureExt as _;
 use futures::stream::BoxStream;
+use std::collections::BTreeMap;
 use tonic::{Request, Status};
 use v1::apps_server::Apps;
 use warren_core::command::Command;
@@ -259,14 +260,21 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         );
     }
 
-    let created_volumes = state
-        .volumes()
-        .filter(|volume| before.volume(&volume.name).is_none() && volume.used.is_none());
-    let new_volumes = created_volumes
-        .filter_map(|volume| Some((volume.name.to_string(), state.host(volume.node?))));
+    let mut new_volumes = BTreeMap::new();
+    let mut new_paths = BTreeMap::new();
+    for volume in state.volumes().filter(|volume| before.volume(&volume.name).is_none()) {
+        let name = volume.name.to_string();
+        if let Some(path) = volume.path() {
+            new_paths.insert(name, path.to_owned());
+        } else if let Some(node) = volume.node.filter(|_| volume.used.is_none()) {
+            new_volumes.insert(name, state.host(node));
+        }
+    }
 
     Ok(v1::PlanReleaseResponse {
-        new_volumes: new_volumes.collect(),
+        new_volumes: new_volumes.into_iter().collect(),
+        new_paths: new_paths.into_iter().collect(),
+        unprotected: state.unprotected_data(&app),
         snapshots,
         number: result.number,
         last_release: before.last_release_number(&app),

@@ -11,7 +11,7 @@ use warren_core::State;
 use warren_core::command::Command;
 use warren_core::objects::backup::{BackupChange, BackupTarget, RESTIC_IMAGE, Repository};
 use warren_core::objects::restic::{ResticAction, ResticReport};
-use warren_core::spec::{MountKind, VolumeName};
+use warren_core::spec::VolumeName;
 use warren_wire::backup::{BucketAccess, BucketSecrets};
 use warren_wire::convert::text;
 use warren_wire::pki::{hex, random};
@@ -45,7 +45,7 @@ impl Backups for Api {
                 paused: state.are_backups_paused(),
                 state: Some(state.state_backup_status(wall_now()).into()),
                 state_pending: state.is_state_backup_requested(),
-                unprotected_mounts: unprotected_mounts(state),
+                unprotected_mounts: state.untracked_paths(),
             })
         })
         .await
@@ -228,22 +228,4 @@ fn group_lost(state: &State, mut lost: BTreeSet<VolumeName>) -> Vec<v1::LostVolu
         groups.push(group);
     }
     groups
-}
-
-fn unprotected_mounts(state: &State) -> Vec<String> {
-    let mut found = Vec::new();
-    for service in state.services() {
-        for mount in service
-            .spec
-            .template
-            .mounts
-            .iter()
-            .filter(|mount| mount.holds_data() || (mount.read_only && mount.ties_to_node()))
-        {
-            if let MountKind::Bind(path) = &mount.kind {
-                found.push(format!("{path} of {}", service.spec.name));
-            }
-        }
-    }
-    found
 }

@@ -214,7 +214,7 @@ pub(super) fn relocate(
     let max_downtime = duration("max_downtime_ms", request.max_downtime_ms, DOWNTIME_MAX)?
         .unwrap_or(DOWNTIME_DEFAULT);
 
-    let linked = caller.visible.linked_volumes(&volume);
+    let linked = caller.visible.volumes_moving_with(&volume);
     Rejection::limit("volumes in a transfer", linked.len(), ITEMS_MAX)?;
     for moving in linked {
         caller.may_change(&moving.name)?;

@@ -5,6 +5,7 @@
 //! respond to a request that it was sent, and only once, because each request has a random, secret ID.
 
 mod images;
+mod paths;
 mod requests;
 mod restic;
 

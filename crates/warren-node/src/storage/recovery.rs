@@ -11,7 +11,6 @@ use warren_core::id::{LogIndex, NodeId};
 use warren_core::objects::backup::{BackupChange, BackupTarget};
 use warren_core::objects::node::Role;
 use warren_core::objects::service::Actor;
-use warren_core::spec::MountKind;
 use warren_core::time::{WallTime, millis};
 use warren_core::units::counted;
 use warren_core::{Cluster, State, next_epoch_start};
@@ -59,8 +58,6 @@ pub struct Restored {
     pub node: NodeId,
     /// Its former hostname, if an app is tied to that.
     pub needed_hostname: Option<String>,
-    /// What the user has to do before some services can start.
-    pub warnings: Vec<String>,
 }
 
 /// Refuses a data directory that is not empty.
@@ -145,7 +142,6 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     if let Some(target) = options.bucket {
         change_backups(&mut state, BackupChange::Restored(target))?;
     }
-    let warnings = stop_services_without_mounts(&mut state, node)?;
     let hostname = state.host(node);
     let is_needed =
         state.apps().any(|app| app.node.as_ref().is_some_and(|tied| tied.as_str() == hostname));
@@ -164,37 +160,7 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
         epoch,
         node,
         needed_hostname: is_needed.then_some(hostname),
-        warnings,
     })
-}
-
-/// Docker would create a missing bind mount, and a database would start empty. Returns a warning for each.
-fn stop_services_without_mounts(state: &mut State, node: NodeId) -> Result<Vec<String>> {
-    let hostname = state.host(node);
-    let local_apps =
-        state.apps().filter(|app| app.node.as_ref().is_some_and(|tied| tied.as_str() == hostname));
-
-    let mut stopped = Vec::new();
-    let mut warnings = Vec::new();
-    for app in local_apps {
-        for service in state.services_of(&app.name).filter(|service| !service.deleting) {
-            for mount in &service.spec.template.mounts {
-                if let MountKind::Bind(path) = &mount.kind
-                    && mount.create
-                    && !Path::new(path).exists()
-                {
-                    stopped.push(service.id);
-                    warnings.push(format!("{} stays stopped, because no backup has its {path}: bring that back, and run `warren app start {}`", service.spec.name, app.name));
-                }
-            }
-        }
-    }
-
-    stopped.dedup();
-    if !stopped.is_empty() {
-        change_backups(state, BackupChange::MountsLost(stopped))?;
-    }
-    Ok(warnings)
 }
 
 fn change_backups(state: &mut State, change: BackupChange) -> Result {

@@ -282,6 +282,7 @@ pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
         | Reply::Live(_)
         | Reply::Exec(_)
         | Reply::VolumeSize(_)
+        | Reply::AboutPaths(_)
         | Reply::Copy(_)
         | Reply::End(_)) => reply,
     })

@@ -59,7 +59,7 @@ from_core! {
     v1::FileKind = FileKind { Secret, Config }
     v1::TransferKind = TransferKind { Snapshot, Restore, Import, Move, Backup, Verification }
     v1::TransferPhase = TransferPhase {
-        Queued, Copying, Uploading, Prepared, Stopping, Finishing, Succeeded, Failed
+        Queued, Copying, Uploading, Prepared, Stopping, Finishing, Exchanging, Succeeded, Failed
     }
     v1::RolloutPhase = Phase {
         Queued, Preparing, Updating, Scaling, Promoting, Shifting, Holding, Gating, Monitoring,

@@ -37,7 +37,7 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
             (subject, name.to_string(), file_action(*change).to_owned())
         }
         EventKind::Volume { name, change, .. } => {
-            ("volume", name.to_string(), volume_action(*change).to_owned())
+            ("volume", name.to_string(), volume_action(change).to_owned())
         }
         EventKind::StateBackupFailed { .. } => {
             ("cluster", String::new(), "backup-failed".to_owned())
@@ -124,11 +124,12 @@ const fn file_action(change: FileChange) -> &'static str {
     }
 }
 
-const fn volume_action(change: VolumeChange) -> &'static str {
+const fn volume_action(change: &VolumeChange) -> &'static str {
     match change {
-        VolumeChange::Created(_) | VolumeChange::Adopted(_) | VolumeChange::AdoptedMount(_) => {
-            "created"
-        }
+        VolumeChange::Created(_)
+        | VolumeChange::Tracked(_)
+        | VolumeChange::Adopted(_)
+        | VolumeChange::AdoptedMount(_) => "created",
         VolumeChange::Forgotten => "forgotten",
         VolumeChange::Deleted => "deleted",
         VolumeChange::Measured { .. } => "measured",

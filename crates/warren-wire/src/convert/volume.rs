@@ -2,6 +2,9 @@
 
 use super::{decode, encode, sanitize};
 use crate::internal;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use warren_core::objects::directory::Exchanged;
 use warren_core::objects::restic::{ResticOrder, ResticReport};
 use warren_core::objects::transfer::CopyOrder;
 use warren_core::objects::volume_copy::EngineVolume;
@@ -36,6 +39,32 @@ pub fn render_order(order: &CopyOrder) -> internal::CopyVolumes {
 /// It's invalid.
 pub fn parse_order(request: &internal::CopyVolumes) -> Result<CopyOrder, FieldError> {
     decode("order", &request.order)
+}
+
+/// Encodes a `PathRequest`, or the reply to one.
+#[must_use]
+pub fn render_about_paths(value: &impl Serialize) -> Vec<u8> {
+    encode(value)
+}
+
+/// Decodes a `PathRequest`, or the reply to one.
+///
+/// # Errors
+/// It's invalid.
+pub fn parse_about_paths<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, FieldError> {
+    decode("about_paths", encoded)
+}
+
+/// Makes a node's texts safe to store and show, and drops those beyond the `item_count` of its order.
+#[must_use]
+pub fn sanitize_exchanged(exchanged: Exchanged, item_count: usize) -> Exchanged {
+    let clean = |text: String| sanitize(&text, PROBLEM_BYTES_MAX);
+    match exchanged {
+        Exchanged::Done(displaced) => Exchanged::Done(
+            displaced.into_iter().take(item_count).map(|path| path.map(clean)).collect(),
+        ),
+        Exchanged::Refused(why) => Exchanged::Refused(clean(why)),
+    }
 }
 
 /// Converts `order` to its message.

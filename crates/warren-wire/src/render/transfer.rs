@@ -28,7 +28,12 @@ impl Sources<'_> {
             node_id: copy.node.to_string(),
             node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
             available: self.state.is_up(copy.node),
-            docker_volume: copy.location.to_string(),
+            docker_volume: if copy.path().is_some() {
+                String::new()
+            } else {
+                copy.location.to_string()
+            },
+            path: copy.path().unwrap_or_default().to_owned(),
             taken_unix_ms: copy.taken.0,
             size_bytes: copy.size.map(|size| size.0),
             pause_ms: copy.pause.map(millis),

@@ -38,7 +38,13 @@ impl Sources<'_> {
             size_bytes: size.map(|measured| measured.size.bytes.0),
             size_partial: size.is_some_and(|measured| measured.size.is_partial),
             size_unix_ms: size.map_or(0, |measured| measured.at.0),
-            docker_volume: volume.location().to_string(),
+            docker_volume: if volume.path().is_some() {
+                String::new()
+            } else {
+                volume.location().to_string()
+            },
+            path: volume.path().unwrap_or_default().to_owned(),
+            restored_with_others: self.state.is_restored_with_others(volume),
             backup: Some(self.state.backup_status(volume, now).into()),
             app: app.map(ToString::to_string).unwrap_or_default(),
             transfer: self

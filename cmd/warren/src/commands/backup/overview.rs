@@ -115,7 +115,7 @@ pub(super) fn mount_warning(cluster: &v1::GetBackupsResponse) -> Option<String> 
         return None;
     }
     Some(format!(
-        "warning: bind mounts aren't backed up: {}. `warren volume import` turns one into a volume",
+        "warning: these bind mounts aren't backed up: {}. Only those that `warren deploy` has given an app on one node are",
         cluster.unprotected_mounts.join(", ")
     ))
 }

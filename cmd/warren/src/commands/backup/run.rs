@@ -136,7 +136,13 @@ async fn await_state_upload(client: &Client) -> Result<v1::GetBackupsResponse> {
 async fn included_volumes(client: &Client, selection: Option<&str>) -> Result<Vec<String>> {
     let mut volumes = overview::volumes(client).await?;
     if let Some(name) = selection {
-        volumes.retain(|volume| volume.name == name || volume.app == name);
+        let is_app = volumes.iter().any(|volume| volume.app == name);
+        let single = if is_app {
+            name.to_owned()
+        } else {
+            crate::commands::volume::resolve_name(client, name).await?
+        };
+        volumes.retain(|volume| volume.name == single || volume.app == name);
         if volumes.is_empty() {
             let message = format!("{name} is neither a volume nor an app with volumes");
             return Err(Error::new(Exit::NotFound, message).hint("see `warren volume ls`"));

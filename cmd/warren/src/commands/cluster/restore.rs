@@ -87,9 +87,6 @@ impl Run for Restore {
              back; join tokens are invalid, so create new ones",
             restored.cluster, restored.epoch, restored.node, backup.header.index
         ));
-        for warning in &restored.warnings {
-            output::say(format_args!("warning: {warning}"));
-        }
         if has_bucket {
             output::say(format_args!(
                 "the state is from {} ago, and has no volumes in it: once the node is up, run `warren volume restore \

@@ -57,6 +57,12 @@ pub fn page(app: &str, plan: &v1::PlanReleaseResponse) -> Result<String> {
     for (volume, node) in &plan.new_volumes {
         page += &format!("  + volume {volume} on {node}\n");
     }
+    for (volume, path) in &plan.new_paths {
+        page += &format!("  + volume {volume} for {path}\n");
+    }
+    for sentence in &plan.unprotected {
+        page += &format!("  ! {sentence}\n");
+    }
     Ok(page)
 }
 
@@ -106,9 +112,10 @@ fn update_details(
 ) -> Result<Vec<String>> {
     let mut details = changed_settings(old, new)?;
 
-    for volume in old.template.volumes(Slot(1)) {
-        let is_kept = new.template.volumes(Slot(1)).any(|kept| kept == volume);
-        if !is_kept {
+    for mount in &old.template.mounts {
+        let Some(volume) = mount.volume(Slot(1)) else { continue };
+        if !new.template.may_mount(&volume) {
+            let volume = mount.app_path().unwrap_or_else(|| volume.to_string());
             details.push(format!("no longer sees the data in {volume}, which stays there"));
         }
     }

@@ -28,7 +28,7 @@ struct TaskVolumes {
 /// The cluster's volumes, their copies and who mounts them.
 struct Storage {
     tasks: Vec<TaskVolumes>,
-    /// The node ID of each volume that exists.
+    /// The node ID of each volume that exists, and is restored with others.
     homes: BTreeMap<String, String>,
     copies: Vec<v1::VolumeCopy>,
 }
@@ -54,7 +54,8 @@ pub(super) async fn find(client: &Client, chosen: &[v1::VolumeCopy]) -> Result<V
     let listed =
         client.volumes().list_all_volumes(request(v1::ListVolumesRequest::default())).await?;
     let volumes = listed.into_inner().volumes;
-    let homes = volumes.into_iter().map(|volume| (volume.name, volume.node_id)).collect();
+    let together = volumes.into_iter().filter(|volume| volume.restored_with_others);
+    let homes = together.map(|volume| (volume.name, volume.node_id)).collect();
 
     let copies = history::list(client, "").await?;
     Ok(Storage { tasks, homes, copies }.companions(chosen))
@@ -64,7 +65,7 @@ pub(super) async fn find(client: &Client, chosen: &[v1::VolumeCopy]) -> Result<V
 fn task_volumes(spec: &ServiceSpec) -> Vec<TaskVolumes> {
     let mut tasks = Vec::new();
     for slot in (1..=spec.mode.replicas().unwrap_or(0)).map(Slot) {
-        let volumes = spec.template.mounts.iter().filter_map(|mount| mount.kind.volume(slot));
+        let volumes = spec.template.mounts.iter().filter_map(|mount| mount.volume(slot));
         tasks.push(TaskVolumes {
             task: slot.task_name(&spec.name),
             volumes: volumes.map(String::from).collect(),

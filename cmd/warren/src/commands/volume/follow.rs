@@ -116,6 +116,9 @@ pub(super) fn progress_line(transfer: &v1::Transfer) -> String {
         TransferPhase::Prepared => "waiting for the copies on other nodes".to_owned(),
         TransferPhase::Stopping => "stopping the tasks".to_owned(),
         TransferPhase::Finishing => "copying the last changes".to_owned(),
+        TransferPhase::Exchanging => {
+            format!("waiting for {} to put the data in place", transfer.to_node)
+        }
         phase @ (TransferPhase::Succeeded | TransferPhase::Failed | TransferPhase::Unspecified) => {
             phase.to_string()
         }

@@ -25,7 +25,11 @@ pub struct History {
 impl Run for History {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let copies = list(&client, &self.name.unwrap_or_default()).await?;
+        let name = match &self.name {
+            Some(given) => super::names::resolve(&client, given).await?,
+            None => String::new(),
+        };
+        let copies = list(&client, &name).await?;
         output::print(self.output.output, &copies, |copies| {
             output::table(
                 &["COPY", "CAUSE", "NODE", "AGE", "RELEASE", "SIZE", "PAUSE", "EXPIRES"],
@@ -48,6 +52,8 @@ fn row(copy: &v1::VolumeCopy) -> Vec<String> {
         "(not found in the bucket)".to_owned()
     } else if copy.node.is_empty() {
         format!("{} (removed)", copy.node_id)
+    } else if copy.available && !copy.path.is_empty() {
+        format!("{}:{}", copy.node, copy.path)
     } else if copy.available {
         copy.node.clone()
     } else {
@@ -112,6 +118,8 @@ pub(super) async fn remove(client: &Client, name: &str, id: &str, yes: bool) -> 
 
     let fate = if copy.cause() == CopyCause::Backup {
         format!("later backups of {name} delete its data from the bucket")
+    } else if !copy.path.is_empty() {
+        format!("Warren never deletes your own directories, so its files stay in {}", copy.path)
     } else if copy.node.is_empty() {
         "its machine has left the cluster, so the data stays there".to_owned()
     } else if copy.available {
@@ -124,7 +132,7 @@ pub(super) async fn remove(client: &Client, name: &str, id: &str, yes: bool) -> 
 }
 
 /// Says so if a deleted volume's data lives on in copies.
-pub async fn mention_copies(client: &Client, name: &str) {
+pub(super) async fn mention_copies(client: &Client, name: &str) {
     if list(client, name).await.is_ok_and(|copies| !copies.is_empty()) {
         output::say(format_args!("the copies of {name} stay: see `warren volume history {name}`"));
     }

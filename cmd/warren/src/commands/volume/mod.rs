@@ -4,14 +4,16 @@ mod companions;
 mod follow;
 mod history;
 mod lost;
+mod names;
 mod restore;
 mod transfer;
 
 pub use follow::{await_success, summary};
-pub use history::mention_copies;
+pub use names::resolve as resolve_name;
 pub use transfer::move_anywhere;
 
-use crate::client::{ClientArgs, change, node_error, request};
+use self::names::Reach;
+use crate::client::{Client, ClientArgs, change, node_error, request};
 use crate::commands::{Run, confirm};
 use crate::error::Result;
 use crate::output::{self, OutputArgs};
@@ -21,6 +23,9 @@ use warren_view::backups;
 use warren_wire::v1;
 
 /// Manage the volumes of services
+///
+/// An app's bind mounts count as volumes too. These commands also take the names in its compose file, such as `db` or
+/// `./data`.
 #[derive(Subcommand, Debug)]
 pub enum Volume {
     Create(Create),
@@ -109,7 +114,11 @@ impl Run for Ls {
                 let tasks = volume.tasks.join(", ");
                 vec![
                     volume.name.clone(),
-                    home(volume),
+                    if volume.path.is_empty() {
+                        home(volume)
+                    } else {
+                        format!("{}:{}", home(volume), volume.path)
+                    },
                     tasks,
                     size(volume, now),
                     used(volume),
@@ -150,13 +159,15 @@ pub struct Inspect {
 impl Run for Inspect {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let request = request(v1::GetVolumeRequest { name: self.name });
+        let request =
+            request(v1::GetVolumeRequest { name: names::resolve(&client, &self.name).await? });
         let volume = client.volumes().get_volume(request).await?.into_inner().volume;
         output::print(self.output.output, &volume.unwrap_or_default(), |volume| {
             output::pairs(&[
                 ("name", volume.name.clone()),
                 ("node", home(volume)),
                 ("Docker volume", volume.docker_volume.clone()),
+                ("path", volume.path.clone()),
                 ("created by", volume.service.clone()),
                 ("used by", volume.tasks.join(", ")),
                 ("created", output::moment(volume.created_unix_ms)),
@@ -171,8 +182,8 @@ impl Run for Inspect {
 
 /// Delete a volume and its data, or one of its copies
 ///
-/// Warren refuses to delete a volume while a task uses it. Its snapshots and other copies stay. If the node of the
-/// volume is permanently lost, use `warren volume forget`.
+/// Warren refuses to delete a volume while a task uses it. Its snapshots and other copies stay, and so do the files
+/// of a bind mount. If the node of the volume is permanently lost, use `warren volume forget`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume rm db-data", "warren volume rm db-data@5f3a91c2"))]
 pub struct Rm {
@@ -186,15 +197,19 @@ pub struct Rm {
 impl Run for Rm {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        if let Some((name, id)) = self.name.split_once('@') {
-            return history::remove(&client, name, id, self.yes).await;
+        let (name, id) = names::resolve_copy(&client, &self.name, Reach::OwnProject).await?;
+        if let Some(id) = id {
+            return history::remove(&client, &name, id, self.yes).await;
         }
 
-        confirm(self.yes, &format!("Delete volume {} and all its data?", self.name))?;
-        let message = v1::DeleteVolumeRequest { name: self.name.clone() };
-        client.volumes().delete_volume(change(message)?).await?;
-        output::say(format_args!("volume {} is deleted", self.name));
-        mention_copies(&client, &self.name).await;
+        let path = path_of(&client, &name).await?;
+        if path.is_empty() {
+            confirm(self.yes, &format!("Delete volume {name} and all its data?"))?;
+        }
+        delete(&client, &name).await?;
+        if path.is_empty() {
+            output::say(format_args!("volume {name} is deleted"));
+        }
         Ok(())
     }
 }
@@ -218,16 +233,52 @@ pub struct Forget {
 impl Run for Forget {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let question = format!("Give up the data of volume {} and start without it?", self.name);
-        confirm(self.yes, &question)?;
-        let message = v1::ForgetVolumeRequest { name: self.name.clone() };
-        client.volumes().forget_volume(change(message)?).await?;
-        output::say(format_args!(
-            "the next task that mounts volume {} starts without data",
-            self.name
-        ));
+        let name = names::resolve_within(&client, &self.name, Reach::OwnProject).await?;
+        let path = path_of(&client, &name).await?;
+        confirm(self.yes, &format!("Give up the data of volume {name} and start without it?"))?;
+
+        client
+            .volumes()
+            .forget_volume(change(v1::ForgetVolumeRequest { name: name.clone() })?)
+            .await?;
+        if path.is_empty() {
+            output::say(format_args!(
+                "the next task that mounts volume {name} starts without data"
+            ));
+        } else {
+            output::say(format_args!(
+                "the next task that mounts {path} starts with whatever is there"
+            ));
+        }
         Ok(())
     }
+}
+
+/// Deletes a volume, and says what stays.
+///
+/// # Errors
+/// A task uses it, or its node is unreachable.
+pub async fn delete(client: &Client, name: &str) -> Result {
+    let path = path_of(client, name).await?;
+    client
+        .volumes()
+        .delete_volume(change(v1::DeleteVolumeRequest { name: name.to_owned() })?)
+        .await?;
+
+    if !path.is_empty() {
+        output::say(format_args!("forgot volume {name}; {path} is yours, so its files stay"));
+    }
+    history::mention_copies(client, name).await;
+    Ok(())
+}
+
+/// The path that a volume stands for, or an empty string.
+async fn path_of(client: &Client, name: &str) -> Result<String> {
+    let found = client
+        .volumes()
+        .get_volume(request(v1::GetVolumeRequest { name: name.to_owned() }))
+        .await?;
+    Ok(found.into_inner().volume.unwrap_or_default().path)
 }
 
 /// The node of a volume: its hostname, or its ID if it was removed from the cluster.

@@ -1,7 +1,7 @@
 //! `warren volume restore` and `import`, which replace a volume's data.
 
 use super::follow::FollowArgs;
-use super::{companions, history, lost};
+use super::{companions, history, lost, names};
 use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::accept::AcceptArgs;
 use crate::commands::{Run, confirm};
@@ -23,6 +23,7 @@ use warren_wire::v1;
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren volume restore db-data",
+    "warren volume restore ./data",
     "warren volume restore db-data@5f3a91c2 --as db-yesterday",
     "warren volume restore --all"
 ))]
@@ -93,10 +94,8 @@ impl Restore {
     async fn find_copies(&self, client: &Client) -> Result<Vec<v1::VolumeCopy>> {
         let mut copies: Vec<v1::VolumeCopy> = Vec::new();
         for reference in &self.names {
-            let copy = match reference.split_once('@') {
-                Some((name, id)) => history::find(client, name, Some(id)).await?,
-                None => history::find(client, reference, None).await?,
-            };
+            let (name, id) = names::resolve_copy(client, reference, names::Reach::AnyApp).await?;
+            let copy = history::find(client, &name, id).await?;
             if copies.iter().any(|earlier| earlier.volume == copy.volume) {
                 return Err(Error::usage(format!("volume {} is named twice", copy.volume))
                     .hint("choose one copy of it"));

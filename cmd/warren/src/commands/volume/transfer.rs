@@ -1,6 +1,7 @@
 //! `warren volume snapshot`, `move` and `cancel`
 
 use super::follow::{FollowArgs, title};
+use super::names;
 use crate::client::{Client, ClientArgs, change};
 use crate::commands::Run;
 use crate::error::Result;
@@ -39,8 +40,13 @@ pub struct Snapshot {
 impl Run for Snapshot {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
+        let mut names = Vec::new();
+        for given in &self.names {
+            names.push(names::resolve(&client, given).await?);
+        }
+
         let message = v1::SnapshotVolumesRequest {
-            names: self.names,
+            names,
             node_id: self.node.unwrap_or_default(),
             max_pause_ms: self.max_pause.map(millis),
         };
@@ -72,7 +78,7 @@ impl Run for Move {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let message = v1::MoveVolumeRequest {
-            name: self.name,
+            name: names::resolve(&client, &self.name).await?,
             node_id: self.to,
             max_downtime_ms: self.max_downtime.map(millis),
         };
@@ -105,7 +111,8 @@ pub struct Cancel {
 impl Run for Cancel {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        let message = change(v1::CancelTransferRequest { name: self.name })?;
+        let message =
+            change(v1::CancelTransferRequest { name: names::resolve(&client, &self.name).await? })?;
         let cancelled = client
             .volumes()
             .cancel_transfer(message)

@@ -12,8 +12,9 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
-use warren_copier::{Error, Receiver, Sender, Sink as _};
-use warren_core::objects::transfer::{CopyOrder, TransferKind};
+use warren_copier::{Error, Receiver, Sender, Sink as _, Source};
+use warren_core::objects::directory::{FILE_ENTRY, STAGING_ENTRY};
+use warren_core::objects::transfer::{CopyOrder, CopySource, DataSource, TransferKind};
 use warren_core::units::Span;
 use warren_drivers::runtime::{ContainerKey, ContainerRuntime, Writer};
 use warren_wire::internal::copy_reply::Reply;
@@ -51,7 +52,12 @@ impl Job {
 
         let mut sources = Vec::new();
         for source in &self.order.sources {
-            sources.push(self.runtime.locate_data(source).await.map_err(failed)?);
+            let path = self.runtime.locate_data(&source.data).await.map_err(failed)?;
+            let mut skipped: Vec<_> = source.skipped.iter().map(PathBuf::from).collect();
+            if path_of(source).is_some() {
+                skipped.push(STAGING_ENTRY.into());
+            }
+            sources.push(Source { path, skipped, file_entry: FILE_ENTRY });
         }
         check_writers(&self.writers().await?, |writer| {
             writer.is_task && self.order.kind.live_passes() > 0
@@ -133,6 +139,11 @@ impl Job {
     async fn last_pass_without_writers(&self, copier: &Copier) -> Result<(), Status> {
         let writers = self.writers().await?;
         check_writers(&writers, |_| false)?;
+        if self.order.kind == TransferKind::Move {
+            for path in self.order.sources.iter().filter_map(path_of) {
+                self.runtime.check_unused(path).await.map_err(failed)?;
+            }
+        }
 
         copier.call(|sender, outlet| sender.last_pass(outlet)).await?;
         self.check_none_started(&writers).await
@@ -153,7 +164,7 @@ impl Job {
     async fn writers(&self) -> Result<Writers, Status> {
         let mut writers = Writers::new();
         for source in &self.order.sources {
-            for writer in self.runtime.writers(source).await.map_err(failed)? {
+            for writer in self.runtime.writers(&source.data).await.map_err(failed)? {
                 writers.insert(writer.container.clone(), writer);
             }
         }
@@ -194,6 +205,14 @@ async fn next_input(input: &mut Input) -> Result<Vec<u8>, Status> {
     }
 }
 
+/// The user's path that a source is, if any.
+fn path_of(source: &CopySource) -> Option<&str> {
+    let (DataSource::Volume(volume) | DataSource::UnusedVolume(volume)) = &source.data else {
+        return None;
+    };
+    volume.storage.path()
+}
+
 /// Refuses running writers, except those that `may_run`.
 fn check_writers(writers: &Writers, may_run: impl Fn(&Writer) -> bool) -> Result<(), Status> {
     match writers.values().find(|writer| writer.is_running && !may_run(writer)) {
@@ -208,14 +227,14 @@ fn check_writers(writers: &Writers, may_run: impl Fn(&Writer) -> bool) -> Result
 impl Copier {
     fn open(
         kind: TransferKind,
-        sources: &[PathBuf],
+        sources: &[Source],
         targets: &[PathBuf],
         mut outlet: Outlet,
     ) -> Result<Self, Status> {
         let sender = Sender::open(sources).map_err(failed)?;
 
         if kind == TransferKind::Import {
-            for source in sources {
+            for Source { path: source, .. } in sources {
                 // Docker creates an empty directory or volume for every mistyped name.
                 if source.read_dir()?.next().is_none() {
                     return Err(failed(format!("{} is empty", source.display())));

@@ -163,7 +163,7 @@ fn task_with_missing_volume_waits_for_an_operator() {
         let told = restore_advice(&named("data").into(), &world.feed.state.host(node));
         assert_eq!(waits.collect::<Vec<_>>(), [told]);
         let (name, by) = (named("data"), Actor::named("test"));
-        world.apply(Command::ChangeVolume { name, change, by });
+        world.apply(Command::ChangeVolume { name, change: change.clone(), by });
         world.settle();
         assert_eq!(world.serving(db), 1, "after {change:?}");
     }

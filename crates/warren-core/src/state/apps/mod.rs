@@ -7,6 +7,7 @@ mod handover;
 mod pins;
 mod snapshots;
 mod stop;
+mod ties;
 mod update_snapshots;
 mod volumes;
 mod with_data;
@@ -229,7 +230,6 @@ impl State {
             return Ok(Applied::Release { number, changed });
         }
 
-        self.check_mounts_are_back(name)?;
         self.check_writers(name, &release)?;
         self.check_volumes(name, &release)?;
         self.check_driver_opts(&release)?;

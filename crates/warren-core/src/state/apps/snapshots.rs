@@ -4,7 +4,7 @@ use crate::id::{CopyId, NodeId};
 use crate::objects::app::{Progress, Release, Step};
 use crate::objects::data_step::{DataProgress, DataStep};
 use crate::objects::transfer::{Parent, Transfer, TransferPhase, TransferRequest};
-use crate::objects::volume::Volume;
+use crate::objects::volume::{Place, Volume};
 use crate::objects::volume_copy::{CopyCause, Retention};
 use crate::spec::{AppName, BeforeRelease, Mode, PAUSE_DEFAULT, VolumeName};
 use crate::state::data::names_database;
@@ -36,6 +36,8 @@ impl State {
             if !steps.iter().any(|step| writes_to(step, name))
                 || self.check_copyable(volume).is_err()
                 || self.is_mounted_outside(app, name)
+                // Such a snapshot couldn't be restored.
+                || matches!(volume.place, Some(Place::Project | Place::Network))
             {
                 continue;
             }
@@ -224,10 +226,5 @@ fn before_release(steps: &[Step], volume: &VolumeName) -> BeforeRelease {
 }
 
 pub(super) fn writes_to(step: &Step, volume: &VolumeName) -> bool {
-    step.member
-        .spec
-        .template
-        .mounts
-        .iter()
-        .any(|mount| mount.holds_data() && mount.kind.may_be(volume))
+    step.member.spec.template.mounts.iter().any(|mount| mount.holds_data() && mount.may_be(volume))
 }

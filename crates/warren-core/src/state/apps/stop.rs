@@ -54,8 +54,6 @@ impl State {
         service: &Service,
         by: &Actor,
     ) -> Result<(), Rejection> {
-        self.stored.backups.without_mounts.remove(&service.id);
-
         let record = self.service_mut(service.id)?;
         record.stopped = false;
         record.round += 1;
@@ -68,12 +66,7 @@ impl State {
         self.service_changed(now, service.id, by.clone(), ServiceChange::Started).map(drop)
     }
 
-    pub(in crate::state) fn stop_service(
-        &mut self,
-        now: Now,
-        service: &Service,
-        by: &Actor,
-    ) -> Result<(), Rejection> {
+    fn stop_service(&mut self, now: Now, service: &Service, by: &Actor) -> Result<(), Rejection> {
         for run in service.runs.live().filter(|run| run.cause.is_job()) {
             self.change_runs(
                 now,

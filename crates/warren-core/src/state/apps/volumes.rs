@@ -55,8 +55,9 @@ impl State {
 
     /// Refuses a release whose external volumes are missing, or whose own ones collide with those of another app.
     pub(super) fn check_volumes(&self, app: &AppName, release: &Release) -> Result<(), Rejection> {
-        let mounted =
-            release.steps.iter().flat_map(|step| step.member.spec.template.volumes(Slot(1)));
+        // Sharing a path is a hazard rather than a mistake.
+        let mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
+        let mounted = mounts.filter_map(|mount| mount.kind.volume(Slot(1)));
         let (external, own): (Vec<_>, Vec<_>) = mounted.partition(|name| release.is_external(name));
 
         // A restore or an import may be about to create the volume.
@@ -124,6 +125,15 @@ impl State {
     /// Gives the release's new volumes their nodes. Left to their first tasks, two volumes could land on different
     /// nodes, and a service with both could never start.
     pub(super) fn place_new_volumes(&mut self, now: Now, app: &AppName, release: &Release) {
+        // A path outlives its app, and then belongs to the next one that mounts it.
+        let mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
+        for name in mounts.filter_map(|mount| mount.as_volume.as_ref()) {
+            let owner = self.volume(name).and_then(|volume| volume.app.as_ref());
+            if owner.is_none_or(|owner| self.app(owner).is_err()) {
+                self.set_owner(name, Some(app.clone()));
+            }
+        }
+
         for group in linked(self, release.steps.iter().map(|step| &step.member)) {
             let users: Vec<_> =
                 group.members.iter().map(|index| &release.steps[*index].member).collect();

@@ -77,8 +77,7 @@ impl State {
     /// Whether a rollback restores everything that a step's service writes to.
     pub(in crate::state) fn covers_mounts(&self, rollback: &Release, step: &Step) -> bool {
         let is_covered = |mount: &Mount| {
-            let mut volumes =
-                self.volumes().filter(|volume| mount.kind.may_be(&volume.name)).peekable();
+            let mut volumes = self.volumes().filter(|volume| mount.may_be(&volume.name)).peekable();
             volumes.peek().is_some() && volumes.all(|volume| rollback.will_restore(&volume.name))
         };
         let mut written =

@@ -47,5 +47,5 @@ impl State {
 
 fn is_job_writing_to(service: &Service, volume: &VolumeName) -> bool {
     let mut writable = service.spec.template.mounts.iter().filter(|mount| mount.holds_data());
-    service.spec.mode == Mode::Job && writable.any(|mount| mount.kind.may_be(volume))
+    service.spec.mode == Mode::Job && writable.any(|mount| mount.may_be(volume))
 }

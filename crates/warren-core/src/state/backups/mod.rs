@@ -1,5 +1,6 @@
 //! Records the bucket and the backups in it. The state decides which backups expire, and restic is only told their IDs.
 
+mod coverage;
 mod extra;
 mod jobs;
 mod retention;
@@ -20,7 +21,7 @@ use crate::objects::service::Actor;
 use crate::objects::source::SourceChange;
 use crate::objects::transfer::DataSource;
 use crate::objects::volume_copy::{DataOwner, EngineVolume};
-use crate::spec::{AppName, Keep, VolumeName};
+use crate::spec::{Keep, VolumeName};
 use crate::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,14 +121,6 @@ impl State {
                 self.set_backup_target(now, target)?;
                 self.pause_automation(now, by)?;
             }
-            BackupChange::MountsLost(ids) => {
-                let services: Vec<_> =
-                    ids.into_iter().filter_map(|id| self.service(id).cloned()).collect();
-                for service in services {
-                    self.stop_service(now, &service, by)?;
-                    self.stored.backups.without_mounts.insert(service.id);
-                }
-            }
             BackupChange::Pause => {
                 self.check_has_bucket()?;
                 self.stored.backups.is_paused = true;
@@ -170,22 +163,6 @@ impl State {
         if self.backup_target().is_some() {
             self.stored.backups.state_request = Some(now.index);
         }
-    }
-
-    /// Refuses a release that would start a service on the empty directory that Docker creates for a lost bind mount.
-    pub(super) fn check_mounts_are_back(&self, app: &AppName) -> Result<(), Rejection> {
-        let lacking = &self.stored.backups.without_mounts;
-        let Some(service) = self
-            .services_of(app)
-            .find(|service| lacking.contains(&service.id) && !service.deleting)
-        else {
-            return Ok(());
-        };
-        Err(Rejection::NotNow(format!(
-            "the cluster was restored without the bind mounts of {0}. Bring those back and run `warren app start \
-             {app}`, or run `warren service rm {0}` to deploy it without their data",
-            service.spec.name
-        )))
     }
 
     pub(super) fn check_backups_enabled(&self) -> Result<(), Rejection> {

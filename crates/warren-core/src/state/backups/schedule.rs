@@ -80,7 +80,13 @@ impl State {
     pub fn backup_status(&self, volume: &Volume, now: WallTime) -> BackupStatus {
         let last = self.last_backup(volume).map(|backup| backup.taken);
         if let Err(exclusion) = self.backup_settings(volume) {
-            return BackupStatus { last, exclusion: Some(exclusion), ..BackupStatus::default() };
+            let problem = self.choice_advice(volume);
+            return BackupStatus {
+                last,
+                exclusion: Some(exclusion),
+                problem,
+                ..BackupStatus::default()
+            };
         }
 
         let name = &volume.name;
@@ -186,6 +192,9 @@ impl State {
             return Err("backups aren't set up");
         }
         self.check_copyable(volume)?;
+        if self.needs_choice(volume).is_some() {
+            return Err("it waits for your choice");
+        }
 
         let settings = self.volume_settings(&volume.name).backup;
         if settings.disable { Err("it has opted out") } else { Ok(settings) }

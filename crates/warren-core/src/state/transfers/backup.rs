@@ -21,6 +21,9 @@ impl State {
     pub(super) fn draft_backup(&self, name: &VolumeName) -> Result<Draft, Rejection> {
         self.check_backups_enabled()?;
         let (first, node) = self.local_volume(name)?;
+        if let Some(advice) = self.choice_advice(first) {
+            return Err(Rejection::NotNow(advice));
+        }
         if let Err(why) = self.backup_settings(first) {
             return Err(Rejection::NotNow(format!("volume {name} gets no backups, because {why}")));
         }
@@ -204,6 +207,8 @@ pub(super) fn download_item(volume: &VolumeName, backup: &Backup) -> TransferIte
     TransferItem {
         source: DataSource::Backup(volume.clone(), backup.snapshot.clone()),
         volume: volume.clone(),
+        path: None,
+        nested: Vec::new(),
         owner: backup.owner.clone(),
         release: backup.release,
         size: Some(backup.size),

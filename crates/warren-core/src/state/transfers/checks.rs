@@ -69,7 +69,7 @@ impl State {
             let count =
                 if matches!(mount.kind, MountKind::VolumePerTask(_)) { slots.len() } else { 1 };
             let existing =
-                slots.iter().take(count).map_while(|slot| self.volume(&mount.kind.volume(*slot)?));
+                slots.iter().take(count).map_while(|slot| self.volume(&mount.volume(*slot)?));
             volumes.extend(existing.map(Arc::as_ref));
         }
         volumes
@@ -152,6 +152,8 @@ impl State {
             }
         }
 
+        self.check_paths(transfer)?;
+
         let mut changes_node = false;
         for name in transfer.volumes() {
             if let Some(home) = self.volume(name).and_then(|volume| volume.node)
@@ -160,7 +162,7 @@ impl State {
                 changes_node = true;
                 self.check_departure(transfer, name, home)?;
                 if self.is_up(home) {
-                    check_no_bind_mounts(&services)?;
+                    self.check_no_untracked_paths(transfer)?;
                 }
             }
         }
@@ -187,16 +189,15 @@ impl State {
                 return Err(format!("{host} is down"));
             }
             return Err(format!(
-                "volume {name} is on {host}, which is down, so you would lose every write since this copy was made, \
-                 and whatever its tasks keep in bind mounts. If {host} is only cut off, it still accepts writes: power \
-                 it off first. Then add --accept-loss"
+                "volume {name} is on {host}, which is down, so you would lose every write since this copy was made. \
+                 If {host} is only cut off, it still accepts writes: power it off first. Then add --accept-loss"
             ));
         }
 
-        for other in self.linked_volumes(name) {
+        for other in self.volumes_moving_with(name) {
             if !transfer.volumes().any(|moving| *moving == other.name) {
                 return Err(format!(
-                    "tasks mount volume {name} together with {}, which would stay on {host}: `warren volume move` \
+                    "volume {name} has to be on the same node as {}, which would stay on {host}: `warren volume move` \
                      moves both. If {host} is broken, restore each with --accept-loss",
                     other.name
                 ));
@@ -210,7 +211,10 @@ impl State {
         volumes: &[&VolumeName],
         node: NodeId,
     ) -> Result<(), String> {
-        let services = self.services_mounting_any(volumes);
+        let mut after = self.clone();
+        after.tie_apps_with(volumes, node);
+
+        let services = after.services_mounting_any(volumes);
         let mut arriving = Vec::new();
         for service in &services {
             let spec = &service.spec;
@@ -223,22 +227,31 @@ impl State {
             arriving.extend(std::iter::repeat_n(&**service, slots.len()));
         }
 
-        let Some((service, obstacle)) = first_misfit(self, node, &arriving) else { return Ok(()) };
-        let host = self.host(node);
-        let mut why = format!("{} can't run on {host}: {obstacle}", service.spec.name);
+        let Some((service, obstacle)) = first_misfit(&after, node, &arriving) else {
+            return Ok(());
+        };
+        Err(format!("{} can't run on {}: {obstacle}", service.spec.name, self.host(node)))
+    }
 
-        let is_tied = service
-            .app
-            .as_ref()
-            .and_then(|app| self.app(app).ok())
-            .is_some_and(|app| app.node.is_some());
-        let mut homes = volumes.iter().filter_map(|name| self.volume(name)?.node);
-        if is_tied && homes.all(|home| !self.is_up(home)) {
-            why += &format!(
-                ". Its app is tied to a node, so run `warren deploy --on {host} --detach` first"
-            );
+    /// Refuses to move tasks away from data that no volume stands for.
+    fn check_no_untracked_paths(&self, transfer: &Transfer) -> Result<(), String> {
+        let mut moving = self.services_mounting(transfer);
+        for app in self.tied_apps_with(&transfer.volumes().collect::<Vec<_>>()) {
+            moving.extend(self.services_of(app).cloned());
         }
-        Err(why)
+
+        let is_left_behind =
+            |mount: &&Mount| mount.as_volume.is_none() && mount.data_path().is_some();
+        for service in moving {
+            if let Some(mount) = service.spec.template.mounts.iter().find(is_left_behind) {
+                return Err(format!(
+                    "{} also writes to a directory of its node, at {}, which wouldn't move: make it a volume with \
+                     `warren volume import`",
+                    service.spec.name, mount.target
+                ));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn check_can_copy(&self, id: NodeId) -> Result<(), String> {
@@ -254,21 +267,6 @@ impl State {
     }
 }
 
-fn check_no_bind_mounts(services: &[Arc<Service>]) -> Result<(), String> {
-    let is_left_behind =
-        |mount: &&Mount| matches!(mount.kind, MountKind::Bind(_)) && mount.holds_data();
-    for service in services {
-        if let Some(mount) = service.spec.template.mounts.iter().find(is_left_behind) {
-            return Err(format!(
-                "{} also writes to a directory of its node, at {}, which wouldn't move: make it a volume with \
-                 `warren volume import`",
-                service.spec.name, mount.target
-            ));
-        }
-    }
-    Ok(())
-}
-
 /// The slots whose tasks mount `volume`. A job, or a service without replicas, counts as having one slot.
 fn slots_with(spec: &ServiceSpec, volume: &VolumeName) -> Vec<Slot> {
     if !spec.template.may_mount(volume) {
@@ -277,11 +275,7 @@ fn slots_with(spec: &ServiceSpec, volume: &VolumeName) -> Vec<Slot> {
 
     // A per-task volume may belong to a slot that's scaled away at the moment.
     let own_slot = volume.as_str().rsplit('-').next().and_then(|last| last.parse().ok());
-    let is_shared = spec
-        .template
-        .mounts
-        .iter()
-        .any(|mount| matches!(&mount.kind, MountKind::Volume(name) if name == volume));
+    let is_shared = spec.template.mounts.iter().any(|mount| mount.shared_volume() == Some(volume));
     match own_slot {
         Some(slot) if !is_shared => vec![Slot(slot)],
         Some(_) | None => {

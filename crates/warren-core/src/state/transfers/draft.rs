@@ -40,6 +40,8 @@ impl State {
                 None => DataSource::UnusedVolume(volume.location()),
             },
             volume: volume.name.clone(),
+            path: None,
+            nested: Vec::new(),
             owner: self.data_owner(&volume.name),
             release: volume.release,
             size: volume.size.map(|recorded| recorded.size.bytes),

@@ -3,6 +3,7 @@
 mod backup;
 mod checks;
 mod draft;
+mod exchange;
 mod parent;
 mod restore;
 mod start;
@@ -11,6 +12,7 @@ use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{CopyId, Slot};
 use crate::objects::backup::Repository;
+use crate::objects::directory::Exchanged;
 use crate::objects::event::EventKind;
 use crate::objects::service::Actor;
 use crate::objects::task::{StopReason, Task};
@@ -22,6 +24,7 @@ use crate::objects::volume_copy::{CopyCause, Retention, Storage, VolumeCopy};
 use crate::spec::VolumeName;
 use crate::units::Span;
 
+use std::iter::repeat;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +64,15 @@ impl State {
     /// The transfer that a new task in `slot` has to wait for before it mounts `volume`.
     #[must_use]
     pub fn transfer_blocking(&self, volume: &VolumeName, slot: Slot) -> Option<&Arc<Transfer>> {
+        let overlapping = self.volume(volume).map(|own| self.overlapping_volumes(own));
+        for other in overlapping.unwrap_or_default() {
+            if let Some(transfer) =
+                self.transfer_of(&other.name).filter(|other| other.is_in_downtime())
+            {
+                return Some(transfer);
+            }
+        }
+
         let transfer = self.transfer_of(volume).filter(|transfer| transfer.switches())?;
 
         // The switch would cut a run short, and a volume without data is about to get some.
@@ -71,8 +83,14 @@ impl State {
     /// The live tasks that mount the volumes of a transfer, or that its rollback replaces. One may be listed twice.
     #[must_use]
     pub fn tasks_in_transfer(&self, transfer: &Transfer) -> Vec<&Arc<Task>> {
-        let volumes = transfer.volumes().filter_map(|name| self.volume(name));
+        let mut volumes = Vec::new();
+        for volume in transfer.volumes().filter_map(|name| self.volume(name)) {
+            volumes.push(&**volume);
+            volumes.extend(self.overlapping_volumes(volume));
+        }
+
         volumes
+            .into_iter()
             .flat_map(|volume| self.users(volume))
             .chain(self.tasks_replaced_with(transfer))
             .collect()
@@ -101,6 +119,7 @@ impl State {
                 let Some(active) = self.any_transfer_of(&volume) else {
                     return Err(Rejection::NotNow(format!("nothing is copying volume {volume}")));
                 };
+                self.check_may_fail(active)?;
                 let mut transfer = Transfer::clone(active);
                 self.fail_transfer(now, &mut transfer, format!("{by} cancelled it"));
                 transfer
@@ -112,6 +131,9 @@ impl State {
                 let Some(current) = current else {
                     return Err(Rejection::Stale(format!("transfer {id} has moved on")));
                 };
+                if !matches!(step, TransferStep::Exchanged(_)) {
+                    self.check_may_fail(current)?;
+                }
                 let mut transfer = Transfer::clone(current);
                 if let Err(why) = self.advance_transfer(now, &mut transfer, step) {
                     self.fail_transfer(now, &mut transfer, why);
@@ -133,9 +155,11 @@ impl State {
         step: TransferStep,
     ) -> Result<(), String> {
         use TransferKind::{Backup, Import, Move, Restore, Snapshot, Verification};
-        use TransferPhase::{Copying, Finishing, Prepared, Queued, Stopping, Uploading};
+        use TransferPhase::{
+            Copying, Exchanging, Finishing, Prepared, Queued, Stopping, Uploading,
+        };
 
-        if !matches!(step, TransferStep::Fail(_)) {
+        if !matches!(step, TransferStep::Fail(_) | TransferStep::Exchanged(_)) {
             self.check_parent(transfer)?;
         }
         if let TransferStep::Copied(report) = &step {
@@ -187,7 +211,11 @@ impl State {
             (Restore | Import, Copying, TransferStep::Copied(_))
             | (Restore, Prepared, TransferStep::AllPrepared) => self.stop_users(now, transfer)?,
             (Restore | Import, Stopping, TransferStep::Stopped) => {
-                self.switch_volumes(now, transfer)?
+                self.begin_switch(now, transfer)?
+            }
+            (_, Exchanging, TransferStep::Exchanged(Exchanged::Refused(why))) => return Err(why),
+            (_, Exchanging, TransferStep::Exchanged(Exchanged::Done(displaced))) => {
+                self.switch_volumes(now, transfer, &displaced)
             }
 
             (Move, Copying, TransferStep::CaughtUp) => self.stop_users(now, transfer)?,
@@ -195,7 +223,7 @@ impl State {
                 self.check_unmounted(transfer)?;
                 transfer.phase = Finishing;
             }
-            (Move, Finishing, TransferStep::Copied(_)) => self.switch_volumes(now, transfer)?,
+            (Move, Finishing, TransferStep::Copied(_)) => self.begin_switch(now, transfer)?,
 
             _ => return Err("a node has skipped a step".to_owned()),
         }
@@ -231,55 +259,35 @@ impl State {
         Ok(())
     }
 
-    /// Makes the new copies current, and keeps those that they replace.
-    fn switch_volumes(&mut self, now: Now, transfer: &mut Transfer) -> Result<(), String> {
+    fn begin_switch(&mut self, now: Now, transfer: &mut Transfer) -> Result<(), String> {
         self.check_unmounted(transfer)?;
         self.check_switch(transfer)?;
 
-        let is_move = transfer.kind == TransferKind::Move;
-        for (index, item) in transfer.items.iter().enumerate() {
-            let name = &item.volume;
-            if self.volume(name).is_none() {
-                let volume =
-                    self.add_volume(now, name, Some(transfer.to), None, transfer.by.clone());
-                volume.app.clone_from(&item.owner.app);
-            } else if is_move {
-                self.retire_current(
-                    now,
-                    name,
-                    CopyCause::Moved,
-                    Retention::Until(now.wall.after(KEPT_AFTER_MOVE)),
-                );
-            } else {
-                // What's on a node that's down can't be brought back now.
-                let had_data = self.volume(name).is_some_and(|volume| {
-                    volume.used.is_some()
-                        && volume.node.is_some_and(|node| self.is_up(node))
-                        && !self.is_missing(volume)
-                });
-                self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
-                if had_data && let Some(copy) = self.copies_of(name).last() {
-                    transfer.replaced.insert(name.clone(), copy.id);
-                }
-            }
-            self.forget_missing(name);
+        if transfer.exchanges() {
+            transfer.phase = TransferPhase::Exchanging;
+        } else {
+            self.switch_volumes(now, transfer, &[]);
+        }
+        Ok(())
+    }
 
-            let Some(volume) = self.stored.volumes.get_mut(name).map(Arc::make_mut) else {
-                continue;
-            };
-            volume.current = Storage::Copy(transfer.id);
-            volume.node = Some(transfer.to);
-            if !is_move {
-                volume.release = item.release;
-            }
-            volume.size = transfer.report.sizes.get(index).map(|bytes| RecordedSize {
-                size: VolumeSize { bytes: *bytes, is_partial: false },
-                at: now.wall,
-            });
-            // It has data now, so its node must never create it again.
-            volume.used.get_or_insert(now.wall);
+    /// Makes the new copies current, and keeps those that they replace. `displaced` is the result of the exchange.
+    fn switch_volumes(&mut self, now: Now, transfer: &mut Transfer, displaced: &[Option<String>]) {
+        let order = self.exchange_order(transfer);
+        for (exchange, displaced_to) in
+            order.items.iter().zip(displaced.iter().chain(repeat(&None)))
+        {
+            self.record_displaced(now, transfer, exchange, displaced_to.clone());
+        }
+        for index in 0..transfer.items.len() {
+            self.switch_volume(now, transfer, index);
         }
 
+        for app in self.tie_apps_with(&transfer.volumes().collect::<Vec<_>>(), transfer.to) {
+            self.stop_strays(now, &app, transfer.to);
+            let services = self.services_of(&app).filter(|service| !service.deleting);
+            transfer.services.extend(services.map(|service| service.spec.name.clone()));
+        }
         self.restore_histories(transfer);
 
         for service in self.services_mounting(transfer) {
@@ -300,7 +308,50 @@ impl State {
         }
 
         self.end_transfer(now, transfer, TransferPhase::Succeeded);
-        Ok(())
+    }
+
+    fn switch_volume(&mut self, now: Now, transfer: &mut Transfer, index: usize) {
+        let item = &transfer.items[index];
+        let name = &item.volume;
+        let is_move = transfer.kind == TransferKind::Move;
+
+        match self.volume(name).cloned() {
+            None => {
+                let volume =
+                    self.add_volume(now, name, Some(transfer.to), None, transfer.by.clone());
+                volume.app.clone_from(&item.owner.app);
+            }
+            // Its old data is no longer at its path, and has been recorded as displaced.
+            Some(old) if item.path.is_some() && old.node == Some(transfer.to) => {}
+            Some(_) if is_move => {
+                let retention = Retention::Until(now.wall.after(KEPT_AFTER_MOVE));
+                self.retire_current(now, name, CopyCause::Moved, retention);
+            }
+            Some(old) => {
+                // What's on a node that's down can't be brought back now.
+                let had_data = old.used.is_some()
+                    && old.node.is_some_and(|node| self.is_up(node))
+                    && !self.is_missing(&old);
+                self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
+                if had_data && let Some(copy) = self.copies_of(name).last() {
+                    transfer.replaced.insert(name.clone(), copy.id);
+                }
+            }
+        }
+        self.forget_missing(name);
+
+        let Some(volume) = self.stored.volumes.get_mut(name).map(Arc::make_mut) else { return };
+        volume.current = item.path.clone().map_or(Storage::Copy(transfer.id), Storage::Directory);
+        volume.node = Some(transfer.to);
+        if !is_move {
+            volume.release = item.release;
+        }
+        volume.size = transfer.report.sizes.get(index).map(|bytes| RecordedSize {
+            size: VolumeSize { bytes: *bytes, is_partial: false },
+            at: now.wall,
+        });
+        // It has data now, so its node must never create it again.
+        volume.used.get_or_insert(now.wall);
     }
 
     /// Ends a transfer that has done all of its work, and whose copies were only temporary.
@@ -349,7 +400,7 @@ impl State {
 
         for item in &transfer.items {
             let existing = self.volume(&item.volume);
-            if existing.is_some_and(|volume| volume.used.is_some()) {
+            if item.path.is_some() || existing.is_some_and(|volume| volume.used.is_some()) {
                 continue;
             }
 
@@ -372,11 +423,12 @@ impl State {
         retention: Retention,
     ) {
         for (index, item) in transfer.items.iter().enumerate() {
-            let history = self.volume(&item.volume).map(|volume| volume.history.clone());
+            let history = self.history_of(&item.volume).cloned();
             self.add_copy(VolumeCopy {
                 id: transfer.id,
                 node: transfer.to,
                 location: transfer.target(item),
+                displaced_to: None,
                 cause,
                 taken: now.wall,
                 size: transfer.report.sizes.get(index).copied(),

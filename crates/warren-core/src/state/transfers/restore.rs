@@ -31,6 +31,8 @@ impl State {
             items.push(TransferItem {
                 source: DataSource::Volume(copy.location.clone()),
                 volume: volume.clone(),
+                path: None,
+                nested: Vec::new(),
                 owner: copy.owner.clone(),
                 release: copy.release,
                 size: copy.size,
@@ -96,6 +98,12 @@ impl State {
         let Some(id) = copies.get(name) else { return Ok(()) };
         let mut taken_together = self.linked_volumes(name);
         taken_together.retain(|volume| self.owner_of_copy(&volume.name, *id).is_ok());
+
+        // A config file and the source code needn't go back with the data.
+        taken_together.retain(|volume| self.is_restored_with_others(volume));
+        if taken_together.iter().all(|volume| volume.name != *name) {
+            return Ok(());
+        }
 
         for service in self.services().filter(|service| service.spec.template.may_mount(name)) {
             let spec = &service.spec;

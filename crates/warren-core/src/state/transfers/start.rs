@@ -36,7 +36,7 @@ impl State {
                 | TransferRequest::Import { accepts_loss: true, .. }
         );
         let is_extra = matches!(request, TransferRequest::ExtraBackup(_));
-        let Draft { kind, items, from, to, limit } = match request {
+        let Draft { kind, mut items, from, to, limit } = match request {
             TransferRequest::Snapshot { volumes, to, max_pause } => {
                 self.draft_snapshot(&volumes, to, max_pause)?
             }
@@ -53,6 +53,13 @@ impl State {
                 self.draft_move(&volume, to, max_downtime)?
             }
         };
+
+        // Destinations come from the specs, whatever a copy or a node says.
+        for item in &mut items {
+            item.path = self.path_of(&item.volume);
+            let nested = self.nested_volumes(&item.volume);
+            item.nested = nested.into_iter().map(|(_, way)| way.to_owned()).collect();
+        }
 
         let transfer = Transfer {
             id: self.new_copy_id(now),
@@ -124,6 +131,8 @@ impl State {
             source,
             owner: self.data_owner(&volume),
             volume,
+            path: None,
+            nested: Vec::new(),
             release: None,
             size: None,
             is_live: false,
@@ -146,7 +155,7 @@ impl State {
         }
 
         let items =
-            self.linked_volumes(name).into_iter().map(|volume| self.item_of(volume)).collect();
+            self.volumes_moving_with(name).into_iter().map(|volume| self.item_of(volume)).collect();
         Ok(Draft { kind: TransferKind::Move, items, from, to, limit })
     }
 

@@ -171,7 +171,7 @@ fn restore_of_a_dead_nodes_volume_needs_consent_and_protects_its_source() {
 #[test]
 fn forgotten_data_only_returns_by_adoption() {
     let mut site = Site::new();
-    let current = |site: &Site| site.feed.state.volume(&data()).unwrap().current;
+    let current = |site: &Site| site.feed.state.volume(&data()).unwrap().current.clone();
     site.change(VolumeChange::Forgotten).unwrap();
     site.run_task(site.old).unwrap();
     assert!(matches!(current(&site), Storage::Copy(_)));

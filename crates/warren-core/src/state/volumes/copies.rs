@@ -30,7 +30,7 @@ impl State {
 
     /// The copies that are stored under the volume's own name.
     pub fn named_copies(&self, volume: &VolumeName) -> impl Iterator<Item = &VolumeCopy> {
-        self.copies_of(volume).iter().filter(|copy| copy.location.storage.id().is_none())
+        self.copies_of(volume).iter().filter(|copy| copy.location.storage.is_named())
     }
 
     /// A copy that users can restore.
@@ -115,12 +115,13 @@ impl State {
             id: volume.current.id().unwrap_or_else(|| self.new_copy_id(now)),
             node,
             location: volume.location(),
+            displaced_to: None,
             cause,
             taken: now.wall,
             size: volume.size.map(|recorded| recorded.size.bytes),
             pause: None,
             owner: self.data_owner(name),
-            history: volume.history.clone(),
+            history: self.history_of(name).cloned().unwrap_or_default(),
             release: volume.release,
             retention,
         };
@@ -138,13 +139,18 @@ impl State {
         &mut self,
         name: &VolumeName,
         node: Option<NodeId>,
-        storage: Storage,
+        storage: &Storage,
     ) -> Result<(), Rejection> {
+        // Tasks get whatever is at a path, so there's nothing to refuse.
+        if storage.path().is_some() {
+            return Ok(());
+        }
+
         let mut reclaimed = BTreeSet::new();
         for copy in self.copies_of(name) {
             let is_there =
                 node.is_none_or(|node| node == copy.node) && self.node(copy.node).is_some();
-            if !is_there || copy.location.storage.id() != storage.id() {
+            if !is_there || !copy.location.storage.is_same(storage) {
                 continue;
             }
 
@@ -274,7 +280,11 @@ impl State {
         self.stored.copies.get_mut(volume).into_iter().flatten()
     }
 
-    fn drop_copies(&mut self, volume: &VolumeName, is_dropped: impl Fn(&VolumeCopy) -> bool) {
+    pub(in crate::state) fn drop_copies(
+        &mut self,
+        volume: &VolumeName,
+        is_dropped: impl Fn(&VolumeCopy) -> bool,
+    ) {
         let Some(copies) = self.stored.copies.get_mut(volume) else { return };
         copies.retain(|copy| !is_dropped(copy));
         if copies.is_empty() {

@@ -4,7 +4,10 @@
 //! knowing where it is. Only [`VolumeChange::Forgotten`] lets a task start without the data.
 
 mod copies;
+mod directories;
 mod settings;
+
+pub(super) use directories::choice_advice;
 
 use super::{Now, State};
 use crate::command::{Applied, Placing, Rejection};
@@ -40,13 +43,17 @@ impl State {
         revision.into_iter().flat_map(|revision| revision.template.volumes(task.slot)).collect()
     }
 
-    /// The tasks that mount a volume and have not exited.
+    /// The tasks that mount a volume and have not exited. For a path, that includes those that mount it as no volume.
     #[must_use]
     pub fn users(&self, volume: &Volume) -> Vec<&Arc<Task>> {
         let has_volume = |node: NodeId| volume.node.is_none_or(|home| home == node);
         let nodes = self.nodes().filter(|node| has_volume(node.id));
         let tasks = nodes.flat_map(|node| self.tasks_on(node.id)).filter(|task| task.is_live());
-        tasks.filter(|task| self.mounted(task).contains(&volume.name)).collect()
+        let is_user = |task: &&Arc<Task>| {
+            self.mounted(task).contains(&volume.name)
+                || volume.path().is_some_and(|path| self.binds_path(task, path))
+        };
+        tasks.filter(is_user).collect()
     }
 
     /// The volumes of a task that have data on its node.
@@ -105,11 +112,9 @@ impl State {
         let service = self.service(task.service);
         let revision = service.and_then(|service| service.revisions.get(&task.revision));
         let mut mounts = revision.into_iter().flat_map(|revision| &revision.template.mounts);
-        mounts.any(|mount| match &mount.kind {
-            MountKind::Volume(name) => {
-                self.volume(name).is_some_and(|volume| volume.node == Some(task.node))
-            }
-            MountKind::VolumePerTask(_) | MountKind::Bind(_) | MountKind::Tmpfs { .. } => false,
+        mounts.any(|mount| {
+            let volume = mount.shared_volume().and_then(|name| self.volume(name));
+            volume.is_some_and(|volume| volume.node == Some(task.node))
         })
     }
 
@@ -167,7 +172,7 @@ impl State {
 
         for (i, mount) in spec.template.mounts.iter().enumerate() {
             let refuse = |problem| Err(FieldError::new(format!("mounts[{i}]"), problem));
-            let volume_name = mount.kind.volume(Slot(1));
+            let volume_name = mount.volume(Slot(1));
             let existing = volume_name.as_ref().and_then(|name| self.volume(name));
             if is_full && volume_name.is_some() && existing.is_none() {
                 return refuse(format!(
@@ -175,7 +180,11 @@ impl State {
                 ));
             }
 
-            if let MountKind::Volume(name) = &mount.kind
+            if let Err(problem) = self.check_same_storage(spec, mount) {
+                return refuse(problem);
+            }
+
+            if let Some(name) = mount.shared_volume()
                 && spec.mode == Mode::Global
                 && self.volume(name).is_none_or(|volume| volume.node.is_some())
             {
@@ -217,7 +226,7 @@ impl State {
         let volumes = spec.template.mounts.iter().flat_map(|mount| {
             let slots =
                 if matches!(mount.kind, MountKind::VolumePerTask(_)) { replicas.max(1) } else { 1 };
-            (1..=slots).map_while(|slot| self.volume(&mount.kind.volume(Slot(slot))?))
+            (1..=slots).map_while(|slot| self.volume(&mount.volume(Slot(slot))?))
         });
 
         for volume in volumes {
@@ -309,6 +318,7 @@ impl State {
                 self.check_not_awaited(&name)?;
                 self.adopt_volume(now, &name, node, Storage::AdoptedMount, by)?;
             }
+            VolumeChange::Tracked(tracked) => self.track_path(now, &name, &tracked, by)?,
             VolumeChange::Forgotten | VolumeChange::Deleted => {
                 self.unused_volume(&name)?;
                 if change == VolumeChange::Forgotten {
@@ -342,6 +352,12 @@ impl State {
                 return Err(Rejection::VolumeTaken(name.clone()));
             }
             self.unused_volume(name)?;
+        }
+
+        if node.is_none()
+            && let Some(path) = self.path_of(name)
+        {
+            return Err(Rejection::NotNow(format!("{name} stands for {path} of one node")));
         }
 
         Rejection::limit("volumes", self.stored.volumes.len() + 1, VOLUMES_MAX)?;
@@ -391,16 +407,18 @@ impl State {
         let has_stale_data = |node| {
             self.named_copies(name).any(|copy| copy.node == node || self.node(copy.node).is_none())
         };
+        let path = self.path_of(name);
         let current = match (node, self.volume(name)) {
+            (Some(_), _) if path.is_some() => Storage::Directory(path.unwrap_or_default()),
             (None, _) => Storage::Named,
             // Only a user with the permission `host` may adopt, and that was on one node.
             (Some(_), Some(known)) if !known.current.is_adopted() || known.node == node => {
-                known.current
+                known.current.clone()
             }
             (Some(node), None) if has_stale_data(node) => Storage::Copy(self.new_copy_id(now)),
             (Some(_), _) => Storage::Named,
         };
-        self.reclaim(name, node, current)?;
+        self.reclaim(name, node, &current)?;
 
         self.forget_missing(name);
         self.add_volume(now, name, node, None, by).current = current;
@@ -415,10 +433,14 @@ impl State {
         storage: Storage,
         by: Actor,
     ) -> Result<(), Rejection> {
+        if self.path_of(name).is_some() {
+            return self.create_volume(now, name, Some(node), by);
+        }
+
         // After a switch, the data under the volume's own name is stale. The user means the current copy then.
         let switched = self.volume(name).and_then(|known| known.current.id());
         let current = switched.map_or(storage, Storage::Copy);
-        self.reclaim(name, Some(node), current)?;
+        self.reclaim(name, Some(node), &current)?;
 
         self.forget_missing(name);
         let volume = self.add_volume(now, name, Some(node), None, by);
@@ -455,7 +477,10 @@ impl State {
 
         // A new volume must not find the data of a forgotten one. Any node may have that, since a machine that rejoins
         // gets another ID.
-        let current = if self.named_copies(&name).next().is_some() {
+        let current = if let Some(path) = self.path_of(&name) {
+            self.reclaim_path(&name, node, &path);
+            Storage::Directory(path)
+        } else if self.named_copies(&name).next().is_some() {
             Storage::Copy(self.new_copy_id(now))
         } else {
             Storage::Named
@@ -467,6 +492,7 @@ impl State {
         let volume = Volume {
             name: name.clone(),
             current,
+            place: self.volume(&name).and_then(|known| known.place),
             node,
             service,
             app,

@@ -1,27 +1,31 @@
 //! Finds the directories that are copied, and the containers that write to them.
 
+use crate::host_paths::{Host, Intent, Staging};
+use crate::runtime::docker::DockerOptions;
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT};
 use crate::runtime::docker::container::check_volume;
+use crate::runtime::docker::paths::{canonical, on_host};
 use crate::runtime::{ContainerKey, Labels, RuntimeError, Scope, Writer, label};
 use bollard::models::{MountPoint, VolumeCreateRequest};
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use warren_core::objects::transfer::DataSource;
-use warren_core::objects::volume_copy::EngineVolume;
+use warren_core::objects::volume_copy::{EngineVolume, Storage};
 
 /// The start time of a container that has never started: Go's zero time.
 const NEVER: &str = "0001-01-01";
 /// A file beside a volume's `_data`, where containers can't reach it. It has the ID of the cluster that has moved on.
 const OUTDATED_MARKER: &str = "warren-outdated";
 
-pub(super) async fn locate(client: &Client, source: &DataSource) -> Result<PathBuf, RuntimeError> {
+pub(super) async fn locate(
+    client: &Client,
+    options: &DockerOptions,
+    source: &DataSource,
+) -> Result<PathBuf, RuntimeError> {
     match source {
-        DataSource::Volume(volume) => {
-            check_volume(client, volume).await?;
-            mountpoint(client, &volume.to_string()).await
-        }
-        DataSource::UnusedVolume(volume) => create(client, volume).await,
+        DataSource::Volume(volume) => locate_volume(client, options, volume).await,
+        DataSource::UnusedVolume(volume) => create(client, options, volume).await,
         DataSource::ForeignVolume(name) => mountpoint(client, name).await,
         DataSource::Backup(..) => Err(RuntimeError::NotFound { what: format!("local {source}") }),
         DataSource::Directory(path) => {
@@ -39,10 +43,69 @@ pub(super) async fn locate(client: &Client, source: &DataSource) -> Result<PathB
     }
 }
 
-pub(super) async fn create(
+async fn locate_volume(
     client: &Client,
+    options: &DockerOptions,
     volume: &EngineVolume,
 ) -> Result<PathBuf, RuntimeError> {
+    let existing = |path: PathBuf| path.symlink_metadata().map(|_| path);
+    match volume.storage.clone() {
+        Storage::Directory(path) => {
+            on_host(client, options, &path, move |host, path| {
+                existing(host.resolve(path, Intent::Read)?)
+            })
+            .await
+        }
+        Storage::Staged(path, id) => {
+            let name = volume.volume.clone();
+            let locate = move |host: &Host, path: &str| {
+                existing(Staging::of(host, &name, path, id, Intent::Read)?.data())
+            };
+            on_host(client, options, &path, locate).await
+        }
+        Storage::Named | Storage::Adopted | Storage::AdoptedMount | Storage::Copy(_) => {
+            check_volume(client, volume).await?;
+            mountpoint(client, &volume.to_string()).await
+        }
+    }
+}
+
+pub(super) async fn discard_staged(
+    client: &Client,
+    options: &DockerOptions,
+    volume: &EngineVolume,
+) -> Result<(), RuntimeError> {
+    let EngineVolume { volume: name, storage: Storage::Staged(path, id) } = volume.clone() else {
+        return Ok(());
+    };
+    let discard =
+        move |host: &Host, path: &str| match Staging::of(host, &name, path, id, Intent::Read) {
+            Ok(staging) => staging.discard(),
+            // That has most likely kept the copy from being created too.
+            Err(_) => Ok(()),
+        };
+    on_host(client, options, &path, discard).await
+}
+
+pub(super) async fn create(
+    client: &Client,
+    options: &DockerOptions,
+    volume: &EngineVolume,
+) -> Result<PathBuf, RuntimeError> {
+    match volume.storage.clone() {
+        // Only Docker creates a user's path, because only the mount says whether it should be.
+        Storage::Directory(_) => return locate_volume(client, options, volume).await,
+        Storage::Staged(path, id) => {
+            let name = volume.volume.clone();
+            let create = move |host: &Host, path: &str| {
+                let staging = Staging::of(host, &name, path, id, Intent::Replace)?;
+                staging.create().map(|()| staging.data())
+            };
+            return on_host(client, options, &path, create).await;
+        }
+        Storage::Named | Storage::Adopted | Storage::AdoptedMount | Storage::Copy(_) => {}
+    }
+
     let name = volume.to_string();
     if !check_volume(client, volume).await? {
         let request = VolumeCreateRequest {
@@ -59,16 +122,21 @@ pub(super) async fn create(
 
 pub(super) async fn mark_outdated(
     client: &Client,
-    scope: &Scope,
+    options: &DockerOptions,
     volume: &EngineVolume,
 ) -> Result<(), RuntimeError> {
-    let directory = match locate(client, &DataSource::Volume(volume.clone())).await {
+    // There's no place for a marker beside a user's path.
+    if matches!(volume.storage, Storage::Directory(_) | Storage::Staged(..)) {
+        return Ok(());
+    }
+
+    let directory = match locate_volume(client, options, volume).await {
         Err(RuntimeError::NotFound { .. } | RuntimeError::Refused { .. }) => return Ok(()),
         directory => directory?,
     };
 
     let marker = directory.with_file_name(OUTDATED_MARKER);
-    let written = tokio::fs::write(marker, &scope.cluster).await;
+    let written = tokio::fs::write(marker, &options.scope.cluster).await;
     written.map_err(|error| client.unavailable(format!("volume {volume}: {error}")))
 }
 
@@ -102,18 +170,21 @@ pub(super) async fn check_current(
 
 pub(super) async fn writers(
     client: &Client,
-    scope: &Scope,
+    options: &DockerOptions,
     source: &DataSource,
 ) -> Result<Vec<Writer>, RuntimeError> {
-    let directory = locate(client, source).await?;
+    let scope = &options.scope;
+    let directory = locate(client, options, source).await?;
     let query = ListContainersOptionsBuilder::new().all(true).build();
     let listing = client.docker.list_containers(Some(query));
 
     let mut writers = Vec::new();
     for container in client.call("listing containers", READ_TIMEOUT, listing).await? {
+        let labels = container.labels.clone().unwrap_or_default();
+        let is_task = Labels::from_map(&labels).is_ok_and(|labels| labels.is_in(scope));
         let mut is_writer = false;
         for mount in container.mounts.iter().flatten().filter(|mount| mount.rw == Some(true)) {
-            is_writer |= reaches(mount, source, &directory).await;
+            is_writer |= reaches(mount, source, &directory, is_task).await;
         }
 
         if is_writer
@@ -126,7 +197,7 @@ pub(super) async fn writers(
 }
 
 /// Whether a mount is meant to reach `source`, which is in `directory`.
-async fn reaches(mount: &MountPoint, source: &DataSource, directory: &Path) -> bool {
+async fn reaches(mount: &MountPoint, source: &DataSource, directory: &Path, is_task: bool) -> bool {
     // A listing may lack the path of a volume, which is `…/NAME/_data`.
     if let Some(name) = mount.name.as_deref().filter(|name| !name.is_empty()) {
         let data = Path::new(name).join("_data");
@@ -134,13 +205,21 @@ async fn reaches(mount: &MountPoint, source: &DataSource, directory: &Path) -> b
     }
 
     let path = PathBuf::from(mount.source.as_deref().unwrap_or_default());
-    if !matches!(source, DataSource::Directory(_)) {
+    let counts_parents = match source {
+        DataSource::Directory(_) => true,
+        // A file manager that has all of /home mounted must not prevent backups.
+        DataSource::Volume(volume) | DataSource::UnusedVolume(volume)
+            if volume.storage.path().is_some() =>
+        {
+            is_task
+        }
         // Tools such as Portainer mount the parent of all volumes, and don't count.
-        return path.starts_with(directory);
-    }
+        _ => return path.starts_with(directory),
+    };
 
     let Ok(path) = canonical(&path).await else { return false };
-    path.starts_with(directory) || (directory.starts_with(&path) && path != Path::new("/"))
+    let is_parent = directory.starts_with(&path) && path != Path::new("/");
+    path.starts_with(directory) || (counts_parents && is_parent)
 }
 
 /// `None` if the container is gone, or has never started.
@@ -180,18 +259,5 @@ async fn mountpoint(client: &Client, name: &str) -> Result<PathBuf, RuntimeError
         let why = "it has a driver or driver_opts, and Warren only copies plain volumes".to_owned();
         return Err(RuntimeError::Refused { what, why });
     }
-    Ok(details.mountpoint.into())
-}
-
-/// Resolves a path's symlinks. It may be on an NFS server that hangs.
-pub(super) async fn canonical(path: &Path) -> Result<PathBuf, RuntimeError> {
-    let what = format!("directory {}", path.display());
-    match tokio::time::timeout(READ_TIMEOUT, tokio::fs::canonicalize(path)).await {
-        Ok(Ok(path)) => Ok(path),
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(RuntimeError::NotFound { what })
-        }
-        Ok(Err(error)) => Err(RuntimeError::Refused { what, why: error.to_string() }),
-        Err(_) => Err(RuntimeError::Timeout { what, after: READ_TIMEOUT }),
-    }
+    canonical(Path::new(&details.mountpoint)).await
 }

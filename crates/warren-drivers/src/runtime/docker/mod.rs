@@ -17,6 +17,7 @@ mod mounts;
 mod network;
 mod options;
 mod path_writers;
+mod paths;
 mod pause;
 mod platforms;
 mod progress;
@@ -32,6 +33,7 @@ pub use pause::{PAUSE_COMMAND, hold_paused};
 
 use self::client::Client;
 use self::interruptions::Interruptions;
+use crate::host_paths::{Host, Intent, nearest_existing};
 use crate::runtime::instrumented::Instrumented;
 use crate::runtime::{
     BoxStream, Container, ContainerKey, ContainerRuntime, ContainerSpec, ExecSession, ExecSpec,
@@ -43,10 +45,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
+use warren_core::objects::directory::{Exchange, ExchangeOrder, Exchanged, PathFacts};
 use warren_core::objects::restic::{ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
-use warren_core::objects::volume_copy::EngineVolume;
+use warren_core::objects::volume_copy::{EngineVolume, Storage};
 use warren_core::smoke::Sockets;
 use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
 use warren_core::units::Bytes;
@@ -65,6 +68,8 @@ pub struct DockerOptions {
     pub login: Option<Login>,
     /// Maximum log size per container. The log is rotated across three files, oldest deleted first.
     pub log_bytes_max: Bytes,
+    /// The node's data directory, which no volume may stand for. Without one, paths can't be exchanged.
+    pub data_dir: Option<PathBuf>,
 }
 
 impl DockerOptions {
@@ -77,6 +82,7 @@ impl DockerOptions {
             registry_config: None,
             login: None,
             log_bytes_max: Bytes::from_mib(30),
+            data_dir: None,
         }
     }
 }
@@ -304,7 +310,11 @@ impl ContainerRuntime for Docker {
     }
 
     async fn remove_volume(&self, name: &EngineVolume) -> Result<(), RuntimeError> {
-        volume::remove(&self.client, &self.options.scope, name).await
+        match name.storage {
+            Storage::Directory(_) => Ok(()),
+            Storage::Staged(..) => data::discard_staged(&self.client, &self.options, name).await,
+            _ => volume::remove(&self.client, &self.options.scope, name).await,
+        }
     }
 
     async fn measure_volume(
@@ -315,26 +325,68 @@ impl ContainerRuntime for Docker {
         if !self.options.endpoint.starts_with("unix://") {
             return Ok(None);
         }
-        volume::measure(&self.client, &self.measuring, name).await
+        let Some(path) = name.storage.path() else {
+            return volume::measure(&self.client, &self.measuring, name).await;
+        };
+
+        let PathFacts::Local(size) = self.inspect_path(path).await? else { return Ok(None) };
+        Ok(size)
+    }
+
+    async fn inspect_path(&self, path: &str) -> Result<PathFacts, RuntimeError> {
+        self.check_local()?;
+        let permit = Arc::clone(&self.measuring).acquire_owned().await;
+        let inspect = move |host: &Host, path: &str| {
+            // The thread keeps running if the caller is canceled, and holds the permit until it's done.
+            let _permit = permit;
+            host.inspect(path, volume::LIMITS)
+        };
+        paths::on_host(&self.client, &self.options, path, inspect).await
+    }
+
+    async fn locate_disk(&self, path: Option<&str>) -> Result<PathBuf, RuntimeError> {
+        self.check_local()?;
+        let Some(path) = path else { return paths::engine_root(&self.client).await };
+
+        let locate = |host: &Host, path: &str| {
+            let resolved = host.resolve(path, Intent::Read)?;
+            Ok(nearest_existing(resolved.parent().unwrap_or(&resolved))?.to_owned())
+        };
+        paths::on_host(&self.client, &self.options, path, locate).await
+    }
+
+    async fn check_unused(&self, path: &str) -> Result<(), RuntimeError> {
+        paths::on_host(&self.client, &self.options, path, Host::check_unused).await
+    }
+
+    async fn check_exchange(&self, exchange: &Exchange) -> Result<(), RuntimeError> {
+        self.check_local()?;
+        let owned = exchange.clone();
+        let check = move |host: &Host, _: &str| host.check_exchange(&owned);
+        paths::on_host(&self.client, &self.options, &exchange.path, check).await
+    }
+
+    async fn exchange(&self, order: &ExchangeOrder) -> Result<Exchanged, RuntimeError> {
+        paths::exchange(&self.client, &self.options, order).await
     }
 
     async fn locate_data(&self, source: &DataSource) -> Result<PathBuf, RuntimeError> {
         self.check_local()?;
-        data::locate(&self.client, source).await
+        data::locate(&self.client, &self.options, source).await
     }
 
     async fn create_volume(&self, volume: &EngineVolume) -> Result<PathBuf, RuntimeError> {
         self.check_local()?;
-        data::create(&self.client, volume).await
+        data::create(&self.client, &self.options, volume).await
     }
 
     async fn mark_outdated(&self, volume: &EngineVolume) -> Result<(), RuntimeError> {
         self.check_local()?;
-        data::mark_outdated(&self.client, &self.options.scope, volume).await
+        data::mark_outdated(&self.client, &self.options, volume).await
     }
 
     async fn writers(&self, source: &DataSource) -> Result<Vec<Writer>, RuntimeError> {
-        data::writers(&self.client, &self.options.scope, source).await
+        data::writers(&self.client, &self.options, source).await
     }
 
     async fn pause(
@@ -356,7 +408,7 @@ impl ContainerRuntime for Docker {
     ) -> Result<ResticReport, RuntimeError> {
         self.check_local()?;
         image::ensure(&self.client, &self.options, order.image.as_str()).await?;
-        Box::pin(restic::run(&self.client, order, progress)).await
+        Box::pin(restic::run(&self.client, &self.options, order, progress)).await
     }
 
     async fn remove_networks(&self) -> Result<(), RuntimeError> {

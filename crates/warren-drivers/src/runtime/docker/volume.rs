@@ -16,7 +16,7 @@ use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::VolumeName;
 
 /// Limits for measuring a volume. Most volumes have fewer files, and keeping the disk busy for this long is acceptable.
-const LIMITS: Limits = Limits { time: Duration::from_secs(10), entries: 1_000_000 };
+pub(super) const LIMITS: Limits = Limits { time: Duration::from_secs(10), entries: 1_000_000 };
 
 /// Limits for scanning a task's mounts. The first scan adds to the downtime of a stop-first update.
 const SCAN_LIMITS: Limits = Limits { time: Duration::from_secs(5), entries: 500_000 };

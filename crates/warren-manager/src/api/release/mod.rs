@@ -1,8 +1,10 @@
 //! Turns a request for a release into commands, after trying them on a copy of the state.
 
 mod images;
+mod paths;
 
 use self::images::{Reference, Refresh};
+use self::paths::Site;
 use super::admission::Origin;
 use super::app_node::pin_to_node;
 use super::feasibility::check_capabilities;
@@ -44,7 +46,7 @@ const EXTERNAL_VOLUMES_MAX: usize = 100;
 /// A release that the cluster would start, apart from its `hazards`.
 pub(super) struct Prepared {
     pub(super) app: AppName,
-    /// The commands that store new files, and adopt volumes.
+    /// The commands that store new files, and record volumes.
     pub(super) uploads: Vec<Command>,
     pub(super) release: Command,
     /// The state before them.
@@ -93,11 +95,13 @@ impl Api {
             if commit.is_some() {
                 check_owner(&state, &app, upload)?;
             }
-            if let Some(command) =
-                self.stage_upload(principal, &mut state, &app, upload, &mut versions)?
-            {
-                uploads.push(command);
-            }
+            uploads.extend(self.stage_upload(
+                principal,
+                &mut state,
+                &app,
+                upload,
+                &mut versions,
+            )?);
         }
 
         if let Some(adoption) = &request.adoption {
@@ -108,12 +112,15 @@ impl Api {
 
         let mut members = parse_members(&request.members, &versions)?;
         adoption::carry_over(&state, &app, request.adoption.as_ref(), &mut members)?;
+        let node = pin_to_node(&state, &app, &request.node_id, &mut members)?;
+        let site =
+            Site { app: &app, host: node.as_ref(), project_directory: &request.project_directory };
+        uploads.extend(self.track_paths(principal, &mut state, &site, &mut members).await?);
         if commit.is_some() {
             for member in &mut members {
                 keep_pins(&state, &app, &mut member.spec);
             }
         }
-        let node = pin_to_node(&state, &app, &request.node_id, &mut members)?;
 
         let origin = if commit.is_some() { Origin::Commit(&app) } else { Origin::Release(&app) };
         self.check_members(principal, &state, origin, &app, &mut members)?;
@@ -392,6 +399,7 @@ fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<
     let app: AppName = text("app", &request.app)?;
     super::rollouts::check_reason("reason", &request.reason)?;
     validate_text("project", &request.project, 256)?;
+    validate_text("project_directory", &request.project_directory, 4096)?;
     Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
     Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
 

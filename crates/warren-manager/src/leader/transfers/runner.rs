@@ -12,6 +12,7 @@ use warren_core::State;
 use warren_core::id::{CopyId, NodeId};
 use warren_core::leader::transfers::advance;
 use warren_core::objects::backup::Repository;
+use warren_core::objects::directory::Exchanged;
 use warren_core::objects::restic::{ResticAction, ResticReport};
 use warren_core::objects::transfer::{
     CopyReport, DataSource, LIVE_PASSES, Transfer, TransferKind, TransferPhase, TransferStep,
@@ -27,12 +28,14 @@ use warren_wire::v1;
 const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 /// The timeout for pulling one image.
 const PULL_TIMEOUT: Duration = Duration::from_mins(20);
+/// The delay before a node is asked for an exchange again. Tasks are waiting for it.
+const EXCHANGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How many batches wait for the receiving node. Each is at most 1 MiB.
 const BATCHES_QUEUED: usize = 4;
 
 pub(super) struct Runner {
     pub(super) relay: Relay,
-    /// The transfer as it was queued.
+    /// The transfer as it was queued, or when its exchange was due.
     pub(super) transfer: Arc<Transfer>,
     /// Every reply of a node marks this as changed.
     pub(super) copied_bytes: watch::Sender<u64>,
@@ -64,13 +67,53 @@ impl Runner {
     }
 
     async fn perform(&self) -> Result<(), String> {
+        if self.transfer.phase == TransferPhase::Exchanging {
+            return self.exchange().await;
+        }
+
         self.advance(TransferPhase::Queued, TransferStep::Begin).await?;
+        self.check_exchange().await?;
         if self.transfer.kind == TransferKind::Backup {
             self.back_up().await
         } else if self.transfer.downloads() {
             self.download().await
         } else {
             self.copy().await
+        }
+    }
+
+    /// Finds out before any data is copied, and any task is stopped.
+    async fn check_exchange(&self) -> Result<(), String> {
+        if !self.transfer.exchanges() {
+            return Ok(());
+        }
+
+        let node = self.transfer.to;
+        for exchange in self.state().exchange_order(&self.transfer).items {
+            let checked = self.relay.check_exchange(node, exchange).await;
+            checked.map_err(|error| self.blame(node, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Asks until the node answers, because the exchange may be half done.
+    async fn exchange(&self) -> Result<(), String> {
+        let node = self.transfer.to;
+        loop {
+            let order = self.state().exchange_order(&self.transfer);
+            match self.relay.exchange(node, order).await {
+                Ok(mut exchanged) => {
+                    if let Exchanged::Refused(why) = &mut exchanged {
+                        *why = format!("on {}, {why}", self.state().host(node));
+                    }
+                    let step = TransferStep::Exchanged(exchanged);
+                    return self.advance(TransferPhase::Exchanging, step).await;
+                }
+                Err(error) => {
+                    tracing::warn!(transfer = %self.transfer.id, %error, "cannot finish an exchange");
+                }
+            }
+            tokio::time::sleep(EXCHANGE_RETRY_DELAY).await;
         }
     }
 

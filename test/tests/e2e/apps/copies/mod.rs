@@ -4,6 +4,7 @@ mod attributes;
 mod backups;
 mod companions;
 mod drain;
+mod paths;
 mod permissions;
 mod releases;
 mod stores;

@@ -2,7 +2,7 @@
 
 use super::output::{Exit, Output};
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client};
-use crate::runtime::docker::{data, exec};
+use crate::runtime::docker::{DockerOptions, data, exec};
 use crate::runtime::{ContainerKey, RuntimeError, label};
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, MountVolumeOptions,
@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use warren_core::objects::directory::FILE_ENTRY;
 use warren_core::objects::restic::ResticOrder;
 use warren_core::objects::transfer::DataSource;
 
@@ -41,6 +42,7 @@ printf '\nexit %s\n' $?
 /// The commands of one order.
 pub(super) struct Restic<'a> {
     pub(super) client: &'a Client,
+    pub(super) options: &'a DockerOptions,
     pub(super) order: &'a ResticOrder,
     pub(super) progress: &'a watch::Sender<u64>,
 }
@@ -195,9 +197,17 @@ impl Restic<'_> {
 
     async fn mount(&self, source: &DataSource, target: &str) -> Result<Mount, RuntimeError> {
         // This fails for a missing volume, which the engine would create.
-        let directory = data::locate(self.client, source).await?;
-        let (DataSource::Volume(volume) | DataSource::UnusedVolume(volume)) = source else {
-            return Ok(bind(&directory.to_string_lossy(), target));
+        let path = data::locate(self.client, self.options, source).await?;
+        let volume = match source {
+            DataSource::Volume(volume) | DataSource::UnusedVolume(volume)
+                if volume.storage.is_named() || volume.storage.id().is_some() =>
+            {
+                volume
+            }
+            _ if tokio::fs::metadata(&path).await.is_ok_and(|found| found.is_file()) => {
+                return Ok(bind(&path.to_string_lossy(), &format!("{target}/{FILE_ENTRY}")));
+            }
+            _ => return Ok(bind(&path.to_string_lossy(), target)),
         };
 
         // Mounting it by name keeps it from being deleted under restic.

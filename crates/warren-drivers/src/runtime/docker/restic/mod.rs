@@ -7,7 +7,7 @@ use self::container::{Access, DATA, Restic};
 use self::output::Exit;
 use crate::runtime::RuntimeError;
 use crate::runtime::docker::client::Client;
-use crate::runtime::docker::data;
+use crate::runtime::docker::{DockerOptions, paths};
 use serde::Deserialize;
 use std::path::Path;
 use std::time::Duration;
@@ -41,10 +41,11 @@ struct BackupSummary {
 
 pub(super) async fn run(
     client: &Client,
+    options: &DockerOptions,
     order: &ResticOrder,
     progress: &watch::Sender<u64>,
 ) -> Result<ResticReport, RuntimeError> {
-    let restic = Restic { client, order, progress };
+    let restic = Restic { client, options, order, progress };
     restic.check_mounted().await?;
 
     match &order.action {
@@ -65,12 +66,12 @@ impl Restic<'_> {
     /// On a node that hasn't mounted the directory, backups would silently go to its own disk.
     async fn check_mounted(&self) -> Result<(), RuntimeError> {
         let Some(directory) = self.order.bucket.directory().map(Path::new) else { return Ok(()) };
-        data::canonical(directory).await?;
+        paths::canonical(directory).await?;
         if matches!(self.order.action, ResticAction::Claim { .. }) {
             return Ok(());
         }
 
-        match data::canonical(&directory.join(format!("{}/config", Repository::Cluster))).await {
+        match paths::canonical(&directory.join(format!("{}/config", Repository::Cluster))).await {
             Err(RuntimeError::NotFound { .. }) => {
                 Err(self.refused("it has no backups of a cluster: is it mounted on this machine?"))
             }

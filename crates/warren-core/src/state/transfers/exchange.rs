@@ -1,0 +1,148 @@
+//! The part of a transfer that replaces users' own directories. That takes more than one entry: the transfer first
+//! enters [`TransferPhase::Exchanging`], which keeps tasks away until its node has said how the exchange has ended.
+
+use crate::command::Rejection;
+use crate::id::NodeId;
+use crate::objects::data_history::DataHistory;
+use crate::objects::directory::{Exchange, ExchangeOrder};
+use crate::objects::node::Availability;
+use crate::objects::transfer::{Transfer, TransferPhase};
+use crate::objects::volume::Place;
+use crate::objects::volume_copy::{CopyCause, EngineVolume, Retention, Storage, VolumeCopy};
+use crate::spec::VolumeName;
+use crate::state::{Now, State};
+
+impl State {
+    /// What the node of a transfer has to exchange.
+    #[must_use]
+    pub fn exchange_order(&self, transfer: &Transfer) -> ExchangeOrder {
+        let mut items = Vec::new();
+        for item in &transfer.items {
+            let Some(path) = &item.path else { continue };
+            let is_known = self.is_at(&item.volume, transfer.to)
+                || self.copy_at_path(&item.volume, transfer.to).is_some();
+            items.push(Exchange {
+                volume: item.volume.clone(),
+                path: path.clone(),
+                nested: item.nested.clone(),
+                must_be_vacant: !is_known,
+            });
+        }
+
+        items.sort_by(|one, other| one.path.cmp(&other.path));
+        ExchangeOrder { id: transfer.id, items }
+    }
+
+    /// Whether a node was removed, or is down and has been drained, so that nothing waits for it any longer.
+    pub(crate) fn is_given_up(&self, node: NodeId) -> bool {
+        self.node(node).is_none_or(|node| !node.up && node.availability == Availability::Drain)
+    }
+
+    /// Refuses to end a transfer whose exchange may be half done, since tasks would then start on a mix.
+    pub(super) fn check_may_fail(&self, transfer: &Transfer) -> Result<(), Rejection> {
+        if transfer.phase != TransferPhase::Exchanging || self.is_given_up(transfer.to) {
+            return Ok(());
+        }
+        let host = self.host(transfer.to);
+        Err(Rejection::NotNow(format!(
+            "{host} is putting the new data in place, and finishes that as soon as it's running. If it's lost, run \
+             `warren node replace {host}`"
+        )))
+    }
+
+    /// Checks the paths that a transfer would replace.
+    pub(super) fn check_paths(&self, transfer: &Transfer) -> Result<(), String> {
+        for item in &transfer.items {
+            let Some(path) = &item.path else { continue };
+            let name = &item.volume;
+
+            if let Some(other) =
+                self.volume_at(transfer.to, path).filter(|other| other.name != *name)
+            {
+                return Err(format!(
+                    "{path} of {} is the volume {}",
+                    self.host(transfer.to),
+                    other.name
+                ));
+            }
+
+            let Some(volume) = self.volume(name) else { continue };
+            if volume.place == Some(Place::Project)
+                && volume.node == Some(transfer.to)
+                && !self.is_missing(volume)
+            {
+                return Err(format!(
+                    "{path} is the project's own directory, which Warren doesn't replace. To get at the files of a \
+                     copy, run `warren volume restore {name} --as NEW`"
+                ));
+            }
+
+            // Each would carry the other's path along while that's being replaced.
+            for other in self.overlapping_volumes(volume) {
+                let active = self.transfer_of(&other.name);
+                if active.is_some_and(|active| active.id != transfer.id && active.switches()) {
+                    return Err(format!("volume {} is being replaced: wait for that", other.name));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the copy that has taken the place of the new data in an exchange.
+    pub(super) fn record_displaced(
+        &mut self,
+        now: Now,
+        transfer: &mut Transfer,
+        exchange: &Exchange,
+        displaced_to: Option<String>,
+    ) {
+        let name = &exchange.volume;
+        let storage = Storage::Staged(exchange.path.clone(), transfer.id);
+        let location = EngineVolume { volume: name.clone(), storage };
+        let has_data = displaced_to.is_some();
+
+        // The data was either current, or had stayed behind after an earlier move.
+        let was_current = self.is_at(name, transfer.to);
+        if was_current {
+            self.retire_current(now, name, CopyCause::Replaced, Retention::Indefinite);
+        }
+        let known = self.copy_at_path(name, transfer.to).cloned();
+        self.drop_copies(name, |copy| Some(copy) == known.as_ref());
+
+        let mut copy = known.unwrap_or_else(|| VolumeCopy {
+            id: transfer.id,
+            node: transfer.to,
+            location: location.clone(),
+            displaced_to: None,
+            cause: CopyCause::Replaced,
+            taken: now.wall,
+            size: None,
+            pause: None,
+            owner: self.data_owner(name),
+            history: DataHistory::default(),
+            release: None,
+            retention: Retention::Indefinite,
+        });
+        copy.location = location;
+        copy.displaced_to = displaced_to;
+
+        if !has_data {
+            copy.retention = Retention::Deleting;
+        } else if was_current {
+            transfer.replaced.insert(name.clone(), copy.id);
+        }
+        self.add_copy(copy);
+    }
+
+    fn is_at(&self, volume: &VolumeName, node: NodeId) -> bool {
+        self.volume(volume).is_some_and(|volume| volume.node == Some(node))
+    }
+
+    /// The kept copy that's still at a volume's path on `node`.
+    fn copy_at_path(&self, volume: &VolumeName, node: NodeId) -> Option<&VolumeCopy> {
+        let mut copies = self.copies_of(volume).iter();
+        copies.find(|copy| {
+            copy.node == node && copy.is_kept() && copy.location.storage.path().is_some()
+        })
+    }
+}

@@ -1,0 +1,63 @@
+//! Users' own directories and files on this machine, which volumes stand for (ADR-058).
+//!
+//! All of this runs as root, in places that containers and local users can change meanwhile. So a path is resolved
+//! once, under the rules of [`Host::resolve`], and never through a symlink after that. All calls block.
+
+mod exchange;
+mod mount_table;
+mod processes;
+mod resolve;
+mod staging;
+
+pub(crate) use resolve::{Host, Intent, nearest_existing};
+pub(crate) use staging::Staging;
+
+use crate::disk_usage::{Limits, disk_usage};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use warren_core::objects::directory::PathFacts;
+use warren_core::objects::volume::VolumeSize;
+use warren_core::units::Bytes;
+
+/// The `f_type`s of NFS, SMB, CIFS, SMB2, Ceph, 9P and FUSE, from statfs(2). FUSE is mostly sshfs or rclone.
+const NETWORK_FILESYSTEMS: [u32; 7] =
+    [0x6969, 0x517B, 0xFF53_4D42, 0xFE53_4D42, 0x00C3_6400, 0x0102_1997, 0x6573_5546];
+
+impl Host {
+    /// What is at `path`.
+    pub(crate) fn inspect(&self, path: &str, limits: Limits) -> io::Result<PathFacts> {
+        // This only looks. If the path is data, but may not be read, its backups fail and say why.
+        let resolved = match std::fs::canonicalize(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let is_reserved = self.is_reserved(Path::new(path));
+                return Ok(if is_reserved { PathFacts::NotData } else { PathFacts::Missing });
+            }
+            resolved => resolved?,
+        };
+
+        let metadata = resolved.metadata()?;
+        if self.is_reserved(&resolved) || !(metadata.is_dir() || metadata.is_file()) {
+            return Ok(PathFacts::NotData);
+        }
+
+        let filesystem = rustix::fs::statfs(&resolved)?.f_type;
+        if NETWORK_FILESYSTEMS.iter().any(|magic| u32::try_from(filesystem) == Ok(*magic)) {
+            return Ok(PathFacts::Network);
+        }
+
+        if metadata.is_file() {
+            let size = VolumeSize { bytes: Bytes(metadata.size()), is_partial: false };
+            return Ok(PathFacts::Local(Some(size)));
+        }
+        Ok(PathFacts::Local(disk_usage(&resolved, limits).ok()))
+    }
+
+    /// Fails if another process has `path` mounted, or a file in it open.
+    pub(crate) fn check_unused(&self, path: &str) -> io::Result<()> {
+        processes::check_unused(&self.resolve(path, Intent::Read)?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

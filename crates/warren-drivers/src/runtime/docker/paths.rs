@@ -1,0 +1,94 @@
+//! Runs the work on [users' paths](crate::host_paths), with what only the engine knows about this machine.
+
+use super::DockerOptions;
+use super::client::{Client, READ_TIMEOUT};
+use crate::host_paths::Host;
+use crate::runtime::RuntimeError;
+use bollard::query_parameters::ListContainersOptionsBuilder;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use warren_core::objects::directory::{ExchangeOrder, Exchanged};
+
+/// How long any such work may take. A path may be on an NFS server that hangs.
+const TIMEOUT: Duration = Duration::from_mins(10);
+/// Where the journals of exchanges are, in the node's data directory.
+const JOURNALS: &str = "exchanges";
+
+/// Runs blocking `work` on `path`, which errors name.
+pub(super) async fn on_host<T: Send + 'static>(
+    client: &Client,
+    options: &DockerOptions,
+    path: &str,
+    work: impl FnOnce(&Host, &str) -> io::Result<T> + Send + 'static,
+) -> Result<T, RuntimeError> {
+    let host = examine(client, options).await?;
+    let owned_path = path.to_owned();
+    let thread = tokio::task::spawn_blocking(move || work(&host, &owned_path));
+
+    let what = path.to_owned();
+    match tokio::time::timeout(TIMEOUT, thread).await {
+        Ok(Ok(Ok(value))) => Ok(value),
+        Ok(Ok(Err(error))) if error.kind() == io::ErrorKind::NotFound => {
+            Err(RuntimeError::NotFound { what })
+        }
+        Ok(Ok(Err(error))) => Err(RuntimeError::Refused { what, why: error.to_string() }),
+        Ok(Err(panic)) => Err(client.unavailable(panic.to_string())),
+        Err(_) => Err(RuntimeError::Timeout { what, after: TIMEOUT }),
+    }
+}
+
+pub(super) async fn exchange(
+    client: &Client,
+    options: &DockerOptions,
+    order: &ExchangeOrder,
+) -> Result<Exchanged, RuntimeError> {
+    let Some(journals) = options.data_dir.as_ref().map(|directory| directory.join(JOURNALS)) else {
+        return Ok(Exchanged::Refused("this node has no data directory".to_owned()));
+    };
+
+    let order = order.clone();
+    on_host(client, options, "the exchange", move |host, _| host.exchange(&order, &journals)).await
+}
+
+/// The directory in which the engine keeps its volumes, among other things.
+pub(super) async fn engine_root(client: &Client) -> Result<PathBuf, RuntimeError> {
+    let info = client.call("the engine's settings", READ_TIMEOUT, client.docker.info()).await?;
+    canonical(Path::new(&info.docker_root_dir.unwrap_or_default())).await
+}
+
+async fn examine(client: &Client, options: &DockerOptions) -> Result<Host, RuntimeError> {
+    let mut host = Host::default();
+    host.reserved.push(engine_root(client).await?);
+    if let Some(directory) = &options.data_dir {
+        let directory = canonical(directory).await?;
+        host.home = directory.parent().map(Path::to_owned);
+        host.reserved.push(directory);
+    }
+
+    let query = ListContainersOptionsBuilder::new().all(true).build();
+    let listing = client.docker.list_containers(Some(query));
+    let containers = client.call("listing containers", READ_TIMEOUT, listing).await?;
+    for mount in containers.into_iter().flat_map(|container| container.mounts).flatten() {
+        let source = PathBuf::from(mount.source.unwrap_or_default());
+        if mount.rw == Some(true)
+            && let Ok(resolved) = canonical(&source).await
+        {
+            host.writable_mounts.push(resolved);
+        }
+    }
+    Ok(host)
+}
+
+/// Resolves a path's symlinks. It may be on an NFS server that hangs.
+pub(super) async fn canonical(path: &Path) -> Result<PathBuf, RuntimeError> {
+    let what = format!("directory {}", path.display());
+    match tokio::time::timeout(READ_TIMEOUT, tokio::fs::canonicalize(path)).await {
+        Ok(Ok(path)) => Ok(path),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+            Err(RuntimeError::NotFound { what })
+        }
+        Ok(Err(error)) => Err(RuntimeError::Refused { what, why: error.to_string() }),
+        Err(_) => Err(RuntimeError::Timeout { what, after: READ_TIMEOUT }),
+    }
+}

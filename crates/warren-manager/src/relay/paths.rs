@@ -1,0 +1,54 @@
+//! Requests about the bind-mounted paths of a node.
+
+use super::{RESPONSE_TIMEOUT, Relay, connection_lost};
+use serde::de::DeserializeOwned;
+use warren_core::id::NodeId;
+use warren_core::objects::directory::{Exchange, ExchangeOrder, Exchanged, PathFacts, PathRequest};
+use warren_wire::convert::volume::{parse_about_paths, render_about_paths, sanitize_exchanged};
+use warren_wire::internal::relay::Request;
+use warren_wire::internal::relay_reply::Reply;
+use warren_wire::status::ApiError;
+
+impl Relay {
+    pub(crate) async fn inspect_path(
+        &self,
+        node: NodeId,
+        path: &str,
+    ) -> Result<PathFacts, ApiError> {
+        self.ask_about_paths(node, &PathRequest::Inspect(path.to_owned())).await
+    }
+
+    /// Fails if the node would refuse an exchange, whatever its tasks do.
+    pub(crate) async fn check_exchange(
+        &self,
+        node: NodeId,
+        exchange: Exchange,
+    ) -> Result<(), ApiError> {
+        self.ask_about_paths(node, &PathRequest::Check(exchange)).await
+    }
+
+    /// After an error, the order may be half done.
+    pub(crate) async fn exchange(
+        &self,
+        node: NodeId,
+        order: ExchangeOrder,
+    ) -> Result<Exchanged, ApiError> {
+        let item_count = order.items.len();
+        let exchanged = self.ask_about_paths(node, &PathRequest::Exchange(order)).await?;
+        Ok(sanitize_exchanged(exchanged, item_count))
+    }
+
+    async fn ask_about_paths<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: &PathRequest,
+    ) -> Result<T, ApiError> {
+        let request = Request::AboutPaths(render_about_paths(request));
+        match self.first_reply(node, request, RESPONSE_TIMEOUT).await? {
+            Some(Reply::AboutPaths(reply)) => {
+                parse_about_paths(&reply).map_err(|_| connection_lost(node))
+            }
+            Some(_) | None => Err(connection_lost(node)),
+        }
+    }
+}
