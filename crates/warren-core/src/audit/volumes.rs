@@ -68,7 +68,7 @@ pub(super) fn of_transfer(change: &TransferChange, by: &Actor) -> Option<AuditAc
 pub(super) fn of_backups(change: &BackupChange, by: &Actor) -> Option<AuditAction> {
     Some(match change {
         BackupChange::SetUp(target) => AuditAction::new(by, "backup setup", &target.bucket),
-        BackupChange::Pause | BackupChange::Restored(_) => {
+        BackupChange::Pause | BackupChange::Restored(_) | BackupChange::BeginDrill => {
             AuditAction::new(by, "backup pause", "cluster")
         }
         BackupChange::Resume => AuditAction::new(by, "backup resume", "cluster"),

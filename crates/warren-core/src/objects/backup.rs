@@ -48,6 +48,18 @@ pub struct BackupTarget {
     pub secrets: StoredContent,
 }
 
+/// How a cluster has come to have its bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Standing {
+    /// It has set the bucket up, or has resumed its backups after a restore.
+    #[default]
+    Owner,
+    /// It was restored from the bucket, and hasn't resumed its backups yet.
+    Restored,
+    /// It was restored for practice.
+    Drill,
+}
+
 /// What's known about one repository.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -141,6 +153,8 @@ pub struct Upload {
     pub check: Option<Result<CheckDepth, String>>,
     /// How many of [`Catalog::expired`] it has forgotten, from the first on.
     pub cleanup: Result<usize, String>,
+    /// The writer of the snapshot before it, if that was asked for and has one.
+    pub previous_writer: Option<String>,
 }
 
 /// How much of a repository's data a check reads.
@@ -160,8 +174,10 @@ pub enum CheckDepth {
 pub enum BackupChange {
     /// Sets the bucket. If it's another one, the backups in the old one are no longer listed.
     SetUp(BackupTarget),
-    /// The cluster was restored from this bucket. Scheduled jobs and sources pause, in case that's only a drill.
+    /// The cluster was restored from this bucket. Backups, scheduled jobs and sources pause until its data is back.
     Restored(BackupTarget),
+    /// The cluster was restored for practice. It never writes to the bucket, and forgets its notification channels.
+    BeginDrill,
     /// Stops starting backups.
     Pause,
     /// Resumes backups, and whatever [`Self::Restored`] has paused.

@@ -38,6 +38,8 @@ pub enum ResticAction {
     Upload {
         /// The cluster's ID, which is the hostname of its snapshots.
         cluster: String,
+        /// A tag for the snapshot, which tells restored copies of the cluster apart.
+        writer: Option<String>,
         /// The data.
         source: DataSource,
         /// Whether tasks can change it meanwhile.

@@ -6,7 +6,7 @@ use super::request_results::RequestResults;
 use crate::audit::AuditLog;
 use crate::id::{CopyId, HookCallId, LogIndex, NodeId, ServiceId, TaskId};
 use crate::objects::app::App;
-use crate::objects::backup::{BackupTarget, Catalog};
+use crate::objects::backup::{BackupTarget, Catalog, Standing};
 use crate::objects::certificate::{AcmeAccount, HostCertificate};
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
 use crate::objects::data_history::DataHistory;
@@ -137,6 +137,13 @@ pub(super) struct Backups {
     /// When the bucket was set up. Earlier scheduled times don't count as missed.
     pub(super) since: WallTime,
     pub(super) is_paused: bool,
+    pub(super) standing: Standing,
+    /// When the cluster was last restored from the bucket.
+    pub(super) restored: WallTime,
+    /// The tag of its last upload of the state.
+    pub(super) last_writer: String,
+    /// When it last found that another cluster had uploaded its state since.
+    pub(super) rival_seen: Option<WallTime>,
     /// The jobs that a restore of the cluster has paused.
     pub(super) paused_jobs: BTreeSet<ServiceId>,
     /// The same for sources.

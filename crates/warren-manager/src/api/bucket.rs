@@ -9,7 +9,9 @@ use tonic::Request;
 use v1::backups_server::Backups;
 use warren_core::State;
 use warren_core::command::Command;
-use warren_core::objects::backup::{BackupChange, BackupTarget, RESTIC_IMAGE, Repository};
+use warren_core::objects::backup::{
+    BackupChange, BackupTarget, RESTIC_IMAGE, Repository, Standing,
+};
 use warren_core::objects::restic::{ResticAction, ResticReport};
 use warren_core::spec::VolumeName;
 use warren_wire::backup::{BucketAccess, BucketSecrets};
@@ -43,6 +45,8 @@ impl Backups for Api {
                     .map(|target| target.bucket.to_string())
                     .unwrap_or_default(),
                 paused: state.are_backups_paused(),
+                restored: state.backup_standing() != Standing::Owner,
+                drill: state.backup_standing() == Standing::Drill,
                 state: Some(state.state_backup_status(wall_now()).into()),
                 state_pending: state.is_state_backup_requested(),
                 unprotected_mounts: state.untracked_paths(),
@@ -121,6 +125,8 @@ impl Api {
         author: Author,
     ) -> Result<Written, ApiError> {
         let state = self.linearizable_read().await?.state;
+        // Testing the bucket already writes to it.
+        state.check_no_drill()?;
         let access = self.parse_access(&state, request)?;
 
         let cluster = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();

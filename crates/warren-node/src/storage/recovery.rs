@@ -46,6 +46,8 @@ pub struct Restore {
     pub store: String,
     /// The bucket that the backup came from, unless it's a file.
     pub bucket: Option<BackupTarget>,
+    /// Whether it's only for practice, while the real cluster runs.
+    pub is_drill: bool,
 }
 
 /// The result of a restore.
@@ -141,6 +143,9 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
 
     if let Some(target) = options.bucket {
         change_backups(&mut state, BackupChange::Restored(target))?;
+    }
+    if options.is_drill {
+        change_backups(&mut state, BackupChange::BeginDrill)?;
     }
     let hostname = state.host(node);
     let is_needed =

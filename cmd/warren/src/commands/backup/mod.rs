@@ -120,8 +120,8 @@ impl Run for Pause {
 
 /// Make backups again, after a pause or a restore of the cluster
 ///
-/// This also resumes the scheduled jobs and Git sources that `warren cluster restore` has paused. Don't run it in a
-/// drill: two clusters with one bucket delete each other's backups.
+/// This also resumes the scheduled jobs and Git sources that `warren cluster restore` has paused. Only one cluster may
+/// use a bucket, because two would delete each other's backups.
 #[derive(Args, Debug)]
 pub struct Resume {
     /// Don't ask for confirmation
@@ -133,7 +133,7 @@ impl Run for Resume {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         let current = overview::cluster(&client).await?;
-        if current.paused {
+        if current.paused && !current.drill {
             confirm(
                 self.yes,
                 &format!("Is this the only cluster that backs up to {}?", current.bucket),

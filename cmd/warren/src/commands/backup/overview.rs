@@ -33,7 +33,9 @@ impl Overview {
         let v1::GetBackupsResponse { bucket, paused, unprotected_mounts, .. } = &self.cluster;
         let has_data = !self.volumes.is_empty() || !unprotected_mounts.is_empty();
 
-        if *paused {
+        if self.cluster.drill {
+            "none: this cluster is a drill".to_owned()
+        } else if *paused {
             format!("{bucket}, paused: see `warren backup resume --help`")
         } else if bucket.is_empty() && has_data {
             NOT_SET_UP.to_owned()

@@ -34,6 +34,9 @@ pub struct Restore {
     access: BucketArgs,
     #[command(flatten)]
     passphrase: PassphraseArgs,
+    /// Only practice: the restored cluster never writes to the bucket, and sends no notifications
+    #[arg(long)]
+    drill: bool,
     /// Manager of the old cluster that this machine becomes [default: the one that wrote the backup]
     #[arg(long = "as", value_name = "NODE")]
     node: Option<NodeId>,
@@ -69,6 +72,7 @@ impl Run for Restore {
             node: self.node,
             from: backup.header.node,
             epoch: self.epoch,
+            is_drill: self.drill,
             store: self.store.clone(),
         };
         let restored = warren_node::restore(&dir, backup.state, options).await?;
@@ -90,9 +94,13 @@ impl Run for Restore {
         if has_bucket {
             output::say(format_args!(
                 "the state is from {} ago, and has no volumes in it: once the node is up, run `warren volume restore \
-                 --all{flag}`\nthen, unless this is a drill, run `warren backup resume{flag}`, which also resumes any \
-                 paused jobs and Git sources",
+                 --all{flag}`",
                 warren_view::backups::age(backup.header.made_unix_ms)
+            ));
+        }
+        if has_bucket && !self.drill {
+            output::say(format_args!(
+                "then run `warren backup resume{flag}`, which also resumes any paused jobs and Git sources"
             ));
         }
         Ok(())

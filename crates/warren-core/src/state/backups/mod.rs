@@ -8,11 +8,13 @@ mod schedule;
 
 pub use schedule::BackupStatus;
 
+use super::stored::Notifications;
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
 use crate::id::{CopyId, LogIndex};
 use crate::objects::backup::{
-    Backup, BackupChange, BackupFailure, BackupTarget, Catalog, CheckDepth, Repository, Upload,
+    Backup, BackupChange, BackupFailure, BackupTarget, Catalog, CheckDepth, Repository, Standing,
+    Upload,
 };
 use crate::objects::event::EventKind;
 use crate::objects::restic::ResticAction;
@@ -46,6 +48,12 @@ impl State {
     #[must_use]
     pub const fn are_backups_paused(&self) -> bool {
         self.stored.backups.is_paused
+    }
+
+    /// How the cluster has come to have its bucket.
+    #[must_use]
+    pub const fn backup_standing(&self) -> Standing {
+        self.stored.backups.standing
     }
 
     /// The backups of all volumes, including deleted ones, by volume and then oldest first.
@@ -103,7 +111,8 @@ impl State {
             })
         };
         let is_live = matches!(&source, DataSource::Volume(location) if !is_staged(location));
-        ResticAction::Upload { cluster, source, is_live, check, expired }
+        let writer = (*repository == Repository::Cluster).then(|| self.writer_tag());
+        ResticAction::Upload { cluster, writer, source, is_live, check, expired }
     }
 
     pub(super) fn change_backups(
@@ -114,12 +123,20 @@ impl State {
     ) -> Result<Applied, Rejection> {
         match change {
             BackupChange::SetUp(target) => {
+                self.check_no_drill()?;
                 self.check_not_emptied(&target)?;
                 self.set_backup_target(now, target)?;
             }
             BackupChange::Restored(target) => {
                 self.set_backup_target(now, target)?;
                 self.pause_automation(now, by)?;
+                self.stored.backups.standing = Standing::Restored;
+                self.stored.backups.restored = now.wall;
+            }
+            BackupChange::BeginDrill => {
+                self.pause_automation(now, by)?;
+                self.stored.backups.standing = Standing::Drill;
+                self.stored.notifications = Notifications::default();
             }
             BackupChange::Pause => {
                 self.check_has_bucket()?;
@@ -127,7 +144,9 @@ impl State {
             }
             BackupChange::Resume => {
                 self.check_has_bucket()?;
+                self.check_no_drill()?;
                 self.resume_automation(now, by);
+                self.stored.backups.standing = Standing::Owner;
             }
             BackupChange::Resealed(secrets) => {
                 self.check_sealed(&secrets)?;
@@ -165,7 +184,40 @@ impl State {
         }
     }
 
+    /// Refuses what would let a drill write to the bucket.
+    ///
+    /// # Errors
+    /// The cluster is a drill.
+    pub fn check_no_drill(&self) -> Result<(), Rejection> {
+        if self.backup_standing() == Standing::Drill {
+            let why = "this cluster is a drill, so it makes no backups. To keep it, restore it again without --drill";
+            return Err(Rejection::NotNow(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Two clusters that were restored from the same backup have the same ID and epoch, but not the same time.
+    fn writer_tag(&self) -> String {
+        let epoch = self.cluster().map_or(0, |cluster| cluster.epoch);
+        format!("epoch-{epoch}-{}", self.stored.backups.restored.0)
+    }
+
+    /// Notes it if another cluster has uploaded its state since this one last did.
+    fn note_writer(&mut self, now: Now, upload: &Upload) {
+        let own = self.writer_tag();
+        let backups = &mut self.stored.backups;
+
+        // The first upload after a restore follows that of the lost cluster.
+        if backups.last_writer == own
+            && upload.previous_writer.as_ref().is_some_and(|previous| *previous != own)
+        {
+            backups.rival_seen = Some(now.wall);
+        }
+        backups.last_writer = own;
+    }
+
     pub(super) fn check_backups_enabled(&self) -> Result<(), Rejection> {
+        self.check_no_drill()?;
         self.check_has_bucket()?;
         if self.are_backups_paused() {
             return Err(Rejection::NotNow(
@@ -288,6 +340,7 @@ impl State {
             Ok(upload)
                 if self.backup_target().is_some_and(|target| target.id == upload.repository_id) =>
             {
+                self.note_writer(now, &upload);
                 let backup = Backup {
                     id: self.new_copy_id(now),
                     repository_id: upload.repository_id.clone(),

@@ -219,6 +219,7 @@ mod tests {
             release: None,
         };
         let upload = Upload {
+            previous_writer: None,
             repository_id: restic_id(0),
             snapshot: restic_id(minute),
             size: backup.size,

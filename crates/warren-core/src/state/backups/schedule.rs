@@ -21,6 +21,8 @@ const STATE_INTERVAL: Duration = Duration::from_hours(24);
 const ROLLOUT_WAIT_MAX: Duration = Duration::from_hours(1);
 /// How long an upload may keep the next backup of its node waiting.
 const UPLOAD_WAIT_MAX: Duration = Duration::from_hours(1);
+/// How long another writer is reported. Each cluster uploads its state at least daily, so this lasts until the next.
+const RIVAL_REPORTED_FOR: Duration = Duration::from_hours(26);
 /// How late a backup may start before that's reported.
 const OVERDUE_AFTER: Duration = Duration::from_hours(2);
 
@@ -136,6 +138,15 @@ impl State {
         } else {
             Some(last.map_or(now, |last| last.after(STATE_INTERVAL)))
         };
+
+        let rival_seen =
+            self.stored.backups.rival_seen.filter(|seen| now < seen.after(RIVAL_REPORTED_FOR));
+        let rival = rival_seen.map(|seen| {
+            format!(
+                "a restored copy of this cluster has written to the same bucket before {seen}. The two delete each \
+                 other's backups, and a restore would bring back whichever wrote last: shut one of them down"
+            )
+        });
         BackupStatus {
             last,
             next,
@@ -143,7 +154,7 @@ impl State {
             exclusion: None,
             is_damaged: catalog.damage.is_some(),
             // Its size says nothing, because pushed images come and go.
-            problem: catalog.problem(),
+            problem: rival.or_else(|| catalog.problem()),
         }
     }
 
@@ -190,6 +201,9 @@ impl State {
     ) -> Result<BackupSettings, &'static str> {
         if self.backup_target().is_none() {
             return Err("backups aren't set up");
+        }
+        if self.check_no_drill().is_err() {
+            return Err("this cluster is a drill");
         }
         self.check_copyable(volume)?;
         if self.needs_choice(volume).is_some() {

@@ -146,6 +146,7 @@ impl Site {
         self.step(id, TransferStep::Copied(report));
 
         let upload = Upload {
+            previous_writer: None,
             repository_id: restic_id(),
             snapshot: restic_id(),
             size: Bytes(1),

@@ -31,6 +31,8 @@ struct Config {
 #[derive(Deserialize)]
 struct Snapshot {
     hostname: String,
+    #[serde(default)]
+    tags: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -51,8 +53,8 @@ pub(super) async fn run(
     match &order.action {
         ResticAction::Claim { cluster } => restic.claim(cluster).await.map(ResticReport::Done),
         ResticAction::Prepare => restic.open().await.map(ResticReport::Done),
-        ResticAction::Upload { cluster, source, is_live, check, expired } => {
-            let mut upload = restic.upload(cluster, source, *is_live).await?;
+        ResticAction::Upload { cluster, writer, source, is_live, check, expired } => {
+            let mut upload = restic.upload(cluster, writer.as_deref(), source, *is_live).await?;
             restic.maintain(&mut upload, *check, expired).await;
             Ok(ResticReport::Uploaded(upload))
         }
@@ -88,14 +90,17 @@ impl Restic<'_> {
         let id = self.open().await?;
 
         // Its lock shows that the credentials may write.
-        let listed = self.command(&["snapshots", "--latest=1"], Access::None, SHORT).await?;
-        let snapshots: Vec<Snapshot> = self.parse(listed)?;
-        if snapshots.iter().any(|snapshot| snapshot.hostname != cluster) {
+        if self.latest_snapshots().await?.iter().any(|snapshot| snapshot.hostname != cluster) {
             return Err(self.refused(
                 "it has the backups of another cluster: choose another path, or see `warren cluster restore --help`",
             ));
         }
         Ok(id)
+    }
+
+    /// The latest snapshot of each cluster.
+    async fn latest_snapshots(&self) -> Result<Vec<Snapshot>, RuntimeError> {
+        self.parse(self.command(&["snapshots", "--latest=1"], Access::None, SHORT).await?)
     }
 
     /// Returns the repository's ID. That of a volume is created for its first backup.
@@ -113,6 +118,7 @@ impl Restic<'_> {
     async fn upload(
         &self,
         cluster: &str,
+        writer: Option<&str>,
         source: &DataSource,
         is_live: bool,
     ) -> Result<Upload, RuntimeError> {
@@ -121,6 +127,12 @@ impl Restic<'_> {
         self.check(self.command(&["unlock"], Access::None, SHORT).await?)?;
 
         let mut arguments = vec!["backup", DATA, "--host", cluster];
+        let mut previous_writer = None;
+        if let Some(writer) = writer {
+            previous_writer =
+                self.latest_snapshots().await?.pop().and_then(|mut latest| latest.tags.pop());
+            arguments.extend(["--tag", writer]);
+        }
         if self.order.repository == Repository::Cluster {
             // Layers never change, but each backup links them anew.
             arguments.push("--ignore-ctime");
@@ -146,6 +158,7 @@ impl Restic<'_> {
             size: Bytes(summary.total_bytes_processed),
             check: None,
             cleanup: Ok(0),
+            previous_writer,
         })
     }
 
