@@ -64,7 +64,7 @@ class App:
         self.release = None
         # The value of a variable in `env_file`, which Warren stores as a secret.
         self.secret = None
-        # Acknowledged writes that were given up with `--accept-loss`.
+        # Acknowledged writes that were given up by `warren node replace`.
         self.abandoned = set()
 
     def site_at(self, machines):

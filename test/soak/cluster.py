@@ -99,7 +99,7 @@ class Cluster:
         return datetime.datetime.fromisoformat(latest).timestamp()
 
     def add_server(self):
-        """Rents a server, makes it a manager, and sends visitors there."""
+        """Rents a server, makes it a manager, sends visitors there, and returns it."""
         machine = Machine(next(self.numbers), self.servers, self.template, self.group)
         machine.boot()
         machine.run(f"ufw allow {PORTS}/tcp")
@@ -110,6 +110,7 @@ class Cluster:
                     f"--certificate-life={CERTIFICATE_LIFE}")
         self.machines.append(machine)
         self.publish_records()
+        return machine
 
     def remove_from_dns(self, machine):
         self.machines.remove(machine)

@@ -221,7 +221,7 @@ def replace_server(soak, random):
 
 @event(Impact.OUTAGE)
 def lose_server(soak, random):
-    """Follows the guides to backups and disaster recovery. Only writes after the backup may be lost."""
+    """Follows the guide to disaster recovery. Only writes after the backup may be lost."""
     cluster = soak.cluster
     lost = choose_machine(soak, random)
     affected = {cluster.apps[volume["app"]] for volume in cluster.volumes() if volume["node"] == lost.name}
@@ -235,13 +235,8 @@ def lose_server(soak, random):
         app.abandoned.update(app.visitors.acknowledged[saved[app]:])
 
     cluster.remove_from_dns(lost)
-    if affected:
-        cluster.warren("volume", "restore", "--all", "--accept-loss", "--yes")
-    for app in affected:
-        cluster.warren("app", "restart", app=app)
-    cluster.add_server()
-    cluster.warren("node", "demote", lost.name)
-    cluster.warren("node", "rm", lost.name, "--force", "--yes", "--accept=loses-copies")
+    new = cluster.add_server()
+    cluster.warren("node", "replace", lost.name, "--with", new.name, "--yes")
 
 
 def schedule(random):

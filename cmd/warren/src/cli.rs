@@ -403,9 +403,9 @@ fn misplaced(unknown_verb: &str, args: &[OsString]) -> Option<Error> {
     let synonym = match unknown_verb {
         "promote" | "demote" | "rm" if follows("cluster") => Some("see `warren node --help`"),
         "show" if follows("config") => Some("use `warren config inspect` or `warren node config`"),
-        "restore" if follows("backup") => {
-            Some("use `warren volume restore`, or `warren cluster restore` if all servers are lost")
-        }
+        "restore" if follows("backup") => Some(
+            "use `warren volume restore`, `warren node replace` for a lost server, or `warren node add --restore` for all",
+        ),
         "port-forward" | "proxy" | "tunnel" => Some("use `warren forward`"),
         "apply" => Some("use `warren apply`, which takes every kind of manifest"),
         "abort" | "undo" => Some("use `warren service rollback`"),

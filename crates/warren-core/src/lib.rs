@@ -122,5 +122,6 @@ pub mod units;
 mod variants;
 
 pub use state::{
-    BackupStatus, Changes, Cluster, ClusterId, EPOCH_GAP, OutdatedData, State, next_epoch_start,
+    BackupStatus, Changes, Cluster, ClusterId, Doubt, EPOCH_GAP, LostGroup, LostVolume,
+    OutdatedData, PassedOver, State, next_epoch_start,
 };

@@ -61,6 +61,7 @@ pub mod notify;
 pub mod pause;
 pub mod policy;
 pub mod rebalance;
+mod recovery;
 pub mod reference;
 pub mod registry;
 pub mod rollout;

@@ -469,6 +469,7 @@ fn of_app(name: &AppName, change: &AppChange, by: &Actor) -> Option<AuditAction>
             let action = if *stopped { "app stop" } else { "app start" };
             AuditAction::new(by, action, name).with(format!("services={}", services.len()))
         }
+        AppChange::Move(node) => AuditAction::new(by, "app move", name).with(format!("to={node}")),
         AppChange::Remove => AuditAction::new(by, "app rm", name),
     })
 }

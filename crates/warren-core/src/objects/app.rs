@@ -247,6 +247,8 @@ pub enum AppChange {
         /// Whether they stop.
         stopped: bool,
     },
+    /// Ties an app that has no data left on its lost node to this one.
+    Move(NodeId),
     /// Deletes the app and its services. Volumes stay.
     Remove,
 }

@@ -43,6 +43,20 @@ pub struct Volume {
     pub history: DataHistory,
     /// The release that its current data is from. Absent if it has no app, or after an import.
     pub release: Option<DataRelease>,
+    /// The periods whose writes a restore or an import has discarded, oldest first. Copies from those have diverged
+    /// from its current data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub discarded: Vec<Period>,
+}
+
+/// A stretch of the leader's wall clock, without its ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Period {
+    /// Its beginning.
+    pub after: WallTime,
+    /// Its end.
+    pub before: WallTime,
 }
 
 impl Volume {
@@ -50,6 +64,16 @@ impl Volume {
     #[must_use]
     pub fn location(&self) -> EngineVolume {
         EngineVolume { volume: self.name.clone(), storage: self.current.clone() }
+    }
+
+    /// Records that its data has gone back to how it was at `taken`.
+    pub(crate) fn rewind(&mut self, taken: WallTime, now: WallTime) {
+        const PERIODS_KEPT: usize = 16;
+
+        // That data doesn't know of later restores, so going back to it undoes them.
+        self.discarded.retain(|period| period.before < taken);
+        self.discarded.push(Period { after: taken, before: now });
+        self.discarded.drain(..self.discarded.len().saturating_sub(PERIODS_KEPT));
     }
 
     /// Whether its data is on one node, rather than wherever a driver puts it.

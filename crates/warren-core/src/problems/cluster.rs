@@ -20,8 +20,12 @@ impl<'a> Facts<'a> {
         let mut problems = Vec::new();
         for node in self.state.nodes() {
             if !node.up {
-                let text = "The node is down. Warren has moved its tasks if they fit elsewhere.";
-                problems.push(of_node(ProblemKind::NodeDown, node, text.to_owned()));
+                let text = format!(
+                    "The node is down. Warren has moved its tasks if they fit elsewhere. If it's gone for good, run \
+                     `warren node replace {}`.",
+                    node.facts.hostname
+                );
+                problems.push(of_node(ProblemKind::NodeDown, node, text));
                 continue;
             }
             if let Some(silence) = silent_nodes.get(&node.id) {

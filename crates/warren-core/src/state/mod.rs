@@ -39,6 +39,7 @@ mod ports;
 mod prefetch;
 mod probation;
 mod queue;
+mod recovery;
 mod relocations;
 mod request_results;
 mod requests;
@@ -73,6 +74,7 @@ pub use cluster::{Cluster, ClusterId};
 pub use epoch::{EPOCH_GAP, next_epoch_start};
 use machine::Now;
 pub use machine::State;
+pub use recovery::{Doubt, LostGroup, LostVolume, PassedOver};
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -90,6 +90,7 @@ const TABLE: &[(&str, Permission, ServedBy)] = &[
     ("/warren.v1.Apps/DeleteApp", Deploy, Leader),
     ("/warren.v1.Apps/GetApp", View, Read),
     ("/warren.v1.Apps/ListApps", View, Read),
+    ("/warren.v1.Apps/MoveApp", Permission::Host, Leader),
     ("/warren.v1.Apps/PlanRelease", Deploy, Leader),
     ("/warren.v1.Apps/PlanRollback", Rollback, Leader),
     ("/warren.v1.Apps/RollbackApp", Rollback, Leader),

@@ -92,6 +92,20 @@ impl Apps for Api {
         self.call("PlanRollback", CALL_TIMEOUT, work).await
     }
 
+    async fn move_app(
+        &self,
+        request: Request<v1::MoveAppRequest>,
+    ) -> RpcResult<v1::MoveAppResponse> {
+        let apply = |request: v1::MoveAppRequest, author: Author| async move {
+            let name = self.app_named(&request.app).await?;
+            let change = AppChange::Move(super::lookup::node(&self.state(), &request.node_id)?.id);
+            self.commit_as(&author, Command::ChangeApp { name, change, by: author.by.clone() })
+                .await
+        };
+        let respond = |_: &Written| Ok(v1::MoveAppResponse {});
+        self.write("MoveApp", CALL_TIMEOUT, request, apply, respond).await
+    }
+
     async fn set_stopped(
         &self,
         request: Request<v1::SetStoppedRequest>,
@@ -266,7 +280,9 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         let name = volume.name.to_string();
         if let Some(path) = volume.path() {
             new_paths.insert(name, path.to_owned());
-        } else if let Some(node) = volume.node.filter(|_| volume.used.is_none()) {
+        } else if let Some(node) = volume.node
+            && volume.used.is_none()
+        {
             new_volumes.insert(name, state.host(node));
         }
     }

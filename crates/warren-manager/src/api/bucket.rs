@@ -1,9 +1,8 @@
 //! Calls that set up, start and show the backups in the cluster's bucket.
 
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, Snapshot, transfers};
+use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, transfers};
 use crate::wall_clock::wall_now;
-use std::collections::BTreeSet;
 use tokio::sync::watch;
 use tonic::Request;
 use v1::backups_server::Backups;
@@ -13,7 +12,6 @@ use warren_core::objects::backup::{
     BackupChange, BackupTarget, RESTIC_IMAGE, Repository, Standing,
 };
 use warren_core::objects::restic::{ResticAction, ResticReport};
-use warren_core::spec::VolumeName;
 use warren_wire::backup::{BucketAccess, BucketSecrets};
 use warren_wire::convert::text;
 use warren_wire::pki::{hex, random};
@@ -94,17 +92,9 @@ impl Backups for Api {
 
     async fn find_lost_volumes(
         &self,
-        _: Request<v1::FindLostVolumesRequest>,
+        request: Request<v1::FindLostVolumesRequest>,
     ) -> RpcResult<v1::FindLostVolumesResponse> {
-        let work = Box::pin(async {
-            let snapshot = self.linearizable_read().await?;
-            let state = &snapshot.state;
-            let mut response = undecided_nodes(&snapshot);
-            if response.silent_nodes.is_empty() {
-                response.groups = group_lost(state, self.lost_volumes(state).await?);
-            }
-            Ok(response)
-        });
+        let work = Box::pin(self.plan_recovery(request.into_inner()));
         self.call("FindLostVolumes", RESOLVE_CALL_TIMEOUT, work).await
     }
 }
@@ -173,65 +163,4 @@ impl Api {
             secrets: BucketSecrets::new(key, request.env)?,
         })
     }
-
-    /// This asks the nodes, because the state only knows that a volume is missing once a task has needed it.
-    async fn lost_volumes(&self, state: &State) -> Result<BTreeSet<VolumeName>, ApiError> {
-        let relay = self.manager.relay();
-        let volumes: Vec<_> = state.volumes().filter(|volume| volume.used.is_some()).collect();
-
-        let mut lost = BTreeSet::new();
-        for volume in volumes {
-            let Some(node) = volume.node else { continue };
-            if !state.is_up(node)
-                || state.is_missing(volume)
-                || relay.lacks_volume(node, &volume.location()).await?
-            {
-                lost.insert(volume.name.clone());
-            }
-        }
-        Ok(lost)
-    }
-}
-
-fn undecided_nodes(snapshot: &Snapshot) -> v1::FindLostVolumesResponse {
-    let observed = snapshot.sources().observed;
-    let silent = snapshot
-        .state
-        .nodes()
-        .filter(|node| node.up && observed.nodes.get(&node.id).is_none_or(|seen| !seen.connected));
-    let held = snapshot
-        .published
-        .iter()
-        .flat_map(|published| &published.held)
-        .flat_map(|held| &held.nodes);
-
-    v1::FindLostVolumesResponse {
-        groups: Vec::new(),
-        silent_nodes: silent.map(|node| node.facts.hostname.to_string()).collect(),
-        held_node_ids: held.map(ToString::to_string).collect(),
-    }
-}
-
-fn group_lost(state: &State, mut lost: BTreeSet<VolumeName>) -> Vec<v1::LostVolumes> {
-    let mut groups = Vec::new();
-    while let Some(first) = lost.pop_first() {
-        let Some(node) = state.volume(&first).and_then(|volume| volume.node) else { continue };
-        let mut group = v1::LostVolumes {
-            node: state.host(node),
-            node_up: state.is_up(node),
-            ..Default::default()
-        };
-
-        let mut volumes = state.linked_volumes(&first);
-        volumes.retain(|volume| volume.name == first || lost.contains(&volume.name));
-        for volume in &volumes {
-            lost.remove(&volume.name);
-            group.names.push(volume.name.to_string());
-        }
-        for (name, backup) in state.matching_backups(&volumes) {
-            group.backups.push(v1::VolumeCopy::of_backup(state, name, backup));
-        }
-        groups.push(group);
-    }
-    groups
 }

@@ -40,6 +40,7 @@ mod problems;
 mod pushed;
 mod read;
 mod rebalance;
+mod recovery;
 mod registries;
 mod release;
 mod resolve;

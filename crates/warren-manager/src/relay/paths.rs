@@ -3,7 +3,9 @@
 use super::{RESPONSE_TIMEOUT, Relay, connection_lost};
 use serde::de::DeserializeOwned;
 use warren_core::id::NodeId;
-use warren_core::objects::directory::{Exchange, ExchangeOrder, Exchanged, PathFacts, PathRequest};
+use warren_core::objects::directory::{
+    Exchange, ExchangeOrder, Exchanged, PathFacts, PathRequest, Room,
+};
 use warren_wire::convert::volume::{parse_about_paths, render_about_paths, sanitize_exchanged};
 use warren_wire::internal::relay::Request;
 use warren_wire::internal::relay_reply::Reply;
@@ -16,6 +18,15 @@ impl Relay {
         path: &str,
     ) -> Result<PathFacts, ApiError> {
         self.ask_about_paths(node, &PathRequest::Inspect(path.to_owned())).await
+    }
+
+    /// The space for the data at `path`, or else for a new Docker volume.
+    pub(crate) async fn find_room(
+        &self,
+        node: NodeId,
+        path: Option<String>,
+    ) -> Result<Room, ApiError> {
+        self.ask_about_paths(node, &PathRequest::FindRoom(path)).await
     }
 
     /// Fails if the node would refuse an exchange, whatever its tasks do.

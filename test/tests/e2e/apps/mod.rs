@@ -22,6 +22,7 @@ mod policy;
 mod project;
 mod pushed;
 mod readme;
+mod recovery;
 mod releases;
 mod routes;
 mod shop;

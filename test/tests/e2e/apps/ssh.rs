@@ -5,7 +5,7 @@ use super::project::Project;
 use crate::node::SOON;
 use anyhow::{Context as _, ensure};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use warren_test::http::Site;
@@ -33,14 +33,57 @@ Host *
 ";
 
 pub(super) struct Servers {
+    /// `None` while one is powered off.
+    machines: Vec<Option<Program>>,
+    disks: Vec<Disk>,
     pub(super) laptop: Project,
-    machines: Vec<Program>,
     _inside: testbed::Inside,
     pub(super) bed: Testbed,
 }
 
+/// A file system in memory that outlives its server.
+struct Disk(PathBuf);
+
+impl Disk {
+    fn mount(path: PathBuf) -> anyhow::Result<Self> {
+        testbed::run("mount", &["--mkdir", "-t", "tmpfs", "disk", &path.to_string_lossy()], "")?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = testbed::run("umount", &["--lazy", &self.0.to_string_lossy()], "");
+    }
+}
+
 impl Servers {
     pub(super) async fn boot(count: usize) -> anyhow::Result<Self> {
+        let mut servers = Self::rent(count).await?;
+        servers.boot_all().await?;
+        Ok(servers)
+    }
+
+    /// Like [`Self::boot`], with disks that survive [`Self::power_off`].
+    pub(super) async fn boot_with_disks(count: usize) -> anyhow::Result<Self> {
+        let mut servers = Self::rent(count).await?;
+        for machine in servers.bed.machines() {
+            servers.disks.push(Disk::mount(servers.laptop.path(&machine.name))?);
+        }
+        servers.boot_all().await?;
+        Ok(servers)
+    }
+
+    pub(super) fn power_off(&mut self, index: usize) {
+        self.machines[index] = None;
+    }
+
+    pub(super) async fn power_on(&mut self, index: usize) -> anyhow::Result<()> {
+        self.start(index)?;
+        self.await_login(index).await
+    }
+
+    async fn rent(count: usize) -> anyhow::Result<Self> {
         let bed = Testbed::build(Plan::machines(count)).await?;
         let inside = bed.enter()?;
         let mut laptop = Project::on_laptop()?;
@@ -57,25 +100,39 @@ impl Servers {
         laptop.environment.push(("PATH", format!("{home}bin:{}", std::env::var("PATH")?)));
         laptop.expect(0, "ssh-keygen -q -t ed25519 -N '' -f key").await?;
 
-        let group =
-            bed.machine(0).directory().parent().and_then(Path::file_name).context("a name")?;
-        let mut machines = Vec::new();
-        for machine in bed.machines() {
-            let _inside = machine.namespace.enter()?;
-            let mut boot = Command::new(tree::root().join("test/ssh-server"));
-            boot.args([home, &machine.name]).arg(group);
-            machines.push(Program::start(&mut boot, &laptop.path("boot.log"))?);
-        }
+        let machines = std::iter::repeat_with(|| None).take(count).collect();
+        Ok(Self { machines, disks: Vec::new(), laptop, _inside: inside, bed })
+    }
 
-        for machine in bed.machines() {
-            let line = format!("ssh root@{} docker version >/dev/null", machine.name);
-            let booted =
-                wait::until("the server is up", SOON, async || laptop.expect(0, &line).await).await;
-            booted.with_context(|| {
-                std::fs::read_to_string(laptop.path("boot.log")).unwrap_or_default()
-            })?;
+    async fn boot_all(&mut self) -> anyhow::Result<()> {
+        for index in 0..self.machines.len() {
+            self.start(index)?;
         }
-        Ok(Self { laptop, machines, _inside: inside, bed })
+        for index in 0..self.machines.len() {
+            self.await_login(index).await?;
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, index: usize) -> anyhow::Result<()> {
+        let machine = self.bed.machine(index);
+        let group = machine.directory().parent().and_then(Path::file_name).context("a name")?;
+
+        let _inside = machine.namespace.enter()?;
+        let mut boot = Command::new(tree::root().join("test/ssh-server"));
+        boot.arg(self.laptop.path("")).arg(&machine.name).arg(group);
+        self.machines[index] = Some(Program::start(&mut boot, &self.laptop.path("boot.log"))?);
+        Ok(())
+    }
+
+    async fn await_login(&self, index: usize) -> anyhow::Result<()> {
+        let line = format!("ssh root@{} docker version >/dev/null", self.bed.machine(index).name);
+        let booted =
+            wait::until("the server is up", SOON, async || self.laptop.expect(0, &line).await)
+                .await;
+        booted.map(drop).with_context(|| {
+            std::fs::read_to_string(self.laptop.path("boot.log")).unwrap_or_default()
+        })
     }
 
     /// Gives a server images that it would pull. The laptop builds with the engine of the server that got some last.
@@ -96,7 +153,7 @@ impl Servers {
     }
 
     /// Publishes the binary under test as a release, which a client without the node's code downloads.
-    async fn publish_release(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn publish_release(&mut self) -> anyhow::Result<()> {
         let name =
             format!("warren-{}-linux-{}.tar.gz", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
         let directory = binary::warren()?.parent().context("a directory")?.display();
@@ -162,7 +219,7 @@ async fn serve_the_shop() -> anyhow::Result<()> {
 
     // The context's first server dies, and with it the jump host of the second.
     laptop.says(0, "warren cluster info", "3 up").await?;
-    drop(servers.machines.remove(0));
+    servers.power_off(0);
     wait::until("commands use the third", SOON, async || {
         servers.laptop.says(0, "warren node ls", "down").await
     })

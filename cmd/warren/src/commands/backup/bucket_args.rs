@@ -33,6 +33,27 @@ impl BucketArgs {
         }
     }
 
+    /// Whether any of the flags is set.
+    pub const fn is_set(&self) -> bool {
+        self.env_file.is_some() || self.key_file.is_some() || self.image.is_some()
+    }
+
+    /// The text of `--env-file`, once that's known to be valid.
+    pub fn env_text(&self) -> Result<String> {
+        self.env()?;
+        let Some(path) = &self.env_file else { return Ok(String::new()) };
+        Ok(std::fs::read_to_string(path)?)
+    }
+
+    /// The key, for a command that can't do without.
+    pub fn required_key(&self) -> Result<String> {
+        self.key()?.ok_or_else(|| {
+            Error::usage("a bucket needs its key").hint(
+                "put the one that `warren backup setup` printed into a file, and add --key-file",
+            )
+        })
+    }
+
     /// The content of `--key-file`, which isn't empty.
     pub fn key(&self) -> Result<Option<String>> {
         let Some(path) = &self.key_file else { return Ok(None) };

@@ -45,12 +45,8 @@ impl Download {
         bucket: Bucket,
         flags: &BucketArgs,
     ) -> Result<Self> {
-        let Some(key) = flags.key()? else {
-            return Err(Error::usage("a bucket needs its key").hint(
-                "put the one that `warren backup setup` printed into a file, and add --key-file",
-            ));
-        };
-        let secrets = BucketSecrets::new(key, flags.env()?).map_err(Error::usage)?;
+        let secrets =
+            BucketSecrets::new(flags.required_key()?, flags.env()?).map_err(Error::usage)?;
         let image = Image::parse(flags.image.as_ref().map_or(RESTIC_IMAGE, Image::as_str))
             .map_err(failed)?;
         let access = BucketAccess { bucket, image, secrets };

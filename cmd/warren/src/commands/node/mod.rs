@@ -7,6 +7,7 @@ pub mod drain;
 pub mod inspect;
 pub mod label;
 pub mod ls;
+pub mod replace;
 
 use crate::client::{Client, ClientArgs, change, node_error};
 use crate::commands::accept::AcceptArgs;
@@ -17,7 +18,7 @@ use clap::{Args, Subcommand};
 use std::time::Duration;
 use warren_wire::v1::{self, NodeAvailability, NodeRole};
 
-/// Add, list, drain, label, promote and remove nodes
+/// Add, list, drain, label, promote, replace and remove nodes
 #[derive(Subcommand, Debug)]
 pub enum Node {
     Add(Box<add::Add>),
@@ -29,13 +30,15 @@ pub enum Node {
     Label(label::Label),
     Promote(Promote),
     Demote(Demote),
+    Replace(replace::Replace),
     Rm(Rm),
     #[cfg(node)]
     Config(Box<config::Config>),
 }
 
 run_subcommand!(
-    Node: Add, Ls, Inspect, Drain, Activate, Label, Promote, Demote, Rm, #[cfg(node)] Config
+    Node: Add, Ls, Inspect, Drain, Activate, Label, Promote, Demote, Replace, Rm,
+    #[cfg(node)] Config
 );
 
 /// Allow tasks on a drained node again
@@ -74,14 +77,13 @@ pub struct Promote {
 impl Run for Promote {
     async fn run(self, client: &ClientArgs) -> Result {
         let becomes = "a manager; `warren cluster info` shows when it votes";
-        set_role(client, self.name, NodeRole::Manager, becomes).await
+        set_role(&client.connect().await?, self.name, NodeRole::Manager, becomes).await
     }
 }
 
 /// Demote a manager to worker
 ///
-/// If another manager is on standby, it gets the vote. The tasks of the node keep running. To replace a lost manager,
-/// let the new one join first.
+/// If another manager is on standby, it gets the vote. The tasks of the node keep running.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren node demote manager-3"))]
 pub struct Demote {
@@ -91,14 +93,14 @@ pub struct Demote {
 
 impl Run for Demote {
     async fn run(self, client: &ClientArgs) -> Result {
-        set_role(client, self.name, NodeRole::Worker, "a worker").await
+        set_role(&client.connect().await?, self.name, NodeRole::Worker, "a worker").await
     }
 }
 
 /// Remove a node from the cluster
 ///
 /// Drain the node and stop Warren there first. Its certificate becomes invalid. If the machine is permanently lost, use
-/// --force: the cluster then abandons the node's tasks.
+/// `warren node replace`, or --force to abandon its tasks and data.
 ///
 /// Without --force, a node that has volumes stays in the cluster. Save their data first.
 #[derive(Args, Debug)]
@@ -139,8 +141,7 @@ impl Run for Rm {
 }
 
 /// Sets the role of a node, and prints what the node becomes.
-async fn set_role(client: &ClientArgs, node_id: String, role: NodeRole, becomes: &str) -> Result {
-    let client = client.connect().await?;
+async fn set_role(client: &Client, node_id: String, role: NodeRole, becomes: &str) -> Result {
     let message = v1::SetNodeRoleRequest { node_id, role: role.into() };
     let changed =
         client.nodes().set_node_role(change(message)?).await.map_err(node_error)?.into_inner();

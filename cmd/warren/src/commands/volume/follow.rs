@@ -49,7 +49,8 @@ impl FollowArgs {
     }
 }
 
-pub(super) fn warn(transfer: &v1::Transfer) {
+/// Prints what a user should know about the data of a restore.
+pub fn warn(transfer: &v1::Transfer) {
     for warning in &transfer.warnings {
         output::say(format_args!("warning: {warning}"));
     }
@@ -87,7 +88,7 @@ async fn await_end(client: &Client, id: &str, display: &mut ProgressLines) -> Re
     }
 }
 
-pub(super) async fn await_services(client: &Client, names: &[String]) -> Result {
+async fn await_services(client: &Client, names: &[String]) -> Result {
     let wait = WaitArgs::default();
     for name in names {
         let service = client.service(name).await?.service.unwrap_or_default();

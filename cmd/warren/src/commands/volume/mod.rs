@@ -3,12 +3,11 @@
 mod companions;
 mod follow;
 mod history;
-mod lost;
 mod names;
 mod restore;
 mod transfer;
 
-pub use follow::{await_success, summary};
+pub use follow::{await_success, summary, warn};
 pub use names::resolve as resolve_name;
 pub use transfer::move_anywhere;
 

@@ -1,9 +1,10 @@
 //! `warren volume restore` and `import`, which replace a volume's data.
 
 use super::follow::FollowArgs;
-use super::{companions, history, lost, names};
+use super::{companions, history, names};
 use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::accept::AcceptArgs;
+use crate::commands::recovery::{Checked, Recovery, Silence};
 use crate::commands::{Run, confirm};
 use crate::error::{Error, Result};
 use crate::output;
@@ -22,7 +23,6 @@ use warren_wire::v1;
 /// you have to name them.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
-    "warren volume restore db-data",
     "warren volume restore ./data",
     "warren volume restore db-data@5f3a91c2 --as db-yesterday",
     "warren volume restore --all"
@@ -31,7 +31,7 @@ pub struct Restore {
     /// NAME@ID from `warren volume history`, or a volume's name for its latest backup or snapshot
     #[arg(required_unless_present = "all", value_name = "NAME")]
     names: Vec<String>,
-    /// Restore the latest backup of every volume that's missing or whose node is down, and leave the others alone
+    /// Restore the latest backup or snapshot of every volume that's missing or whose node is down, and leave the others alone
     #[arg(long, conflicts_with_all = ["names", "new_name", "detach"])]
     all: bool,
     /// Create a volume of this name, and leave the existing one alone
@@ -52,13 +52,7 @@ impl Run for Restore {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
         if self.all {
-            let options = lost::Options {
-                node: self.node,
-                consent: self.replace.consent(),
-                accept: self.accept.with_yes(self.replace.yes),
-                format: self.follow.output.output,
-            };
-            return lost::restore(&client, &options).await;
+            return Box::pin(self.restore_all(&client)).await;
         }
 
         let mut copies = self.find_copies(&client).await?;
@@ -80,16 +74,34 @@ impl Run for Restore {
         };
         let call = async |message| Ok(client.volumes().restore_volume(change(message)?).await?);
         let started = self.accept.with_yes(self.replace.yes).send(&mut message, call).await?;
-        self.follow.follow(&client, started).await?;
-
-        if self.replace.accept_loss {
-            lost::warn_of_idle_clients();
-        }
-        Ok(())
+        self.follow.follow(&client, started).await
     }
 }
 
 impl Restore {
+    async fn restore_all(self, client: &Client) -> Result {
+        let request = v1::FindLostVolumesRequest {
+            node_id: String::new(),
+            to_node_id: self.node.unwrap_or_default(),
+        };
+        let recovery = Recovery::plan(client, request, self.replace.silence()).await?;
+        recovery.present()?;
+
+        if let Some(node) = recovery.unreachable_node()
+            && !self.replace.accept_loss
+        {
+            return Err(Silence::unaccepted_loss(node));
+        }
+        if !recovery.is_empty() {
+            confirm(self.replace.yes, "Restore this, and lose every write since?")?;
+        }
+
+        let mut outcome = recovery.carry_out(&self.accept.with_yes(self.replace.yes)).await?;
+        outcome.check_apps(client, Checked::Changed).await?;
+        output::print(self.follow.output.output, &outcome, |_| String::new())?;
+        outcome.verdict()
+    }
+
     /// Looks up the copies that the user has named, and says how old they are.
     async fn find_copies(&self, client: &Client) -> Result<Vec<v1::VolumeCopy>> {
         let mut copies: Vec<v1::VolumeCopy> = Vec::new();
@@ -176,8 +188,8 @@ struct ReplaceArgs {
 }
 
 impl ReplaceArgs {
-    fn consent(&self) -> lost::Consent {
-        lost::Consent { accept_loss: self.accept_loss, yes: self.yes }
+    const fn silence(&self) -> Silence {
+        if self.accept_loss { Silence::with_yes(self.yes) } else { Silence::Refuse }
     }
 
     /// Asks once for all of these volumes, unless none of them exists.
@@ -194,7 +206,7 @@ impl ReplaceArgs {
 
             replaced.push(name);
             tasks.extend(volume.tasks);
-            nodes.insert(volume.node);
+            nodes.insert(volume.node_id);
         }
         if replaced.is_empty() {
             return Ok(());
@@ -208,7 +220,7 @@ impl ReplaceArgs {
 
         if self.accept_loss {
             for node in &nodes {
-                lost::await_node_verdict(client, node, self.consent()).await?;
+                self.silence().await_verdict(client, node).await?;
             }
         }
         Ok(())

@@ -104,6 +104,7 @@ impl State {
             AppChange::SetStopped { services, stopped } => {
                 self.set_stopped(now, name, &services, stopped, &by)
             }
+            AppChange::Move(node) => self.move_app(now, name, node),
             AppChange::Remove => self.remove_app(now, name, by),
         }
     }

@@ -1,6 +1,6 @@
 //! Apps that are tied to one node, and how they get to another.
 
-use crate::command::Rejection;
+use crate::command::{Applied, Rejection};
 use crate::id::NodeId;
 use crate::objects::app::App;
 use crate::objects::task::StopReason;
@@ -31,6 +31,45 @@ impl State {
             }
         }
         moving.into_values().collect()
+    }
+
+    /// The apps that are tied to a hostname which no node that's up has, with that hostname.
+    pub fn homeless_apps(&self) -> impl Iterator<Item = (&AppName, &HostName)> {
+        let tied = self.apps().filter_map(|app| Some((&app.name, app.node.as_ref()?)));
+        tied.filter(|(_, host)| !self.nodes().any(|node| node.up && node.facts.hostname == **host))
+    }
+
+    pub(super) fn move_app(
+        &mut self,
+        now: Now,
+        name: &AppName,
+        node: NodeId,
+    ) -> Result<Applied, Rejection> {
+        self.app(name)?;
+        if !self.homeless_apps().any(|(homeless, _)| homeless == name) {
+            return Err(Rejection::NotNow(format!("{name} isn't tied to a lost node")));
+        }
+        if !self.node(node).is_some_and(|node| node.is_open()) {
+            return Err(Rejection::NotNow(format!("{} is down or drained", self.host(node))));
+        }
+
+        let is_elsewhere = |volume: &&Arc<Volume>| {
+            volume.node.is_some_and(|home| home != node)
+                && self
+                    .services_with(&volume.name)
+                    .any(|service| service.app.as_ref() == Some(name))
+        };
+        if let Some(volume) = self.volumes().find(is_elsewhere) {
+            let volume = &volume.name;
+            return Err(Rejection::NotNow(format!(
+                "{name} still needs the volume {volume}: restore or forget it"
+            )));
+        }
+
+        self.tie_app(name, node);
+        self.stop_strays(now, name, node);
+        self.request_state_backup(now);
+        Ok(Applied::Done)
     }
 
     /// The apps that are tied to a node, and mount any of `volumes`.

@@ -235,7 +235,7 @@ impl State {
         })
     }
 
-    fn catalog(&self, repository: &Repository) -> Arc<Catalog> {
+    pub(super) fn catalog(&self, repository: &Repository) -> Arc<Catalog> {
         let backups = &self.stored.backups;
         match repository {
             Repository::Cluster => Arc::clone(&backups.cluster),

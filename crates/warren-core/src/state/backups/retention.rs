@@ -77,7 +77,7 @@ impl Catalog {
     }
 
     /// The last backup before a recent sharp drop in size, unless a user has removed it.
-    pub(super) fn last_full_backup(&self) -> Option<&Backup> {
+    pub(in crate::state) fn last_full_backup(&self) -> Option<&Backup> {
         let id = self.size_drop?.last_full;
         self.backups.iter().find(|backup| backup.id == id)
     }

@@ -6,7 +6,7 @@ use crate::objects::backup::{Backup, Catalog, Repository};
 use crate::objects::service::Actor;
 use crate::objects::transfer::{ITEMS_MAX, Transfer, TransferKind, TransferRequest};
 use crate::objects::volume::Volume;
-use crate::spec::{BackupSettings, VolumeName};
+use crate::spec::BackupSettings;
 use crate::state::{Now, State};
 use crate::time::WallTime;
 use std::time::Duration;
@@ -168,30 +168,6 @@ impl State {
     #[must_use]
     pub fn last_backup(&self, volume: &Volume) -> Option<&Backup> {
         self.backups_of(&volume.name).last().filter(|backup| backup.taken >= volume.created)
-    }
-
-    /// What to restore for volumes that tasks mount together: the latest backup that they share, because the upload of
-    /// one can fail after that of another.
-    #[must_use]
-    pub fn matching_backups<'s>(
-        &'s self,
-        volumes: &[&'s Volume],
-    ) -> Vec<(&'s VolumeName, &'s Backup)> {
-        // One that has opted out would hold the others at its last backup.
-        let included =
-            volumes.iter().filter(|volume| !self.volume_settings(&volume.name).backup.disable);
-        let latest: Vec<_> =
-            included.filter_map(|volume| Some((&volume.name, self.last_backup(volume)?))).collect();
-        let Some((first, _)) = latest.first() else { return latest };
-
-        let all_with = |id| {
-            latest
-                .iter()
-                .map(|(name, _)| Some((*name, self.backup(name, id)?)))
-                .collect::<Option<Vec<_>>>()
-        };
-        let shared = self.backups_of(first).iter().rev().find_map(|backup| all_with(backup.id));
-        shared.unwrap_or(latest)
     }
 
     /// An error says why the volume gets no backups.

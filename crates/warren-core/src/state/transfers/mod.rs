@@ -314,6 +314,7 @@ impl State {
         let item = &transfer.items[index];
         let name = &item.volume;
         let is_move = transfer.kind == TransferKind::Move;
+        let taken = self.time_of(&item.source);
 
         match self.volume(name).cloned() {
             None => {
@@ -345,6 +346,7 @@ impl State {
         volume.node = Some(transfer.to);
         if !is_move {
             volume.release = item.release;
+            volume.rewind(taken, now.wall);
         }
         volume.size = transfer.report.sizes.get(index).map(|bytes| RecordedSize {
             size: VolumeSize { bytes: *bytes, is_partial: false },

@@ -7,6 +7,7 @@ use crate::id::{CopyId, NodeId};
 use crate::objects::transfer::{DataSource, TransferItem, TransferKind};
 use crate::spec::VolumeName;
 use crate::state::State;
+use crate::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
@@ -68,6 +69,24 @@ impl State {
         };
         let from = from.unwrap_or(to);
         Ok(Draft { kind: TransferKind::Restore, items, from, to, limit: STOP_TIMEOUT })
+    }
+
+    /// When a kept copy or a backup was taken. Any other data is as unrelated to its volume as the oldest.
+    pub(super) fn time_of(&self, source: &DataSource) -> WallTime {
+        let taken = match source {
+            DataSource::Volume(location) => {
+                let mut copies = self.copies_of(&location.volume).iter();
+                copies.rfind(|copy| copy.location == *location).map(|copy| copy.taken)
+            }
+            DataSource::Backup(volume, snapshot) => {
+                let mut backups = self.backups_of(volume).iter();
+                backups.find(|backup| backup.snapshot == *snapshot).map(|backup| backup.taken)
+            }
+            DataSource::UnusedVolume(_)
+            | DataSource::ForeignVolume(_)
+            | DataSource::Directory(_) => None,
+        };
+        taken.unwrap_or_default()
     }
 
     fn rename_item(

@@ -501,6 +501,7 @@ impl State {
             size: None,
             history,
             release,
+            discarded: Vec::new(),
         };
         self.stored.volumes.remove(&name);
         Arc::make_mut(self.stored.volumes.entry(name).or_insert_with(|| Arc::new(volume)))

@@ -20,7 +20,7 @@ struct Site {
     machines: BTreeMap<String, Node>,
     token: String,
     followed: usize,
-    /// Whether the section must add a manager before it demotes the lost one.
+    /// Whether the section must add a manager before it replaces the lost one.
     adds_first: bool,
 }
 
@@ -84,7 +84,7 @@ impl Site {
                 self.token = self.typed(name, &words[1..]).await?.trim().to_owned();
                 Ok(())
             }
-            ["warren", "node", "demote", lost] if self.adds_first => {
+            ["warren", "node", "replace", lost, ..] if self.adds_first => {
                 self.replaced(name, lost).await?;
                 self.typed(name, &words[1..]).await.map(drop)
             }
@@ -175,7 +175,7 @@ async fn one() -> anyhow::Result<()> {
     let mut site = Site::new(vec![("m1", first), ("m2", second), ("new", fresh()?)]);
     site.adds_first = true;
     site.follow("One of three managers is lost").await?;
-    ensure!(site.followed == 6, "{}", site.followed);
+    ensure!(site.followed == 5, "{}", site.followed);
     let page = std::fs::read_to_string(tree::root().join(PAGE))?;
     ensure!(page.contains(&format!("You are done when `cluster info` says `votes: {REPLACED}`")));
     wait::until("the sign that the guide names", SOON, async || {

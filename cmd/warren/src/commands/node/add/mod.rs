@@ -3,6 +3,7 @@
 mod binary;
 mod firewall;
 mod packages;
+mod restore;
 
 use crate::client::contexts::{Context, Contexts, DEFAULT_NAME, SshHost};
 use crate::client::{Client, ClientArgs, change, failover_request};
@@ -35,11 +36,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// The server needs Linux with systemd, and you need root or sudo there. Warren asks before it installs Docker or
 /// changes a firewall. If the command is interrupted, run it again.
+///
+/// If all servers are lost, --restore brings the cluster back from its bucket, with every app and its data.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren node add root@one.example",
     "warren node add ops@two.example -- --advertise 10.0.0.2",
-    "warren node add root@test.example --context staging"
+    "warren node add root@test.example --context staging",
+    "warren node add root@new.example --restore s3:https://s3.example.com/acme --env-file s3.env --key-file backup.key"
 ))]
 pub struct Add {
     /// Server, as you'd give it to ssh
@@ -51,9 +55,11 @@ pub struct Add {
     /// Linux binary to install [default: this one on the same platform, or else that of the same release]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Install packages and open ports without asking
+    /// Install packages, open ports and restore without asking
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    restore: restore::RestoreArgs,
     /// Settings of the node, as for `warren install`
     #[arg(last = true, value_name = "SETTINGS")]
     settings: Vec<String>,
@@ -64,6 +70,7 @@ enum Goal {
     /// A new one, which gets a context of this name.
     Create(String),
     Join(Box<Cluster>),
+    Restore(restore::Backup),
 }
 
 /// An existing cluster.
@@ -88,6 +95,9 @@ impl Run for Add {
                 Box::pin(self.create(client, &server, &system, &binary, &name)).await
             }
             Goal::Join(cluster) => Box::pin(self.join(&cluster, &server, &system, &binary)).await,
+            Goal::Restore(backup) => {
+                Box::pin(self.restore(client, &server, &system, &binary, &backup)).await
+            }
         };
         binary::remove_upload(&server).await;
         result
@@ -100,6 +110,10 @@ impl Add {
     }
 
     async fn goal(&self, args: &ClientArgs) -> Result<Goal> {
+        if let Some(backup) = self.restore.backup(args).await? {
+            return Ok(Goal::Restore(backup));
+        }
+
         let contexts = Contexts::load()?;
         if let Some(name) =
             args.context.as_ref().filter(|name| !contexts.contexts.contains_key(*name))
@@ -200,9 +214,8 @@ impl Add {
         for problem in &node.problems {
             output::say(format_args!("warning: {problem}"));
         }
-        if node.role() == NodeRole::Worker {
-            cluster.suggest_replacement(&node.hostname);
-        } else if cluster.other_managers(&node.id) == 1 {
+        cluster.suggest_replacement(&node.hostname);
+        if node.role() == NodeRole::Manager && cluster.other_managers(&node.id) == 1 {
             output::say(
                 "note: the cluster still stops with its first server; it takes three to survive losing one",
             );
@@ -267,15 +280,12 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.role() == NodeRole::Manager && node.id != id).count()
     }
 
-    /// A manager that's down still counts, since it may return. But the new server may well be its replacement.
-    fn suggest_replacement(&self, worker: &str) {
-        let is_lost = |node: &&v1::Node| {
-            node.role() == NodeRole::Manager && node.status() == NodeStatus::Down
-        };
-        if let Some(v1::Node { hostname, .. }) = self.nodes.iter().find(is_lost) {
+    /// A node that's down still counts, since it may return. But the new server may well be its replacement.
+    fn suggest_replacement(&self, new: &str) {
+        let lost = self.nodes.iter().find(|node| node.status() == NodeStatus::Down);
+        if let Some(v1::Node { hostname, .. }) = lost {
             output::say(format_args!(
-                "the manager {hostname} is down. If it's gone for good, run `warren node demote {hostname}` and \
-                 `warren node promote {worker}`"
+                "{hostname} is down. If it's gone for good, run `warren node replace {hostname} --with {new}`"
             ));
         }
     }
