@@ -32,10 +32,18 @@ impl State {
         for path in self.new_data_paths(spec) {
             let mut writers = self.services().filter(|other| writes_to(&other.spec, path));
             if let Some(other) = writers.find(|other| is_stranger(other) && may_share_node(other)) {
+                // Only the role `host` can add a path, but a token for one app may roll back to it.
+                let current = self.service_named(&spec.name);
+                let mut kept = current.iter().flat_map(|current| current.revisions.values());
+                let other = if kept.any(|revision| revision.template == spec.template) {
+                    "a service outside its app".to_owned()
+                } else {
+                    format!("the service {}", other.spec.name)
+                };
                 return Some(Hazard::SharesData {
                     service: spec.name.clone(),
                     path: path.to_owned(),
-                    other: format!("the service {}", other.spec.name),
+                    other,
                 });
             }
         }
