@@ -2,6 +2,7 @@
 //! useless, and users tend to give both the same schedule.
 
 use crate::leader::schedules;
+use crate::objects::run::Run;
 use crate::objects::service::Service;
 use crate::objects::transfer::{Transfer, TransferKind, TransferPhase};
 use crate::spec::{Mode, ServiceName, VolumeName};
@@ -26,6 +27,18 @@ impl State {
                 && (service.runs.live().next().is_some() || schedules::is_due(service, now))
         })?;
         Some(&job.spec.name)
+    }
+
+    /// A job that has been writing to `volume` at any time after `since`. A live backup reads it all that time.
+    pub(in crate::state) fn job_since(
+        &self,
+        volume: &VolumeName,
+        since: WallTime,
+    ) -> Option<&ServiceName> {
+        let has_overlapped =
+            |run: &Run| run.task.is_some() && run.end.as_ref().is_none_or(|end| end.wall > since);
+        let mut jobs = self.services().filter(|service| is_job_writing_to(service, volume));
+        Some(&jobs.find(|job| job.runs.kept.iter().any(|run| has_overlapped(run)))?.spec.name)
     }
 
     /// For each volume of `backup` that a job is writing to, the name of that job.

@@ -155,14 +155,18 @@ impl State {
             Arc::make_mut(volume).created = backup.taken;
         }
 
+        let during_upload =
+            if item.is_live { self.job_since(&item.volume, backup.taken) } else { None };
+        let unfinished_job = transfer.unfinished_jobs.get(&item.volume).or(during_upload).cloned();
+
         let keep = self.volume_settings(&item.volume).backup.keep;
         let created = self.volume(&item.volume).map_or(now.wall, |volume| volume.created);
         let catalog = self.catalog_mut(&repository);
         catalog.add(backup, upload, keep, created);
         catalog.record_cost(transfer);
 
-        if let Some(job) = transfer.unfinished_jobs.get(&item.volume) {
-            catalog.caveat.get_or_insert_with(|| Caveat::UnfinishedJob(job.clone()));
+        if let Some(job) = unfinished_job {
+            catalog.caveat.get_or_insert(Caveat::UnfinishedJob(job));
         }
     }
 
