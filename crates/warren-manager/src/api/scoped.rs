@@ -4,9 +4,10 @@ use super::images::is_valid_resolution;
 use std::collections::BTreeSet;
 use warren_core::State;
 use warren_core::objects::credentials::TokenScope;
+use warren_core::objects::volume_copy::DataOwner;
 use warren_core::spec::{
     AppName, FileName, Image, MetricSource, MountKind, PAUSE_DEFAULT, RoleName, RouteHost,
-    ServiceSpec, Template,
+    ServiceSpec, Template, VolumeName,
 };
 use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
@@ -218,5 +219,16 @@ fn check_volume(state: &State, app: &AppName, kind: &MountKind) -> Result<(), Ap
         // Somebody with more permissions has given the app an adopted or external volume.
         None => state.services_of(app).any(|service| service.spec.template.may_mount(&volume.name)),
     });
-    require(app.is_prefix_of(name) && may_use_all, format_args!("use the volume {name}"))
+
+    // Somebody may restore a deleted volume, whose data would then be this app's.
+    let is_foreign = |name: &VolumeName, owner: &DataOwner| {
+        kind.may_be(name) && state.volume(name).is_none() && owner.app.as_ref() != Some(app)
+    };
+    let has_foreign_data = state.backups().any(|(name, backup)| is_foreign(name, &backup.owner))
+        || state.copies().any(|copy| is_foreign(&copy.location.volume, &copy.owner));
+
+    require(
+        app.may_name(name) && may_use_all && !has_foreign_data,
+        format_args!("use the volume {name}"),
+    )
 }

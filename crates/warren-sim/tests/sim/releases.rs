@@ -487,3 +487,12 @@ fn worker_that_exits_after_each_batch_is_not_crash_looping() {
     assert!(cluster.observed().tasks.values().any(|task| task.restarts >= 2));
     assert!(!statuses.contains(&ServiceStatus::CrashLooping));
 }
+
+#[test]
+fn app_only_has_the_names_that_compose_would_give_it() {
+    let may_name = |app: &str, volume: &str| {
+        app.parse::<warren_core::spec::AppName>().unwrap().may_name(&volume.parse().unwrap())
+    };
+    assert!(may_name("shop", "shop_data") && may_name("my-shop", "my_shop_data"));
+    assert!(!may_name("shop", "shop-admin_data") && !may_name("shop", "shop"));
+}

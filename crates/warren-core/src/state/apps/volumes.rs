@@ -10,12 +10,14 @@ use crate::state::{Now, State};
 use std::sync::Arc;
 
 impl AppName {
-    /// Whether a volume's name is in this app's namespace. That says nothing about who owns it: the volume may be
-    /// external, and `shop_admin_data` fits both `shop` and `shop-admin`.
+    /// Whether a volume has a name that Compose would give one of this app: the project's name, and an underscore. That
+    /// says nothing about who owns it, since `shop_admin_data` fits both `shop` and `shop_admin`.
     #[must_use]
-    pub fn is_prefix_of(&self, volume: &VolumeName) -> bool {
-        let name = volume.as_str().replace(['_', '.'], "-");
-        name.strip_prefix(self.as_str()).is_some_and(|rest| rest.starts_with('-'))
+    pub fn may_name(&self, volume: &VolumeName) -> bool {
+        let Some((project, rest)) = volume.as_str().split_at_checked(self.as_str().len()) else {
+            return false;
+        };
+        project.replace(['_', '.'], "-") == self.as_str() && rest.starts_with('_')
     }
 }
 
@@ -72,16 +74,11 @@ impl State {
             )));
         }
 
-        for name in own.into_iter().filter(|name| self.claims(app, release, name)) {
-            // The creator only counts as the owner if the name has either app's prefix: one that has created a
-            // volume with a fixed name may only be reading it.
-            let creator = self.volume(&name).and_then(|volume| volume.app.as_ref());
-            let owner = match creator {
-                Some(creator) if app.is_prefix_of(&name) || creator.is_prefix_of(&name) => {
-                    Some(creator)
-                }
-                Some(_) | None => self.claimant(&name, app),
-            };
+        for name in own.into_iter().filter(|name| self.claims(release, name)) {
+            // An owner that no longer mounts it may be this project under its old name.
+            let owner = self.volume(&name).and_then(|volume| volume.app.as_ref());
+            let owner = owner.filter(|owner| *owner == app || self.is_mounted_by(owner, &name));
+            let owner = owner.or_else(|| self.claimant(&name, app));
             if let Some(other) = owner.filter(|owner| *owner != app) {
                 return Err(Rejection::NotNow(format!(
                     "volume {name} belongs to the app {other}: give it another name in this one or, if both may \
@@ -175,20 +172,25 @@ impl State {
         let mut others = self.apps().filter(|other| other.name != *app);
         let other = others.find(|other| {
             let has_given_up = other.releases.last().is_some_and(|last| last.is_external(name));
-            !has_given_up
-                && other.releases.iter().any(|release| self.claims(&other.name, release, name))
+            !has_given_up && other.releases.iter().any(|release| self.claims(release, name))
         });
         other.map(|other| &other.name)
     }
 
-    /// Whether a release treats a volume as its app's own. One with a fixed name, such as `pgdata`, is in no app's
-    /// namespace, but a second copy of the project would still run a second database on it.
-    fn claims(&self, app: &AppName, release: &Release, name: &VolumeName) -> bool {
+    /// Whether a service of `app` mounts a volume, now or after a rollback.
+    fn is_mounted_by(&self, app: &AppName, volume: &VolumeName) -> bool {
+        let releases = self.app(app).into_iter().flat_map(|app| &app.releases);
+        releases
+            .flat_map(|release| &release.steps)
+            .any(|step| step.member.spec.template.may_mount(volume))
+    }
+
+    /// Whether a release treats a volume as its app's own. Whatever its name, a second app that writes to it would
+    /// run a second database on it.
+    fn claims(&self, release: &Release, name: &VolumeName) -> bool {
         let is_on_all_nodes = self.volume(name).is_some_and(|volume| volume.node.is_none());
-        let is_claim = |mount: &Mount| {
-            mount.kind.may_be(name)
-                && (app.is_prefix_of(name) || (mount.holds_data() && !is_on_all_nodes))
-        };
+        let is_claim =
+            |mount: &Mount| mount.kind.may_be(name) && mount.holds_data() && !is_on_all_nodes;
 
         let mut mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
         mounts.any(is_claim) && !release.is_external(name)

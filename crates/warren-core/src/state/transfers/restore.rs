@@ -51,7 +51,19 @@ impl State {
                 homes.insert(home);
             }
             self.check_complete(&item.volume, copies)?;
-            item.owner = self.data_owner(&item.volume);
+
+            let owner = self.data_owner(&item.volume);
+            if let (Some(theirs), Some(ours)) = (&item.owner.app, &owner.app)
+                && theirs != ours
+                && !owner.has_host_access
+            {
+                let name = &item.volume;
+                return Err(Rejection::NotNow(format!(
+                    "that copy has data of the app {theirs}, but volume {name} now belongs to {ours}. To get at it, \
+                     add --as NEW"
+                )));
+            }
+            item.owner = owner;
         }
 
         if source_nodes.len() > 1 || homes.len() > 1 {
