@@ -109,6 +109,32 @@ fn git_ls_files(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
     names.map(|name| std::ffi::OsStr::from_bytes(name).into()).collect()
 }
 
+/// The remote `origin` of the repository that `directory` is in. Empty if there is none, or if it's a local path.
+pub fn git_remote(directory: &Path) -> String {
+    let mut git = Command::new("git");
+    // Under sudo, the repository belongs to another user. Reading its settings runs none of its hooks.
+    git.args(["-c", "safe.directory=*", "config", "--get", "remote.origin.url"]);
+    let output = git.current_dir(directory).stderr(Stdio::null()).output();
+    host_and_path(
+        String::from_utf8_lossy(&output.map(|output| output.stdout).unwrap_or_default()).trim(),
+    )
+}
+
+/// Spells a repository in the same way whether it's cloned over HTTPS or SSH, and leaves out any credentials.
+fn host_and_path(remote: &str) -> String {
+    const BYTES_MAX: usize = 256;
+    let (authority, path) = match remote.split_once("://") {
+        Some((_, rest)) => rest.split_once('/').unwrap_or_default(),
+        None => remote.split_once(':').unwrap_or_default(),
+    };
+
+    let host =
+        authority.rsplit('@').next().and_then(|host| host.split(':').next()).unwrap_or_default();
+    let path = path.trim_matches('/').trim_end_matches(".git");
+    let spelled = format!("{host}/{path}").to_lowercase();
+    if host.is_empty() || spelled.len() > BYTES_MAX { String::new() } else { spelled }
+}
+
 /// Warns about the files that Compose would mount, but that an upload leaves out.
 pub fn warn_of_untracked(plan: &Plan) {
     for upload in plan.uploads.values().filter(|upload| upload.kind == FileKind::Config) {
@@ -284,4 +310,19 @@ async fn inspect_image(
         }
     };
     Ok(serde_json::from_str(&response.into_inner().config).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn remote_is_the_same_over_https_and_ssh_and_has_no_credentials() {
+        for remote in [
+            "https://ci:token@git.example/Acme/shop.git",
+            "git@git.example:acme/shop.git",
+            "ssh://git@git.example:2222/acme/shop/",
+        ] {
+            assert_eq!(super::host_and_path(remote), "git.example/acme/shop");
+        }
+        assert_eq!(super::host_and_path("/srv/git/shop"), "");
+    }
 }

@@ -3,7 +3,7 @@
 //! [`State::apply`](crate::State::apply) refuses a command with a hazard unless the command accepts it, so every client
 //! gets the same protection.
 
-use crate::spec::{Image, MountKind, ServiceName};
+use crate::spec::{AppName, Image, MountKind, ServiceName};
 use crate::variants::unknown_variant;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -60,6 +60,15 @@ pub enum Hazard {
         /// The successor.
         newer: Image,
     },
+    /// A release replaces an app with another project that happens to have the same name, and gives that its data.
+    ReplacesApp {
+        /// The app.
+        app: AppName,
+        /// The Git remote that it has been deployed from.
+        old: String,
+        /// That of this release.
+        new: String,
+    },
     /// A drain stops a service that can't take what it needs to another node.
     StopsService {
         /// The service.
@@ -112,6 +121,8 @@ pub enum HazardKind {
     SharesData,
     /// See [`Hazard::OlderImage`].
     OlderImage,
+    /// See [`Hazard::ReplacesApp`].
+    ReplacesApp,
     /// See [`Hazard::StopsService`].
     StopsService,
     /// See [`Hazard::LosesCopies`].
@@ -150,6 +161,7 @@ impl Hazard {
             Self::LeavesData { .. } => HazardKind::LeavesData,
             Self::SharesData { .. } => HazardKind::SharesData,
             Self::OlderImage { .. } => HazardKind::OlderImage,
+            Self::ReplacesApp { .. } => HazardKind::ReplacesApp,
             Self::StopsService { .. } => HazardKind::StopsService,
             Self::LosesCopies { .. } => HazardKind::LosesCopies,
             Self::UncheckedNode { .. } => HazardKind::UncheckedNode,
@@ -158,7 +170,7 @@ impl Hazard {
         }
     }
 
-    /// The name of the service or node that it's about.
+    /// The name of the service, app or node that it's about.
     #[must_use]
     pub fn subject(&self) -> &str {
         match self {
@@ -169,6 +181,7 @@ impl Hazard {
             | Self::StopsService { service, .. }
             | Self::DropsGate { service, .. }
             | Self::SkipsCheck { service, .. } => service.as_str(),
+            Self::ReplacesApp { app, .. } => app.as_str(),
             Self::LosesCopies { node, .. } | Self::UncheckedNode { node } => node,
         }
     }
@@ -218,11 +231,13 @@ impl fmt::Display for Hazard {
                 "{service} would run the older image {image}, which may not be able to read the data that {newer} \
                  has written"
             ),
+            Self::ReplacesApp { app, old, new } => write!(
+                f,
+                "{app} was deployed from {old}, and this project is from {new}. It would replace that app, and get its \
+                 data. If they're two apps, give this one a `name:` in its compose file"
+            ),
             Self::StopsService { service, node, data: Some(data @ MountKind::Bind(_)) } => {
-                write!(
-                    f,
-                    "{service} would stop on {node}, and no other node has its data in {data}"
-                )
+                write!(f, "{service} would stop on {node}, the only node with its data in {data}")
             }
             Self::StopsService { service, node, data: Some(data) } => write!(
                 f,

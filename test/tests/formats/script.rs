@@ -294,6 +294,7 @@ impl Log {
         let after_db = vec![(parse("shop-db"), Condition::Ready)];
         let members = vec![member("shop-db", Vec::new()), member("shop-web", after_db)];
         let change = AppChange::Release {
+            git_remote: String::new(),
             expect: None,
             members,
             node: None,

@@ -33,6 +33,9 @@ pub struct App {
     pub name: AppName,
     /// The node that runs all of it, if it's tied to one.
     pub node: Option<HostName>,
+    /// The Git remote of the last project that has had one, as `HOST/PATH`. Otherwise empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub git_remote: String,
     /// Its releases, oldest first. There is at least one, and only the last can be in progress.
     pub releases: Vec<Arc<Release>>,
 }
@@ -217,6 +220,8 @@ pub enum AppChange {
         members: Vec<Member>,
         /// The node to remember for later releases.
         node: Option<HostName>,
+        /// The Git remote of its project, or empty.
+        git_remote: String,
         /// Whether services that aren't members may be deleted.
         prune: bool,
         /// The reason, in the user's words.

@@ -140,7 +140,11 @@ impl State {
             }
             Change::Resumption(id) => self.skipped_checks(*id),
             Change::Promotion(_) => Vec::new(),
-            Change::Release(app) => self.hazards_of_release(after, app, applied),
+            Change::Release(app) => {
+                let mut hazards = Vec::from_iter(self.replaced_app(after, app));
+                hazards.extend(self.hazards_of_release(after, app, applied));
+                hazards
+            }
             Change::Restore => {
                 let Applied::Transfer(id) = applied else { return Vec::new() };
                 after.hazards_of_restore(*id)

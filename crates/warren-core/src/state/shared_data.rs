@@ -1,4 +1,4 @@
-//! Finds the directories that a service would share with a stranger. A volume needs no such check: it has an owner.
+//! Finds the data that a service would share with a stranger, or take from one.
 
 use super::State;
 use super::writers::DataRef;
@@ -18,6 +18,14 @@ impl State {
         let mut paths: Vec<_> = spec.template.mounts.iter().filter_map(Mount::data_path).collect();
         paths.retain(|path| current.is_none_or(|current| !writes_to(&current.spec, path)));
         paths
+    }
+
+    /// The hazard of a release that leads to `after`, if it's from another project. Compose names a project after its
+    /// directory, and many are called `docker`.
+    pub(super) fn replaced_app(&self, after: &Self, app: &AppName) -> Option<Hazard> {
+        let old = self.app(app).ok()?.git_remote.clone();
+        let new = after.app(app).ok()?.git_remote.clone();
+        (!old.is_empty() && old != new).then(|| Hazard::ReplacesApp { app: app.clone(), old, new })
     }
 
     /// The hazard of giving `spec` to a service of `app`, or of none, if a service outside it writes to the same path.

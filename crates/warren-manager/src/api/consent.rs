@@ -21,6 +21,7 @@ impl Principal {
                 | HazardKind::LeavesData
                 | HazardKind::SharesData
                 | HazardKind::OlderImage
+                | HazardKind::ReplacesApp
                 | HazardKind::StopsService
                 | HazardKind::LosesCopies
                 | HazardKind::UncheckedNode => continue,

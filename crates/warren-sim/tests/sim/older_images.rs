@@ -207,6 +207,7 @@ fn version_that_never_ran_has_written_nothing() {
 
 fn deploy_and_prune(members: Vec<Member>) -> Command {
     change(AppChange::Release {
+        git_remote: String::new(),
         expect: None,
         members,
         node: None,

@@ -62,6 +62,7 @@ impl App {
         self.released_at = self.cluster.elapsed();
         let members = members(tag, &self.manifests);
         let release = AppChange::Release {
+            git_remote: String::new(),
             expect: None,
             members,
             node: None,
@@ -570,6 +571,7 @@ fn moved_port_returns_from_a_service_that_was_left_behind() {
     let mut members = members(3, &[failing, worker()]);
     members.push(member(web(), 3, &[("migrate", Condition::Completed)]));
     let release = AppChange::Release {
+        git_remote: String::new(),
         expect: None,
         members,
         node: None,

@@ -56,6 +56,7 @@ pub(crate) fn change(change: AppChange) -> Command {
 
 pub(crate) fn deploy(members: Vec<Member>) -> Command {
     change(AppChange::Release {
+        git_remote: String::new(),
         expect: None,
         members,
         node: None,
@@ -251,6 +252,7 @@ fn equal_or_refused_release_changes_nothing() {
     members[3].spec.name = "renamed".parse().unwrap();
     members[2].after.clear();
     let rename = AppChange::Release {
+        git_remote: String::new(),
         expect: None,
         members,
         node: None,
@@ -271,6 +273,7 @@ fn app_cannot_lie_in_wait_for_the_volume_of_another() {
             json!({ "name": app, "image": "pg", "replicas": replicas, "mounts": mounts });
         let members = vec![member(manifest, 1, &[])];
         let change = AppChange::Release {
+            git_remote: String::new(),
             expect: None,
             members,
             node: None,
@@ -299,6 +302,7 @@ fn second_app_only_writes_to_a_volume_that_it_calls_external() {
 
         let mut cluster = live(1);
         let change = AppChange::Release {
+            git_remote: String::new(),
             expect: None,
             members: vec![db],
             node: None,

@@ -27,6 +27,7 @@ fn cluster_with_shop() -> Cluster {
 
 fn staging(manifest: Value, tag: u32) -> Command {
     let change = AppChange::Release {
+        git_remote: String::new(),
         expect: None,
         members: vec![member(manifest, tag, &[])],
         node: None,

@@ -424,3 +424,42 @@ async fn second_database_on_the_same_directory_needs_consent() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn project_of_the_same_name_from_another_repository_needs_consent() {
+    let test =
+        concat!(module_path!(), "::project_of_the_same_name_from_another_repository_needs_consent");
+    let run = async {
+        let fleet = fleet_with(1, &["musl:v1"]).await?;
+        let project = Project::new(&fleet, &[])?;
+        for name in ["wiki", "shop"] {
+            let service = format!(
+                "{{image: 'musl:v1', command: sleep 1d, hostname: {name}, stop_grace_period: 1s}}"
+            );
+            project.write(
+                &format!("{name}/docker/compose.yaml"),
+                &format!("services: {{web: {service}}}"),
+            )?;
+            project
+                .expect(
+                    0,
+                    &format!(
+                        "cd {name}; git init -q; git remote add origin git@git.example:{name}"
+                    ),
+                )
+                .await?;
+        }
+
+        project.expect(0, "cd wiki/docker; warren deploy").await?;
+        project
+            .says(
+                UNACCEPTED,
+                "cd shop/docker; warren deploy --yes",
+                "deployed from git.example/wiki",
+            )
+            .await?;
+        project.expect(0, "cd shop/docker; warren deploy --accept replaces-app").await?;
+        project.says(0, "cd shop/docker; warren deploy", "up to date").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

@@ -342,6 +342,7 @@ impl Deploy {
         };
 
         let Release { plan, mut request } = convert(&images)?;
+        request.git_remote = project::git_remote(&loaded.directory);
         if let Some(adoption) = &mut adoption {
             adoption.adapt(&plan, &mut request).await?;
         }

@@ -80,7 +80,7 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         match change {
-            AppChange::Release { expect, members, node, prune, reason } => {
+            AppChange::Release { expect, members, node, git_remote, prune, reason } => {
                 self.check_last_release(name, expect)?;
                 let release =
                     Release { reason, ..self.draft_release(now, name, members, None, by)? };
@@ -91,7 +91,13 @@ impl State {
                     )));
                 }
 
-                self.begin_release(now, name, release, node)
+                let applied = self.begin_release(now, name, release, node)?;
+                if !git_remote.is_empty()
+                    && let Some(app) = self.stored.apps.get_mut(name)
+                {
+                    Arc::make_mut(app).git_remote = git_remote;
+                }
+                Ok(applied)
             }
             AppChange::Rollback { expect, to, with_data } => {
                 self.check_last_release(name, expect)?;
@@ -247,7 +253,9 @@ impl State {
         let number = release.number;
         let mut releases = self.app(name).map(|app| retained_releases(app)).unwrap_or_default();
         releases.push(Arc::new(release.clone()));
-        self.stored.apps.insert(name.clone(), Arc::new(App { name: name.clone(), node, releases }));
+        let git_remote = self.app(name).map(|app| app.git_remote.clone()).unwrap_or_default();
+        let app = App { name: name.clone(), node, git_remote, releases };
+        self.stored.apps.insert(name.clone(), Arc::new(app));
         self.record_app(now, name, release.by.clone(), AppEvent::Started(number));
 
         // Apply the `advance` of unchanged members here, because they get no update that would carry it.

@@ -376,8 +376,8 @@ fn release_command(
 ) -> Command {
     let name = app.clone();
     let Some(SourceCommit { seq, declaration, is_confirmed }) = commit else {
-        let v1::ReleaseRequest { expect_release: expect, prune, reason, .. } = request;
-        let change = AppChange::Release { expect, members, node, prune, reason };
+        let v1::ReleaseRequest { expect_release: expect, git_remote, prune, reason, .. } = request;
+        let change = AppChange::Release { expect, members, node, git_remote, prune, reason };
         return Command::ChangeApp { name, change, by };
     };
 
@@ -399,6 +399,7 @@ fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<
     let app: AppName = text("app", &request.app)?;
     super::rollouts::check_reason("reason", &request.reason)?;
     validate_text("project", &request.project, 256)?;
+    validate_text("git_remote", &request.git_remote, 256)?;
     validate_text("project_directory", &request.project_directory, 4096)?;
     Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
     Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
