@@ -10,7 +10,7 @@ use crate::objects::volume::restore_advice;
 use crate::objects::volume_copy::EngineVolume;
 use crate::rollout::RolloutWait;
 use crate::scheduler::{Explain, Obstacle};
-use crate::spec::{Image, VolumeName};
+use crate::spec::{Image, ServiceName, VolumeName};
 use crate::time::ClusterTime;
 use crate::units::counted;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub struct Report {
     /// The reports of all services.
     pub services: BTreeMap<ServiceId, ServiceReport>,
     /// Why the steps of releases can't be taken yet, by the names of their services.
-    pub releases: BTreeMap<crate::spec::ServiceName, String>,
+    pub releases: BTreeMap<ServiceName, String>,
     /// Why an app's pages haven't worked since a restart, by the service that was restarted.
     pub failing_pages: BTreeMap<ServiceId, String>,
 }
@@ -145,6 +145,11 @@ pub enum WaitReason {
     },
     /// The task is of a version that a rollback with data is leaving.
     DataRollback,
+    /// The service was renamed, and a task with its other name still has the data.
+    Renamed {
+        /// That name.
+        other: ServiceName,
+    },
     /// The task's volume is about to switch to another copy.
     Transfer {
         /// The volume.
@@ -293,6 +298,7 @@ impl fmt::Display for WaitReason {
                 write!(f, "volume {name} is on {node}{}", at_volume(name, node, obstacle))
             }
             Self::MissingVolume { location, node } => f.write_str(&restore_advice(location, node)),
+            Self::Renamed { other } => write!(f, "waiting until {other} has let go of its data"),
             Self::DataRollback => f.write_str(DATA_ROLLBACK),
             Self::Transfer { name, kind } => write!(f, "waiting for the {kind} of volume {name}"),
             Self::BackOff { failures, last } => {

@@ -35,6 +35,10 @@ pub(super) fn awaited_data(
         return Some(WaitReason::DataRollback);
     }
 
+    if let Some(other) = state.running_namesake(service) {
+        return Some(WaitReason::Renamed { other: other.clone() });
+    }
+
     if service.awaits_snapshot(revision)
         && let Some(name) = service.undo_volumes().pop_first()
     {

@@ -250,6 +250,7 @@ fn equal_or_refused_release_changes_nothing() {
     }
     let mut members = shop(1, 1);
     members[3].spec.name = "renamed".parse().unwrap();
+    members[3].spec.template.pinned = Some(warren_core::spec::PinnedImage("sha256:9".into()));
     members[2].after.clear();
     let rename = AppChange::Release {
         git_remote: String::new(),
@@ -260,7 +261,7 @@ fn equal_or_refused_release_changes_nothing() {
         reason: String::new(),
     };
     let refused = cluster.request(change(rename)).unwrap_err().to_string();
-    assert!(refused.contains("`warren service rm db`"), "{refused}");
+    assert!(refused.contains("keep its image"), "{refused}");
     assert_eq!((last(&cluster).number, cluster.state().services().len()), (1, 4));
 }
 

@@ -292,6 +292,7 @@ impl State {
             }
             service => state.put_service(now, app, service, update),
         })?;
+        self.prune_old_names(now, app, release, step)?;
         self.apply_consent(now, &spec.name, consent);
         self.waive_freezes(now, &spec.name, consent, &release.by);
 

@@ -5,6 +5,7 @@ mod data_releases;
 mod draft;
 mod handover;
 mod pins;
+mod renames;
 mod snapshots;
 mod stop;
 mod ties;

@@ -5,7 +5,7 @@ use crate::id::{NodeId, Slot};
 use crate::objects::app::{Member, Release};
 use crate::objects::service::Actor;
 use crate::scheduler::{eligible_nodes, linked};
-use crate::spec::{AppName, Mode, Mount, MountKind, ServiceName, ServiceSpec, VolumeName};
+use crate::spec::{AppName, Mount, MountKind, ServiceName, VolumeName};
 use crate::state::{Now, State};
 use std::sync::Arc;
 
@@ -195,43 +195,4 @@ impl State {
         let mut mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
         mounts.any(is_claim) && !release.is_external(name)
     }
-
-    /// Refuses a release in which a service starts to write where another one stops to, as after a rename. Both would
-    /// run at once, which corrupts a database.
-    pub(super) fn check_writers(&self, app: &AppName, release: &Release) -> Result<(), Rejection> {
-        for old in self.services_of(app).filter(|old| old.spec.mode != Mode::Job) {
-            let name = &old.spec.name;
-            let next = release.step(name).map(|(_, step)| &step.member.spec);
-            let mut abandoned = writable_mounts(&old.spec)
-                .filter(|mount| next.is_none_or(|next| !writes_to(next, mount)));
-
-            let takeover =
-                abandoned.find_map(|mount| Some((self.new_writer(release, mount)?, mount)));
-            if let Some((new, mount)) = takeover {
-                return Err(Rejection::NotNow(format!(
-                    "{} would write to the data at {} of {name} while that still runs. Run `warren service rm \
-                     {name}` first, which keeps the data",
-                    new.name, mount.target
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// A member of `release` that will write to `mount`, and doesn't yet.
-    fn new_writer<'r>(&self, release: &'r Release, mount: &Mount) -> Option<&'r ServiceSpec> {
-        release.steps.iter().map(|step| &step.member.spec).find(|spec| {
-            let current = self.service_named(&spec.name);
-            writes_to(spec, mount) && current.is_none_or(|current| !writes_to(&current.spec, mount))
-        })
-    }
-}
-
-fn writable_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    let mounts = spec.template.mounts.iter();
-    mounts.filter(|mount| !mount.read_only && !matches!(mount.kind, MountKind::Tmpfs { .. }))
-}
-
-fn writes_to(spec: &ServiceSpec, mount: &Mount) -> bool {
-    writable_mounts(spec).any(|own| own.kind == mount.kind)
 }

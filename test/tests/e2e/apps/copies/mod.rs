@@ -309,3 +309,34 @@ async fn restored_cluster_does_not_serve_a_copy_that_was_replaced_since() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn renaming_a_service_keeps_its_data_or_needs_consent() {
+    let test = concat!(module_path!(), "::renaming_a_service_keeps_its_data_or_needs_consent");
+    let run = async {
+        let shop = Shop::start(1).await?;
+        let renamed = COMPOSE.replace("services:\n  db:", "services:\n  store:");
+        let deploy = "warren deploy --prune --yes";
+
+        // The first also renames the volume, and the second leaves the data to the image's VOLUME.
+        let without_volume = renamed.replace("    volumes: ['db:/var/lib/postgresql/data']\n", "");
+        for lossy in [renamed.replace("db:", "store:"), without_volume] {
+            shop.project.write("compose.yaml", &lossy)?;
+            shop.project.says(1, deploy, "would start without its data").await?;
+        }
+
+        // A failure brings the old name back.
+        shop.project.write(
+            "compose.yaml",
+            &renamed.replace("    image:", "    command: 'false'\n    image:"),
+        )?;
+        shop.project.expect(3, deploy).await?;
+        ensure!(shop.has_orders_table().await?);
+
+        shop.project.write("compose.yaml", &renamed)?;
+        shop.run(deploy).await?;
+        let query = "warren service exec shop-store -- psql -U postgres -c 'table orders'";
+        shop.project.says(0, query, "0 rows").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
