@@ -24,7 +24,7 @@ pub(super) fn of_copy(
     change: CopyChange,
     by: &Actor,
 ) -> Option<AuditAction> {
-    (change != CopyChange::Deleted)
+    matches!(change, CopyChange::Remove | CopyChange::Expire)
         .then(|| AuditAction::new(by, "volume rm", format!("{volume}@{id}")))
 }
 

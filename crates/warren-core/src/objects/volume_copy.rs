@@ -126,10 +126,16 @@ pub struct VolumeCopy {
 }
 
 impl VolumeCopy {
-    /// Whether users can see and restore it.
+    /// Whether users can see it.
     #[must_use]
     pub fn is_kept(&self) -> bool {
         self.retention != Retention::Deleting
+    }
+
+    /// Whether its node still has it, as far as Warren knows.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.is_kept() && self.retention != Retention::Vanished
     }
 
     /// Its path, if it's or was a user's own directory. Removing such a copy only forgets it.
@@ -189,6 +195,8 @@ pub enum Retention {
     Indefinite,
     /// At least until this time. Waiting for a cluster time would make an idle leader write checkpoints all day.
     Until(WallTime),
+    /// Something else has deleted it from its node. Its record stays until a user has seen that, and removes it.
+    Vanished,
     /// Until its node has deleted it. This is final.
     Deleting,
 }
@@ -200,6 +208,8 @@ pub enum CopyChange {
     Remove,
     /// Its retention has ended.
     Expire,
+    /// Its node no longer has it, although Warren hasn't deleted it.
+    Vanish,
     /// Its node has deleted it, or has left the cluster.
     Deleted,
 }

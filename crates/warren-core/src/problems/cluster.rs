@@ -6,6 +6,7 @@ use crate::id::NodeId;
 use crate::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use crate::objects::node::Node;
 use crate::objects::service::Service;
+use crate::objects::volume_copy::{CopyCause, Retention, VolumeCopy};
 use crate::spec::AppName;
 use crate::state::BackupStatus;
 use std::collections::BTreeMap;
@@ -108,6 +109,24 @@ impl<'a> Facts<'a> {
         for volume in self.state.volumes() {
             let status = self.state.backup_status(volume, self.wall);
             problems.extend(of_backup(ProblemKind::VolumeBackup, volume.name.as_str(), status));
+        }
+
+        // Users delete the other kinds of copies by hand, and some of those never had any data.
+        let is_snapshot =
+            |copy: &&VolumeCopy| matches!(copy.cause, CopyCause::Snapshot | CopyCause::Release);
+        let vanished = self.state.copies().filter(|copy| copy.retention == Retention::Vanished);
+        let mut by_volume = BTreeMap::new();
+        for copy in vanished.filter(is_snapshot) {
+            by_volume.insert(&copy.location.volume, copy);
+        }
+        for (name, copy) in by_volume {
+            let text = format!(
+                "Something has deleted its snapshot {0} from {1}, as `docker system prune --volumes` does. `warren \
+                 volume rm {name}@{0}` takes that off the list.",
+                copy.id,
+                self.state.host(copy.node)
+            );
+            problems.push(Problem::new(ProblemKind::VanishedCopies, name, text));
         }
 
         let status = self.state.state_backup_status(self.wall);

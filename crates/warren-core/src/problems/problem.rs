@@ -59,6 +59,8 @@ pub enum ProblemKind {
     VolumeBackup,
     /// The backups of the cluster's state fail or are overdue.
     StateBackup,
+    /// Something other than Warren has deleted snapshots of a volume.
+    VanishedCopies,
     /// A Git source can't be synced.
     Source,
     /// A notification channel can't be reached.
@@ -136,6 +138,7 @@ impl Problem {
             }
             ProblemKind::Certificate => "warren certificate ls".to_owned(),
             ProblemKind::VolumeBackup | ProblemKind::StateBackup => "warren backup ls".to_owned(),
+            ProblemKind::VanishedCopies => format!("warren volume history {name}"),
             ProblemKind::Source => "warren source ls".to_owned(),
             ProblemKind::Channel => format!("warren notify test {name}"),
             ProblemKind::Incomplete => "warren status".to_owned(),

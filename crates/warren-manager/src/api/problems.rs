@@ -132,7 +132,10 @@ fn facts<'a>(sources: &Sources<'a>, certificates: &'a [CertificateFacts]) -> Fac
 /// all nodes, whose problems can name other apps.
 fn is_for_scoped_tokens(problem: &Problem) -> bool {
     !problem.services.is_empty()
-        || matches!(problem.kind, ProblemKind::VolumeBackup | ProblemKind::Incomplete)
+        || matches!(
+            problem.kind,
+            ProblemKind::VolumeBackup | ProblemKind::VanishedCopies | ProblemKind::Incomplete
+        )
 }
 
 /// The first line of `warren why` that may explain a problem, such as how the last task exited.

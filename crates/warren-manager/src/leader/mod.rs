@@ -18,7 +18,8 @@ pub(crate) mod reseal;
 pub mod rollout_metrics;
 pub(crate) mod term;
 pub(crate) mod transfers;
-pub(crate) mod volume_sizes;
+pub(crate) mod vanished_copies;
+mod volume_sizes;
 
 use crate::blobs::Blobs;
 use crate::certificates::{CertificateLoop, KnownCertificates, Work};
@@ -328,6 +329,10 @@ impl Manager {
         loops.spawn(named(
             "outdated copies",
             until(stop.clone(), outdated_copies::run(relay.clone())),
+        ));
+        loops.spawn(named(
+            "vanished copies",
+            until(stop.clone(), vanished_copies::run(relay.clone())),
         ));
         loops.spawn(named("copy gc", until(stop.clone(), copy_gc::run(relay))));
     }

@@ -108,7 +108,7 @@ from_core! {
     v1::ProblemKind = ProblemKind {
         CrashLooping, TasksFailed, TasksMissing, FailingRequests, FailingPages, RolloutWaits,
         RolloutWarning, ReleaseDegraded, JobFailed, NodeDown, NodeSilent, NodeReported, Certificate,
-        VolumeBackup, StateBackup, Source, Channel, RolledBack, Incomplete
+        VolumeBackup, StateBackup, VanishedCopies, Source, Channel, RolledBack, Incomplete
     }
     v1::ProblemUrgency = Urgency { High, Low, Announced, Resolved }
     v1::ProblemImpact = Impact { Warning, Unsettled, Broken }

@@ -27,7 +27,8 @@ impl Sources<'_> {
             cause: cause.into(),
             node_id: copy.node.to_string(),
             node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
-            available: self.state.is_up(copy.node),
+            available: copy.exists() && self.state.is_up(copy.node),
+            vanished: !copy.exists(),
             docker_volume: if copy.path().is_some() {
                 String::new()
             } else {
@@ -41,7 +42,7 @@ impl Sources<'_> {
             release: copy.release.map(|release| release.number),
             expires_unix_ms: match copy.retention {
                 Retention::Until(end) => Some(end.0),
-                Retention::Indefinite | Retention::Deleting => None,
+                Retention::Indefinite | Retention::Vanished | Retention::Deleting => None,
             },
         }
     }

@@ -50,6 +50,8 @@ fn row(copy: &v1::VolumeCopy) -> Vec<String> {
         "(bucket)".to_owned()
     } else if is_backup {
         "(not found in the bucket)".to_owned()
+    } else if copy.vanished {
+        format!("(deleted from {})", copy.node)
     } else if copy.node.is_empty() {
         format!("{} (removed)", copy.node_id)
     } else if copy.available && !copy.path.is_empty() {
@@ -118,6 +120,8 @@ pub(super) async fn remove(client: &Client, name: &str, id: &str, yes: bool) -> 
 
     let fate = if copy.cause() == CopyCause::Backup {
         format!("later backups of {name} delete its data from the bucket")
+    } else if copy.vanished {
+        "its data was gone already".to_owned()
     } else if !copy.path.is_empty() {
         format!("Warren never deletes your own directories, so its files stay in {}", copy.path)
     } else if copy.node.is_empty() {

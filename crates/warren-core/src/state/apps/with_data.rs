@@ -6,6 +6,7 @@ use crate::id::RevisionNumber;
 use crate::objects::app::{App, Outcome, Progress, Release, Step};
 use crate::objects::data_step::{DataProgress, DataStep};
 use crate::objects::service::Service;
+use crate::objects::volume_copy::VolumeCopy;
 use crate::spec::{Mount, VolumeName};
 use crate::state::State;
 use crate::time::WallTime;
@@ -24,7 +25,9 @@ impl State {
         rollback: &mut Release,
     ) -> Result<(), Rejection> {
         for (name, saved) in app.snapshots_after(target) {
-            let is_kept = saved.snapshot.is_some_and(|id| self.kept_copy(name, id).is_ok());
+            let is_kept = saved
+                .snapshot
+                .is_some_and(|id| self.kept_copy(name, id).is_ok_and(VolumeCopy::exists));
             let progress = match &saved.progress {
                 DataProgress::Skipped(why) => {
                     DataProgress::Skipped(format!("it has no snapshot, because {why}"))

@@ -141,7 +141,7 @@ impl State {
         }
 
         for copy in self.copies_of(&volume.name) {
-            if copy.is_kept() && self.is_up(copy.node) {
+            if copy.exists() && self.is_up(copy.node) {
                 candidates.push(Candidate {
                     id: copy.id,
                     taken: copy.taken,

@@ -28,6 +28,10 @@ impl State {
             }
 
             let copy = self.kept_copy(volume, *id)?;
+            if !copy.exists() {
+                let host = self.host(copy.node);
+                return Err(Rejection::NotNow(format!("{volume}@{id} was deleted from {host}")));
+            }
             source_nodes.insert(Some(copy.node));
             items.push(TransferItem {
                 source: DataSource::Volume(copy.location.clone()),

@@ -89,6 +89,12 @@ impl State {
                     return Err(Rejection::Stale(format!("{volume}@{id} is still needed")));
                 }
             }
+            CopyChange::Vanish => {
+                for copy in self.copies_mut(volume).filter(|copy| copy.id == id && copy.is_kept()) {
+                    copy.retention = Retention::Vanished;
+                }
+                return Ok(Applied::Done);
+            }
             CopyChange::Deleted => {
                 self.drop_copies(volume, |copy| copy.id == id && !copy.is_kept());
                 return Ok(Applied::Done);
@@ -268,7 +274,7 @@ impl State {
     }
 
     fn cancel_expiries(&mut self, volume: &VolumeName) {
-        for copy in self.copies_mut(volume).filter(|copy| copy.is_kept()) {
+        for copy in self.copies_mut(volume).filter(|copy| copy.exists()) {
             copy.retention = Retention::Indefinite;
         }
     }

@@ -340,3 +340,24 @@ async fn renaming_a_service_keeps_its_data_or_needs_consent() {
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+#[tokio::test]
+async fn snapshot_that_docker_has_pruned_is_reported() {
+    let test = concat!(module_path!(), "::snapshot_that_docker_has_pruned_is_reported");
+    let run = async {
+        let shop = Shop::start(1).await?;
+        shop.run("warren volume snapshot db").await?;
+        let listed = docker(&shop.fleet, 0, VOLUMES)?;
+        let snapshot = listed.lines().find(|name| name.contains(".copy_")).context("a snapshot")?;
+        docker(&shop.fleet, 0, &["volume", "rm", snapshot])?;
+
+        wait::until("it's reported", 2 * SOON, async || {
+            shop.project.says(1, "sleep 1; warren status --check", "has deleted its snapshot").await
+        })
+        .await?;
+        shop.project.says(0, "warren volume history db", "(deleted from m1)").await?;
+        shop.run(&format!("warren volume rm {} --yes", snapshot.replace(".copy_", "@"))).await?;
+        shop.run("warren status --check").await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
