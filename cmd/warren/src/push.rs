@@ -83,7 +83,11 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
 }
 
 /// Runs `docker`, and returns its output.
-async fn docker(arguments: &[&str]) -> Result<String> {
+/// Runs the Docker CLI of this machine, and returns its output.
+///
+/// # Errors
+/// It's missing, or fails.
+pub async fn docker(arguments: &[&str]) -> Result<String> {
     let output =
         tokio::process::Command::new("docker").args(arguments).stdin(Stdio::null()).output().await;
     let output = output.map_err(no_docker)?;

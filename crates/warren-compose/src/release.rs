@@ -28,6 +28,8 @@ pub struct Inputs<'a> {
     pub ignored: &'a [String],
     /// See [`Facts::in_place`].
     pub in_place: bool,
+    /// See [`Facts::seeds_volumes`].
+    pub seeds_volumes: bool,
     /// See [`Facts::deployed`].
     pub deployed: &'a Deployed,
     /// What happens to a service whose file names no number of replicas.
@@ -63,6 +65,7 @@ pub fn release(project: &Project, inputs: &Inputs<'_>) -> Result<Release, Vec<Pr
         routes: inputs.routes,
         ignored: inputs.ignored,
         in_place: inputs.in_place,
+        seeds_volumes: inputs.seeds_volumes,
         deployed: inputs.deployed,
     };
     let plan = convert(project, &facts)?;

@@ -33,6 +33,7 @@ fn plan_after(deployed: &Deployed, yaml: &str, env: &str) -> Result<Plan, String
         routes: &[],
         ignored: &["oom_score_adj".to_owned()],
         in_place: false,
+        seeds_volumes: false,
         deployed,
     };
     let options = Options { directory: "/srv/My_Shop".into(), ..Options::default() };

@@ -171,6 +171,7 @@ fn real_projects_convert() {
         routes: &[],
         ignored: &[],
         in_place: false,
+        seeds_volumes: false,
         deployed: &Deployed::default(),
     };
     let mut cases = lines(&corpus, "cases.txt");

@@ -67,6 +67,8 @@ pub struct Facts<'a> {
     pub ignored: &'a [String],
     /// Whether the project's directory is on the app's node, and its paths are to be mounted from there.
     pub in_place: bool,
+    /// Whether the caller can fill a new volume with the files of a directory.
+    pub seeds_volumes: bool,
     /// What earlier releases have left in the cluster.
     pub deployed: &'a Deployed,
 }
@@ -97,6 +99,8 @@ pub struct Plan {
     pub warnings: Vec<Problem>,
     /// The directories with untracked files that new, empty volumes replace, as in `./pgdata`.
     pub left_behind: Vec<String>,
+    /// The new volumes that the caller has to fill, each with its directory.
+    pub seeds: BTreeMap<String, PathBuf>,
 }
 
 impl Plan {

@@ -135,6 +135,10 @@ impl<'a> Converter<'a> {
         if is_empty {
             return Ok(self.volume(usage, kind));
         }
+        if self.facts.seeds_volumes {
+            self.plan.seeds.insert(usage.name.clone(), usage.path.to_owned());
+            return Ok(Storage::Volume(usage.name.clone()));
+        }
         Err(format!(
             "has files that aren't in Git, and may be a live database. To use them where they are, {IN_PLACE}. \
              To upload a read-only copy, add {}",

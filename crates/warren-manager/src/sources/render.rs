@@ -122,6 +122,7 @@ impl<'r> Tree<'r> {
             routes: &[],
             ignored: &[],
             in_place: false,
+            seeds_volumes: false,
             deployed,
             unset_replicas: UnsetReplicas::One,
         };

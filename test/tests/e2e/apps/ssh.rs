@@ -333,3 +333,35 @@ async fn repeat_and_refuse() -> anyhow::Result<()> {
     laptop.expect(0, "echo \"* $(cat key.pub)\" >known_hosts").await?;
     laptop.says(5, "warren node ls --context staging", "Host key verification failed").await
 }
+
+#[tokio::test]
+async fn first_deploy_offers_to_upload_the_laptops_data() {
+    let test = concat!(module_path!(), "::first_deploy_offers_to_upload_the_laptops_data");
+    let run = async {
+        let image = Image::build("musl:v1").await?;
+        let mut servers = Servers::boot(1).await?;
+        servers.publish_release().await?;
+        servers.load("m1", &[image]).await?;
+        let laptop = &servers.laptop;
+        laptop.expect(0, "warren node add root@m1 --yes").await?;
+
+        let compose =
+            "services: {web: {image: 'musl:v1', command: sleep 1d, volumes: ['./data:/data']}}";
+        laptop.write("notes/compose.yaml", compose)?;
+        laptop.write("notes/data/notes.db", "from the laptop")?;
+        laptop.says(2, "cd notes; warren deploy", "of data for the volume").await?;
+
+        let local =
+            "docker run -d --name local --network none -v $PWD/notes/data:/data musl:v1 sleep 1d";
+        laptop.expect(0, local).await?;
+        laptop.says(1, "cd notes; warren deploy --yes", "the container local").await?;
+        laptop.expect(0, "docker rm --force local").await?;
+
+        laptop.expect(0, "cd notes; warren deploy --yes").await?;
+        laptop
+            .says(0, "warren service exec notes-web -- cat /data/notes.db", "from the laptop")
+            .await?;
+        laptop.says(0, "cd notes; warren volume snapshot ./data", "saved").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}

@@ -3,11 +3,13 @@
 mod adopt;
 mod plan;
 mod refresh;
+mod seeds;
 
 pub use plan::page;
 
 use self::adopt::Adoption;
 use self::refresh::RefreshArgs;
+use self::seeds::Seeds;
 use crate::client::{Client, ClientArgs, change};
 use crate::commands::accept::{self, AcceptArgs};
 use crate::commands::{Run, confirm};
@@ -109,6 +111,7 @@ struct PreparedRelease {
     request: v1::ReleaseRequest,
     notes: Vec<Note>,
     adoption: Option<Adoption>,
+    seeds: Option<Seeds>,
 }
 
 /// A note from the conversion of a compose project.
@@ -128,7 +131,8 @@ fn route(text: &str) -> Result<(String, String), String> {
 impl Run for Deploy {
     async fn run(self, client: &ClientArgs) -> Result {
         let data_dir = client.data_dir();
-        let PreparedRelease { client, mut request, notes, adoption } = self.prepare(client).await?;
+        let PreparedRelease { client, mut request, notes, adoption, seeds } =
+            self.prepare(client).await?;
         let app = request.app.clone();
 
         let plan = release::plan(&client, &request).await?;
@@ -160,6 +164,9 @@ impl Run for Deploy {
 
         let accept = self.accept.with_yes(self.yes);
         accept.ask(&mut request, &plan.hazards)?;
+        if let Some(seeds) = seeds {
+            Box::pin(seeds.upload(&client, &plan, self.yes)).await?;
+        }
         if let Some(adoption) = adoption {
             return Box::pin(adoption.hand_over(&client, request, &self.wait, self.yes, &data_dir))
                 .await;
@@ -194,6 +201,7 @@ impl Deploy {
                     request,
                     notes: Vec::new(),
                     adoption: None,
+                    seeds: None,
                 }
             }
             _ => Box::pin(self.prepare_compose(client)).await?,
@@ -303,6 +311,8 @@ impl Deploy {
             Err(_) => Deployed::default(),
         };
 
+        let servers =
+            client.selected_context().ok().flatten().map(|context| context.ssh).unwrap_or_default();
         let convert = |images: &ImageConfigs| {
             let inputs = Inputs {
                 tree: &project::LocalFiles,
@@ -310,6 +320,7 @@ impl Deploy {
                 routes: &self.routes,
                 ignored: &self.ignored,
                 in_place: self.in_place || self.adopt,
+                seeds_volumes: !servers.is_empty(),
                 deployed: &deployed,
                 unset_replicas: UnsetReplicas::Keep,
             };
@@ -346,7 +357,9 @@ impl Deploy {
         if let Some(adoption) = &mut adoption {
             adoption.adapt(&plan, &mut request).await?;
         }
-        Ok(PreparedRelease { client, request, notes: conversion_notes(&plan), adoption })
+        let notes = conversion_notes(&plan);
+        let seeds = (!plan.seeds.is_empty()).then_some(Seeds { directories: plan.seeds, servers });
+        Ok(PreparedRelease { client, request, notes, adoption, seeds })
     }
 
     fn confirm_empty_volumes(&self, plan: &Plan) -> Result {
