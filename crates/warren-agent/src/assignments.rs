@@ -106,6 +106,23 @@ impl AssignmentSet {
         Ok(())
     }
 
+    /// Stops every task, because this node was removed. They have been replaced elsewhere, and would go on serving from
+    /// outdated data, and sending mail or money. The data stays.
+    pub(crate) fn stop_all(&mut self) {
+        if self.assignments.values().all(|assignment| assignment.want != Want::Run) {
+            return;
+        }
+        tracing::warn!("this node was removed from the cluster, so it stops its tasks");
+
+        let mut assignments = Assignments::clone(&self.assignments);
+        for assignment in assignments.values_mut() {
+            if assignment.want == Want::Run {
+                assignment.want = Want::Stop;
+            }
+        }
+        *self = Self::new(self.revision, Arc::new(assignments));
+    }
+
     /// Applies a delta to the assignments.
     pub(crate) fn apply_delta(&mut self, delta: internal::AssignmentDelta) -> Result<(), Refusal> {
         if delta.applies_to != self.revision {

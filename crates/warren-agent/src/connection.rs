@@ -17,7 +17,7 @@ use warren_wire::internal::manager_message::Message;
 use warren_wire::internal::sessions_client::SessionsClient;
 use warren_wire::internal::{AgentMessage, agent_message};
 use warren_wire::pki::random;
-use warren_wire::status::LEADER;
+use warren_wire::status::{LEADER, REMOVED};
 
 /// Capacity of the outbound queue, enough for the statuses of 16,000 tasks.
 const OUTBOUND: usize = 64;
@@ -49,6 +49,8 @@ pub(crate) enum ConnectionEvent {
     Message(Message),
     /// The session ended, or an attempt failed, with a readable reason.
     Disconnected(String),
+    /// A manager says that a user has removed this node from the cluster.
+    Removed,
 }
 
 /// Keeps a session with the leader open.
@@ -138,6 +140,9 @@ impl Connection {
                 ref error => redirect_target(error),
             };
             if self.events.send(ConnectionEvent::Disconnected(error.to_string())).await.is_err() {
+                return;
+            }
+            if says_removed(&error) && self.events.send(ConnectionEvent::Removed).await.is_err() {
                 return;
             }
 
@@ -259,6 +264,10 @@ async fn changed(encryption: &mut watch::Receiver<Encryption>) {
 /// gone.
 fn lease(ms: u64) -> Duration {
     Duration::from_millis(ms).max(LEASE_MIN)
+}
+
+fn says_removed(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::Refused(status) if status.metadata().contains_key(REMOVED))
 }
 
 /// The leader, if the manager's refusal redirects to it.

@@ -27,6 +27,8 @@ const FIELD: &str = "field";
 pub const LEADER: &str = "warren-leader";
 /// The metadata key for the cluster epoch, if a manager of an earlier epoch is refused.
 pub const EPOCH: &str = "warren-epoch";
+/// The metadata key that tells a refused node that a user has removed it. Its value is ignored.
+pub const REMOVED: &str = "warren-removed";
 
 /// The request metadata key that opts into a stale read from the receiving manager. Its value is ignored, and only
 /// reads support it.

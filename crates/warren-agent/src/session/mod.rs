@@ -183,6 +183,7 @@ impl LeaderSession {
                 self.handle_connected(*welcome, outbound, now);
             }
             ConnectionEvent::Disconnected(why) => self.handle_disconnected(&why),
+            ConnectionEvent::Removed => self.assigned.stop_all(),
             ConnectionEvent::Message(message) if self.link.is_some() => {
                 self.handle_message(message, worker, now);
             }

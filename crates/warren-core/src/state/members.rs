@@ -15,6 +15,9 @@ use ipnet::Ipv4Net;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// How many removed nodes are remembered, to tell them so if they return.
+const REMOVED_KEYS_MAX: usize = 256;
+
 impl State {
     /// The CA of the cluster. `None` in a cluster of one process, as in simulations.
     #[must_use]
@@ -222,6 +225,7 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let node = self.node(id).ok_or(Rejection::NoNode(id))?;
         let hostname = node.facts.hostname.clone();
+        let key = node.key.clone();
         if node.role == Role::Manager {
             return Err(Rejection::NotNow(format!(
                 "{hostname} is a manager: run `warren node demote {hostname}` first"
@@ -244,9 +248,21 @@ impl State {
             self.check_without_volumes(id)?;
         }
 
+        self.stored.removed_keys.push_back(key);
+        if self.stored.removed_keys.len() > REMOVED_KEYS_MAX {
+            self.stored.removed_keys.pop_front();
+        }
+
         self.drop_node(now, id);
         self.settle_all_moves();
         Ok(Applied::Done)
+    }
+
+    /// Whether a user has removed the node with this key. A node that's merely unknown may have joined after the backup
+    /// from which the cluster was restored.
+    #[must_use]
+    pub fn was_removed(&self, key: &str) -> bool {
+        self.node_with_key(key).is_none() && self.stored.removed_keys.iter().any(|old| old == key)
     }
 }
 

@@ -48,6 +48,8 @@ pub(super) struct Stored {
     pub(super) cluster: Option<Arc<Cluster>>,
     pub(super) services: OrdMap<ServiceId, Arc<Service>>,
     pub(super) nodes: OrdMap<NodeId, Arc<Node>>,
+    /// The keys of the nodes that were last removed, oldest first.
+    pub(super) removed_keys: Vector<String>,
     pub(super) tasks: OrdMap<TaskId, Arc<Task>>,
     pub(super) events: Vector<Arc<Event>>,
     /// The last entry whose events are no longer kept.

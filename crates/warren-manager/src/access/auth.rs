@@ -28,7 +28,7 @@ use warren_core::State;
 use warren_core::id::NodeId;
 use warren_raft::{Leadership, Raft};
 use warren_wire::pki::{AccessToken, TokenSecret};
-use warren_wire::status::{ASK_FOR_ROLE, ApiError, Code, EPOCH, STALE, api_status};
+use warren_wire::status::{ASK_FOR_ROLE, ApiError, Code, EPOCH, REMOVED, STALE, api_status};
 
 /// Limits on draining the body of a rejected request, in bytes and in time.
 const REFUSED_BYTES_MAX: usize = 64 * 1024;
@@ -162,6 +162,11 @@ impl AuthLayer {
                 // The epoch lets a manager find out that the cluster was restored without it.
                 let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
                 status.metadata_mut().insert(EPOCH, epoch.into());
+            }
+            if let Principal::Removed { key, .. } = principal
+                && state.was_removed(&key.to_string())
+            {
+                status.metadata_mut().insert(REMOVED, 1.into());
             }
             return Err(status);
         }
@@ -337,13 +342,13 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
             format!("unknown caller from {who}: this call needs {requirement}"),
         ),
         // The caller may have joined while this manager was down, and may even be the leader.
-        Principal::Removed { node } if raft.is_stale() => api_status(
+        Principal::Removed { node, .. } if raft.is_stale() => api_status(
             Code::PermissionDenied,
             format!(
                 "this manager is out of date, and doesn't know {node}: if that lasts, run `warren doctor` on the manager"
             ),
         ),
-        Principal::Removed { node } => api_status(
+        Principal::Removed { node, .. } => api_status(
             Code::PermissionDenied,
             format!(
                 "{node} is not a node of the cluster, or was removed: join it again with an empty data directory"

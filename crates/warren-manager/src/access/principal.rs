@@ -49,6 +49,8 @@ pub enum Principal {
     Removed {
         /// The id in its certificate.
         node: String,
+        /// Its public key.
+        key: Fingerprint,
     },
     /// An unauthenticated caller.
     Anonymous {
@@ -127,7 +129,7 @@ impl Principal {
         };
 
         let Some(manager) = is_manager(&peer.key, state, is_pinned) else {
-            return Self::Removed { node: peer.node };
+            return Self::Removed { node: peer.node, key: peer.key };
         };
         // The node chose the name in its certificate itself, so the state's name takes precedence.
         let node_id = state.node_with_key(&peer.key.to_string()).map(|node| node.id.to_string());
@@ -196,7 +198,7 @@ impl Principal {
         let name = match self {
             Self::Local { uid: 0 } => "root".to_owned(),
             Self::Local { uid } => format!("uid {uid}"),
-            Self::Node { node, .. } | Self::Removed { node } => Actor::node(node).name,
+            Self::Node { node, .. } | Self::Removed { node, .. } => Actor::node(node).name,
             Self::Person { name, .. } => name.clone(),
             Self::Anonymous { address: Some(address) } => address.to_string(),
             Self::Anonymous { address: None } => "unknown".to_owned(),

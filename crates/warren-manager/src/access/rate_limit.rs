@@ -50,7 +50,7 @@ impl CallerKey {
             Principal::Person { from, .. } if from.starts_with(SOCKET) => None,
             Principal::Person { name, .. } => Some(Self::Person(name.clone())),
             Principal::Anonymous { address } => Some(Self::at(*address)),
-            Principal::Removed { node } => Some(Self::Person(format!("removed {node}"))),
+            Principal::Removed { node, .. } => Some(Self::Person(format!("removed {node}"))),
         }
     }
 

@@ -50,6 +50,7 @@ impl Hoster {
         let laptop = &servers.laptop;
         for number in 1..=members {
             laptop.expect(0, &format!("warren node add root@m{number} --yes")).await?;
+            laptop.expect(0, &format!("ssh root@m{number} ufw allow 8080/tcp")).await?;
         }
         laptop.write("blog/compose.yaml", BLOG)?;
         laptop.write("blog/site.conf", SITE)?;
@@ -148,12 +149,9 @@ async fn replace_a_server() -> anyhow::Result<()> {
     // The old server returns.
     hoster.servers.power_on(0).await?;
     let laptop = hoster.laptop();
-    wait::until("m1 knows that it was removed", LONG, async || {
-        laptop.says(0, "ssh root@m1 'cat /var/log/services/warren.log'", "removed").await
-    })
-    .await?;
-    laptop
-        .expect(0, "ssh root@m1 'test -z \"$(docker ps -q)\" && test -e /srv/blog/data/PG_VERSION'")
+    let has_stopped = "ssh root@m1 'grep -q \"stops its tasks\" /var/log/services/warren.log && \
+                       test -z \"$(docker ps -q)\" && test -e /srv/blog/data/PG_VERSION'";
+    wait::until("m1 has stopped its tasks", LONG, async || laptop.expect(0, has_stopped).await)
         .await?;
     laptop.expect(0, "warren backup run").await?;
     laptop.expect(0, "warren app restart blog").await?;
@@ -176,8 +174,13 @@ async fn restore_a_cluster() -> anyhow::Result<()> {
     };
     laptop.says(1, &restore("m2")?, "still running").await?;
 
-    // A drill gets the data, but can't touch the bucket.
-    laptop.says(0, &format!("{} --drill", restore("m3")?), "blog is up").await?;
+    // A drill gets the data, but can't touch the bucket. Warren can't know whether the port used to be public.
+    let drill = format!("{} --drill", restore("m3")?);
+    laptop.says(1, &drill, "sudo ufw allow 8080/tcp").await?;
+    for host in ["m2", "m3"] {
+        laptop.expect(0, &format!("ssh root@{host} ufw allow 8080/tcp")).await?;
+    }
+    laptop.says(0, &drill, "blog is up").await?;
     hoster.check_blog("m3", "first").await?;
     for command in ["warren backup resume --yes", "warren backup run"] {
         laptop.says(1, command, "is a drill").await?;
