@@ -8,6 +8,7 @@ mod paths;
 mod permissions;
 mod releases;
 mod stores;
+mod upgrade;
 
 use anyhow::{Context as _, ensure};
 use std::path::PathBuf;
@@ -322,7 +323,7 @@ async fn renaming_a_service_keeps_its_data_or_needs_consent() {
         let without_volume = renamed.replace("    volumes: ['db:/var/lib/postgresql/data']\n", "");
         for lossy in [renamed.replace("db:", "store:"), without_volume] {
             shop.project.write("compose.yaml", &lossy)?;
-            shop.project.says(1, deploy, "would start without its data").await?;
+            shop.project.says(2, deploy, "would start without its data").await?;
         }
 
         // A failure brings the old name back.
@@ -330,7 +331,7 @@ async fn renaming_a_service_keeps_its_data_or_needs_consent() {
             "compose.yaml",
             &renamed.replace("    image:", "    command: 'false'\n    image:"),
         )?;
-        shop.project.expect(3, deploy).await?;
+        shop.project.expect(6, deploy).await?;
         ensure!(shop.has_orders_table().await?);
 
         shop.project.write("compose.yaml", &renamed)?;
