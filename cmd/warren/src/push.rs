@@ -82,7 +82,6 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
     Ok(())
 }
 
-/// Runs `docker`, and returns its output.
 /// Runs the Docker CLI of this machine, and returns its output.
 ///
 /// # Errors

@@ -43,6 +43,11 @@ impl AppArg {
     }
 }
 
+/// The app of the project in this directory.
+pub fn current_app() -> Option<String> {
+    Some(app_name(&current_project().ok()?.name))
+}
+
 /// The services of the project in this directory. Empty if there's none.
 pub fn of_project() -> FullNames {
     let Ok(project) = current_project() else { return FullNames::new() };

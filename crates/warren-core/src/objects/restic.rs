@@ -44,6 +44,8 @@ pub enum ResticAction {
         source: DataSource,
         /// Whether tasks can change it meanwhile.
         is_live: bool,
+        /// The relative paths below it that are left out.
+        skipped: Vec<String>,
         /// The check. Unused data is pruned after one that reads data.
         check: CheckDepth,
         /// The snapshots to forget.

@@ -210,6 +210,8 @@ pub enum CopyChange {
     Expire,
     /// Its node no longer has it, although Warren hasn't deleted it.
     Vanish,
+    /// Its node has it after all, as when a disk wasn't mounted.
+    Reappear,
     /// Its node has deleted it, or has left the cluster.
     Deleted,
 }

@@ -35,7 +35,7 @@ pub(super) fn awaited_data(
         return Some(WaitReason::DataRollback);
     }
 
-    if let Some(other) = state.running_namesake(service) {
+    if let Some(other) = state.running_predecessor(service) {
         return Some(WaitReason::Renamed { other: other.clone() });
     }
 

@@ -78,7 +78,11 @@ impl Api {
 
     /// Refuses to change where a service runs if any kept version has access to its node, unless the caller has the
     /// permission `host`. A rollback would start that version on a node of the caller's choice.
-    fn may_place(&self, principal: &Principal, service: &Service) -> Result<(), ApiError> {
+    pub(super) fn may_place(
+        &self,
+        principal: &Principal,
+        service: &Service,
+    ) -> Result<(), ApiError> {
         let state = self.state();
         for version in service.revisions.keys() {
             let uses = host_access::version_uses(&state, service, Some(*version), &self.open_paths);

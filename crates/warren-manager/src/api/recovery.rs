@@ -3,8 +3,9 @@
 use super::{Api, Snapshot, lookup};
 use crate::wall_clock::wall_now;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_core::id::NodeId;
+use warren_core::id::{CopyId, NodeId};
 use warren_core::objects::transfer::Transfer;
+use warren_core::objects::volume::Place;
 use warren_core::spec::VolumeName;
 use warren_core::{LostGroup, LostVolume, State};
 use warren_wire::status::ApiError;
@@ -30,7 +31,8 @@ impl Api {
 
         let mut demand = Demand::new();
         let lost = self.lost_volumes(state, only).await?;
-        for mut group in state.plan_recovery(&lost, to, wall_now()) {
+        let vanished = self.vanished_copies(state, &lost).await?;
+        for mut group in state.plan_recovery(&lost, &vanished, to, wall_now()) {
             if let Ok(restores) = &group.restores
                 && let Err(why) = self.check_restores(state, restores, &mut demand).await
             {
@@ -39,6 +41,7 @@ impl Api {
             response.groups.push(render_group(&snapshot, &group));
         }
 
+        response.untracked_paths = state.untracked_paths();
         for (app, host) in state.homeless_apps() {
             if only.is_none_or(|only| state.host(only) == host.as_str()) {
                 response.tied_apps.insert(app.to_string(), host.to_string());
@@ -62,6 +65,11 @@ impl Api {
             else {
                 continue;
             };
+            // Its data is on a file server, and the app takes it along.
+            if volume.place == Some(Place::Network) && !state.is_up(node) {
+                continue;
+            }
+
             let is_lost = !state.is_up(node)
                 || state.is_missing(volume)
                 || (volume.used.is_some() && relay.lacks_volume(node, &volume.location()).await?);
@@ -70,6 +78,28 @@ impl Api {
             }
         }
         Ok(lost)
+    }
+
+    /// The copies of these volumes that their nodes no longer have. A restored manager takes the place of the old one,
+    /// but not its disk.
+    async fn vanished_copies(
+        &self,
+        state: &State,
+        volumes: &BTreeSet<VolumeName>,
+    ) -> Result<Vec<(VolumeName, CopyId)>, ApiError> {
+        let relay = self.manager.relay();
+        let mut vanished = Vec::new();
+        for name in volumes {
+            for copy in state.copies_of(name) {
+                if copy.exists()
+                    && state.is_up(copy.node)
+                    && relay.lacks_volume(copy.node, &copy.location).await?
+                {
+                    vanished.push((name.clone(), copy.id));
+                }
+            }
+        }
+        Ok(vanished)
     }
 
     /// An error says why the restores of one group would fail on their node.

@@ -127,9 +127,10 @@ pub(super) fn snapshot(
     }
     Rejection::limit("volumes in a transfer", volumes.len(), ITEMS_MAX)?;
 
-    // The other node may be less trusted.
-    if to.is_some() {
-        for name in &volumes {
+    // Another node may be less trusted, and a path may be large enough to fill Docker's disk.
+    for name in &volumes {
+        if to.is_some() || caller.visible.volume(name).is_some_and(|volume| volume.path().is_some())
+        {
             caller.may_change(name)?;
         }
     }
@@ -183,6 +184,9 @@ pub(super) fn restore(
     }
 
     let accepts_loss = request.accept_loss;
+    if new_name.is_none() && (to.is_some() || accepts_loss) {
+        caller.may_move_apps(&copies.keys().collect::<Vec<_>>())?;
+    }
     Ok(TransferChange::Start(TransferRequest::Restore { copies, new_name, to, accepts_loss }))
 }
 
@@ -216,9 +220,10 @@ pub(super) fn relocate(
 
     let linked = caller.visible.volumes_moving_with(&volume);
     Rejection::limit("volumes in a transfer", linked.len(), ITEMS_MAX)?;
-    for moving in linked {
+    for moving in &linked {
         caller.may_change(&moving.name)?;
     }
+    caller.may_move_apps(&linked.iter().map(|moving| &moving.name).collect::<Vec<_>>())?;
 
     let move_to = |to| {
         TransferChange::Start(TransferRequest::Move { volume: volume.clone(), to, max_downtime })
@@ -305,6 +310,17 @@ impl Caller<'_> {
         }
         scoped::require(!self.is_scoped(), "choose the node for a copy")?;
         Ok(Some(lookup::node(self.visible, name)?.id))
+    }
+
+    /// An app that's tied to a node follows its volumes with all of its services, even those that mount none.
+    fn may_move_apps(&self, volumes: &[&VolumeName]) -> Result<(), ApiError> {
+        let state = self.api.state();
+        for app in state.tied_apps_with(volumes) {
+            for service in state.services_of(app) {
+                self.api.may_place(self.principal, service)?;
+            }
+        }
+        Ok(())
     }
 
     fn may_change(&self, volume: &VolumeName) -> Result<(), ApiError> {

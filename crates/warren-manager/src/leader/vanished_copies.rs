@@ -20,29 +20,22 @@ pub(super) async fn run(relay: Relay) {
         let state = Arc::clone(&relay.raft.state().borrow());
 
         // A user's path may only be on a disk that isn't mounted just now.
-        let copies = state.copies().filter(|copy| copy.exists() && copy.path().is_none());
+        let copies = state.copies().filter(|copy| copy.is_kept() && copy.path().is_none());
         let copies: Vec<_> = copies.filter(|copy| state.is_up(copy.node)).cloned().collect();
         drop(state);
 
         for copy in copies {
             sleep(COPY_PAUSE).await;
-            if !relay
-                .lacks_volume(copy.node, &copy.location)
-                .await
-                .is_ok_and(|is_missing| is_missing)
-            {
-                continue;
-            }
+            let change = match relay.lacks_volume(copy.node, &copy.location).await {
+                Ok(true) if copy.exists() => CopyChange::Vanish,
+                Ok(false) if !copy.exists() => CopyChange::Reappear,
+                Ok(_) | Err(_) => continue,
+            };
 
             let volume = copy.location.volume;
-            let command = Command::ChangeCopy {
-                volume,
-                id: copy.id,
-                change: CopyChange::Vanish,
-                by: Actor::warren(),
-            };
+            let command = Command::ChangeCopy { volume, id: copy.id, change, by: Actor::warren() };
             if let Err(error) = relay.raft.propose(vec![command]).await {
-                tracing::warn!(%error, "cannot record that a copy is gone");
+                tracing::warn!(%error, "cannot record whether a copy exists");
             }
         }
     }

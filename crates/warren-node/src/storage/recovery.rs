@@ -4,6 +4,7 @@
 use crate::error::{Error, Kind, Result, failed};
 use crate::identity::{Identity, Member};
 use crate::storage::data_dir::{DataDir, StoredRuntime, running_process};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use warren_core::command::{Command, Entry};
@@ -11,6 +12,7 @@ use warren_core::id::{LogIndex, NodeId};
 use warren_core::objects::backup::{BackupChange, BackupTarget};
 use warren_core::objects::node::Role;
 use warren_core::objects::service::Actor;
+use warren_core::objects::volume::Place;
 use warren_core::time::{WallTime, millis};
 use warren_core::units::counted;
 use warren_core::{Cluster, State, next_epoch_start};
@@ -48,6 +50,8 @@ pub struct Restore {
     pub bucket: Option<BackupTarget>,
     /// Whether it's only for practice, while the real cluster runs.
     pub is_drill: bool,
+    /// Whether the machine is known to have none of the apps' data.
+    pub is_new_server: bool,
 }
 
 /// The result of a restore.
@@ -70,7 +74,7 @@ pub fn check_empty(path: &Path) -> Result {
     let shown = path.display();
     let items = match std::fs::read_dir(path) {
         Ok(items) => items,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(Error::new(Kind::Failed, format!("{shown}: {error}"))),
     };
 
@@ -119,6 +123,10 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     let seal_keys = SealKeys::new(options.seal_key);
     let authority = Authority::unseal(&trust, &seal_keys).map_err(failed)?;
 
+    if options.bucket.is_some() {
+        clear_paths(&state, node, options.is_new_server)?;
+    }
+
     // Nothing has been written so far. The node first needs a key and a certificate.
     let dir = DataDir::claim(path).await?;
     if node.to_string() == options.from && !options.node_key.is_empty() {
@@ -166,6 +174,45 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
         node,
         needed_hostname: is_needed.then_some(hostname),
     })
+}
+
+/// Removes the empty directories at the paths that have a backup. Tasks wait for a missing path to be restored, but
+/// would take whatever they find there for their data, and a database would start anew.
+fn clear_paths(state: &State, node: NodeId, is_new_server: bool) -> Result {
+    let mut paths = Vec::new();
+    for volume in state.volumes().filter(|volume| volume.node == Some(node)) {
+        let has_backup = state.last_backup(volume).is_some();
+        if has_backup && volume.place != Some(Place::Network) {
+            paths.extend(volume.path());
+        }
+    }
+
+    // Each path comes after those below it.
+    paths.sort_unstable();
+    for path in paths.into_iter().rev() {
+        let Err(error) = std::fs::remove_dir(path) else { continue };
+        let (why, advice) = match error.kind() {
+            ErrorKind::NotFound => continue,
+            ErrorKind::ResourceBusy if is_new_server || is_vacant(path) => (
+                "is a mount point, so its backup can't be restored",
+                "mount the disk at the directory above it",
+            ),
+            _ if is_new_server => {
+                ("exists, and would be used instead of its backup", "move it away")
+            }
+            // The data has survived on this machine.
+            _ => continue,
+        };
+        return Err(Error::new(Kind::Failed, format!("{path} {why}; nothing was restored"))
+            .hint(format!("{advice}, and run this command again")));
+    }
+    Ok(())
+}
+
+/// Whether a directory has no more than a new file system has.
+fn is_vacant(path: &str) -> bool {
+    let entries = std::fs::read_dir(path).into_iter().flatten();
+    entries.flatten().all(|entry| entry.file_name() == LOST_AND_FOUND)
 }
 
 fn change_backups(state: &mut State, change: BackupChange) -> Result {

@@ -193,6 +193,13 @@ async fn restore_a_cluster() -> anyhow::Result<()> {
     laptop.expect(0, "rm -r blog .config/warren/contexts.toml").await?;
     laptop.write("wrong.key", &"k".repeat(64))?;
     laptop.says(1, &restore("m2")?.replace("backup.key", "wrong.key"), "another key").await?;
+
+    // PostgreSQL must not take what it finds on the new server for its data.
+    laptop
+        .expect(0, "ssh root@m2 'mkdir -p /srv/blog/data && touch /srv/blog/data/.gitkeep'")
+        .await?;
+    laptop.says(1, &restore("m2")?, "would be used instead of its backup").await?;
+    laptop.expect(0, "ssh root@m2 rm /srv/blog/data/.gitkeep").await?;
     laptop.says(0, &restore("m2")?, "blog is up").await?;
     hoster.check_blog("m2", "first").await?;
 

@@ -37,6 +37,9 @@ pub struct Restore {
     /// Only practice: the restored cluster never writes to the bucket, and sends no notifications
     #[arg(long)]
     drill: bool,
+    /// Refuse files at the paths of bind mounts, instead of taking them for data that has survived
+    #[arg(long, hide = true)]
+    new_server: bool,
     /// Manager of the old cluster that this machine becomes [default: the one that wrote the backup]
     #[arg(long = "as", value_name = "NODE")]
     node: Option<NodeId>,
@@ -73,6 +76,7 @@ impl Run for Restore {
             from: backup.header.node,
             epoch: self.epoch,
             is_drill: self.drill,
+            is_new_server: self.new_server,
             store: self.store.clone(),
         };
         let restored = warren_node::restore(&dir, backup.state, options).await?;

@@ -7,8 +7,12 @@ use crate::commands::{Run, confirm};
 use crate::error::{Error, Exit, Result};
 use crate::output::{self, OutputArgs};
 use clap::Args;
+use std::time::Duration;
 use warren_core::hazard::HazardKind;
 use warren_wire::v1::{self, NodeRole, NodeStatus};
+
+/// How long the transfers of a lost node get to fail. After that, the restore says which is in its way.
+const TRANSFER_END_SECONDS: u32 = 30;
 
 /// Bring back what a lost server ran, and remove it from the cluster
 ///
@@ -58,12 +62,19 @@ impl Run for Replace {
         check_down(&client, &old.id).await?;
 
         give_up(&client, &old.id).await?;
+        await_transfers_ended(&client, &old.id).await?;
         hand_over_role(&client, &old, successor.as_ref()).await?;
         let mut outcome = recovery.carry_out(&self.accept.with_yes(self.yes)).await?;
         outcome.check_apps(&client, Checked::All).await?;
 
         // This comes last, so that the command can be repeated until then.
-        remove_unless_needed(&client, &old).await?;
+        if outcome.is_incomplete {
+            output::say(format_args!(
+                "{host} stays in the cluster, drained, until the rest is back"
+            ));
+        } else {
+            remove_unless_needed(&client, &old).await?;
+        }
         output::print(self.output.output, &outcome, |_| String::new())?;
         outcome.verdict()
     }
@@ -94,6 +105,19 @@ async fn check_down(client: &Client, id: &str) -> Result {
     Err(Error::new(Exit::Failed, format!("{host} is still up; nothing was changed")).hint(format!(
         "to retire it without losing a write, run `warren node drain {host} --move-volumes`"
     )))
+}
+
+/// The leader only ends an exchange on a lost node once that has been given up.
+async fn await_transfers_ended(client: &Client, node_id: &str) -> Result {
+    for _ in 0..TRANSFER_END_SECONDS {
+        let request = failover_request(v1::ListVolumesRequest::default());
+        let volumes = client.volumes().list_all_volumes(request).await?.into_inner().volumes;
+        if volumes.iter().all(|volume| volume.node_id != node_id || volume.transfer.is_none()) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
 }
 
 /// Demotes a lost manager, and promotes its successor.

@@ -1,10 +1,10 @@
 //! Brings back lost volumes, and the apps that need them. `node replace`, `node add --restore` and `volume restore
 //! --all` share these steps. Each looks at the cluster afresh, so an interrupted command can be repeated.
 
-mod page;
-mod verdict;
+mod preview;
+mod silence;
 
-pub(super) use verdict::{Silence, give_up};
+pub(super) use silence::{Silence, give_up};
 
 use crate::client::{Client, change, failover_request};
 use crate::commands::accept::AcceptArgs;
@@ -30,9 +30,9 @@ pub(super) struct Outcome {
     pub(super) restores: Vec<v1::Transfer>,
     /// Why each app doesn't work, or each volume outside an app isn't back.
     pub(super) failures: BTreeMap<String, String>,
-    /// Whether a restore has failed, so that trying again may help.
+    /// Whether some data or app hasn't got a node, so that the command has to be repeated.
     #[serde(skip)]
-    pub(super) has_failed_restore: bool,
+    pub(super) is_incomplete: bool,
     /// The apps that have got data or a node.
     #[serde(skip)]
     apps: BTreeSet<String>,
@@ -56,8 +56,8 @@ impl<'c> Recovery<'c> {
         request: v1::FindLostVolumesRequest,
         silence: Silence,
     ) -> Result<Self> {
-        verdict::await_restores(client).await?;
-        let plan = verdict::find_lost(client, &request, silence).await?;
+        silence::await_restores(client).await?;
+        let plan = silence::find_lost(client, &request, silence).await?;
         Ok(Self { client, plan, to: request.to_node_id })
     }
 
@@ -76,11 +76,11 @@ impl<'c> Recovery<'c> {
     /// # Errors
     /// Some data couldn't be restored as things are, although it has a copy.
     pub(super) fn present(&self) -> Result {
-        output::say(page::describe(&self.plan).trim_end());
+        output::say(preview::describe(&self.plan).trim_end());
 
         let blocked = self.plan.groups.iter().filter(|group| !group.obstacle.is_empty());
         let reasons: Vec<_> =
-            blocked.map(|group| format!("{}: {}", page::title(group), group.obstacle)).collect();
+            blocked.map(|group| format!("{}: {}", preview::title(group), group.obstacle)).collect();
         if reasons.is_empty() {
             return Ok(());
         }
@@ -102,8 +102,8 @@ impl<'c> Recovery<'c> {
                 Ok(()) => {}
                 Err(error) if error.exit == Exit::Unfinished as u8 => return Err(error),
                 Err(error) => {
-                    outcome.has_failed_restore = true;
-                    outcome.failures.insert(page::title(group), error.message);
+                    outcome.is_incomplete = true;
+                    outcome.failures.insert(preview::title(group), error.message);
                 }
             }
         }
@@ -112,6 +112,7 @@ impl<'c> Recovery<'c> {
             if !outcome.failures.contains_key(app)
                 && let Err(error) = self.move_app(app).await
             {
+                outcome.is_incomplete = true;
                 outcome.failures.insert(app.clone(), error.message);
             }
             outcome.apps.insert(app.clone());
@@ -153,8 +154,9 @@ impl<'c> Recovery<'c> {
         }
         outcome.apps.insert(group.app.clone());
 
-        if let Some(why) = page::lack_of_copies(group) {
-            outcome.failures.insert(page::title(group), why);
+        if let Some(why) = preview::lack_of_copies(group) {
+            outcome.is_incomplete = true;
+            outcome.failures.insert(preview::title(group), why);
             return Ok(());
         }
         for volume in group.volumes.iter().filter(|volume| volume.copy.is_none()) {
@@ -246,7 +248,7 @@ impl Outcome {
 
         let lines: Vec<_> =
             self.failures.iter().map(|(name, why)| format!("{name}: {why}")).collect();
-        let hint = if self.has_failed_restore {
+        let hint = if self.is_incomplete {
             "once that's fixed, run this command again"
         } else {
             "see `warren status`"

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, request};
 use crate::error::{Error, Exit, Result};
+use crate::short_names;
 use warren_core::spec::normalize_path;
 use warren_wire::v1;
 
@@ -34,10 +35,11 @@ pub(super) async fn resolve_within(client: &Client, given: &str, reach: Reach) -
     if matches.is_empty() {
         matches.extend(volumes.iter().filter(|volume| has_short_name(volume, given)));
 
-        // A project is named after its directory, unless it says otherwise.
-        let project = directory.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        if reach == Reach::OwnProject || matches.iter().any(|volume| volume.app == project) {
-            matches.retain(|volume| volume.app == project);
+        let project = short_names::current_app();
+        let is_own = |volume: &&v1::Volume| Some(&volume.app) == project.as_ref();
+        let is_own_only = reach == Reach::OwnProject || is_path;
+        if is_own_only || matches.iter().any(is_own) {
+            matches.retain(is_own);
         }
     }
 

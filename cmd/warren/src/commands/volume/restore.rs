@@ -1,7 +1,8 @@
 //! `warren volume restore` and `import`, which replace a volume's data.
 
 use super::follow::FollowArgs;
-use super::{companions, history, names};
+use super::names::{self, Reach};
+use super::{companions, history};
 use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::accept::AcceptArgs;
 use crate::commands::recovery::{Checked, Recovery, Silence};
@@ -106,7 +107,7 @@ impl Restore {
     async fn find_copies(&self, client: &Client) -> Result<Vec<v1::VolumeCopy>> {
         let mut copies: Vec<v1::VolumeCopy> = Vec::new();
         for reference in &self.names {
-            let (name, id) = names::resolve_copy(client, reference, names::Reach::AnyApp).await?;
+            let (name, id) = names::resolve_copy(client, reference, Reach::AnyApp).await?;
             let copy = history::find(client, &name, id).await?;
             if copies.iter().any(|earlier| earlier.volume == copy.volume) {
                 return Err(Error::usage(format!("volume {} is named twice", copy.volume))
@@ -163,10 +164,11 @@ pub struct Import {
 impl Run for Import {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        self.replace.confirm(&client, &[&self.name]).await?;
+        let name = names::resolve_within(&client, &self.name, Reach::OwnProject).await?;
+        self.replace.confirm(&client, &[&name]).await?;
 
         let message = v1::ImportVolumeRequest {
-            name: self.name,
+            name,
             node_id: self.node,
             data_source: self.from,
             accept_loss: self.replace.accept_loss,

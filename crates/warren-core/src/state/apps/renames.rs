@@ -59,7 +59,7 @@ impl State {
     }
 
     /// The other name of `service` in its app's last release, while a task of that is still running.
-    pub(crate) fn running_namesake(&self, service: &Service) -> Option<&ServiceName> {
+    pub(crate) fn running_predecessor(&self, service: &Service) -> Option<&ServiceName> {
         let release = self.last_release_of(service)?;
         for old in release.removed.iter().filter_map(|name| self.service_named(name)) {
             for step in release.steps.iter().filter(|step| is_renamed(old, step)) {

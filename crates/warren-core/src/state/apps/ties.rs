@@ -5,7 +5,7 @@ use crate::id::NodeId;
 use crate::objects::app::App;
 use crate::objects::task::StopReason;
 use crate::objects::transfer::ITEMS_MAX;
-use crate::objects::volume::Volume;
+use crate::objects::volume::{Place, Volume};
 use crate::spec::{AppName, Constraint, HostName, Placement, VolumeName};
 use crate::state::{Now, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,9 @@ impl State {
                 unvisited.extend(self.volumes_of_app(app, volume.node));
             }
         }
+
+        // The other node mounts the same files, so these just follow their app.
+        moving.retain(|other, volume| *other == name || volume.place != Some(Place::Network));
         moving.into_values().collect()
     }
 
@@ -55,6 +58,7 @@ impl State {
 
         let is_elsewhere = |volume: &&Arc<Volume>| {
             volume.node.is_some_and(|home| home != node)
+                && volume.place != Some(Place::Network)
                 && self
                     .services_with(&volume.name)
                     .any(|service| service.app.as_ref() == Some(name))
@@ -73,7 +77,8 @@ impl State {
     }
 
     /// The apps that are tied to a node, and mount any of `volumes`.
-    pub(in crate::state) fn tied_apps_with(&self, volumes: &[&VolumeName]) -> BTreeSet<&AppName> {
+    #[must_use]
+    pub fn tied_apps_with(&self, volumes: &[&VolumeName]) -> BTreeSet<&AppName> {
         let services = volumes.iter().flat_map(|name| self.services_with(name));
         let apps = services.filter_map(|service| self.app(service.app.as_ref()?).ok());
         apps.filter(|app| app.node.is_some()).map(|app| &app.name).collect()
@@ -136,6 +141,8 @@ impl State {
             }
         }
 
+        self.rehome_network_paths(name, node);
+
         let ids: Vec<_> = self.services_of(name).map(|service| service.id).collect();
         for id in ids {
             let Ok(service) = self.service_mut(id) else { continue };
@@ -151,6 +158,19 @@ impl State {
             }
         }
         true
+    }
+
+    /// Gives the paths of an app that are on a network filesystem to `node`. Nothing has to be copied.
+    fn rehome_network_paths(&mut self, app: &AppName, node: NodeId) {
+        let mounts = self.services_of(app).flat_map(|service| &service.spec.template.mounts);
+        let names: Vec<_> = mounts.filter_map(|mount| mount.as_volume.clone()).collect();
+        for name in names {
+            if let Some(volume) = self.stored.volumes.get_mut(&name)
+                && volume.place == Some(Place::Network)
+            {
+                Arc::make_mut(volume).node = Some(node);
+            }
+        }
     }
 }
 

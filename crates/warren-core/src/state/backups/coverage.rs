@@ -3,7 +3,7 @@
 use crate::id::Slot;
 use crate::spec::{AppName, Mount, ServiceSpec};
 use crate::state::State;
-use crate::state::volumes::choice_advice;
+use crate::state::volumes::ask_for_choice;
 use std::collections::BTreeSet;
 
 impl State {
@@ -25,7 +25,7 @@ impl State {
 
         let mut sentences = BTreeSet::new();
         for mount in specs.iter().flat_map(|spec| &spec.template.mounts) {
-            sentences.extend(self.why_unprotected(mount, &specs));
+            sentences.extend(self.why_unprotected(mount, app, &specs));
         }
         sentences.into_iter().collect()
     }
@@ -44,7 +44,12 @@ impl State {
         found
     }
 
-    fn why_unprotected(&self, mount: &Mount, specs: &[&ServiceSpec]) -> Option<String> {
+    fn why_unprotected(
+        &self,
+        mount: &Mount,
+        app: &AppName,
+        specs: &[&ServiceSpec],
+    ) -> Option<String> {
         let Some(name) = mount.volume(Slot(1)) else {
             let path = mount.data_path()?;
             return Some(format!(
@@ -54,7 +59,10 @@ impl State {
 
         let volume = self.volume(&name);
         let shown = mount.app_path().unwrap_or_else(|| format!("volume {name}"));
-        let settings = specs.iter().find_map(|spec| spec.settings_of(&name));
+        let settings = match volume.and_then(|volume| volume.app.as_ref()) {
+            Some(owner) if owner != app => self.declared_settings(&name),
+            Some(_) | None => specs.iter().find_map(|spec| spec.settings_of(&name)),
+        };
         if settings.is_some_and(|settings| settings.backup.disable) {
             return Some(format!("{shown} isn't backed up, because it has `backup: false`"));
         }
@@ -62,7 +70,10 @@ impl State {
             return Some(format!("{shown} isn't backed up, because it isn't a plain local volume"));
         }
 
+        if settings.is_some() {
+            return None;
+        }
         let why = self.needs_choice_with(volume?, specs.iter().copied())?;
-        Some(choice_advice(&shown, why))
+        Some(ask_for_choice(volume?, why))
     }
 }

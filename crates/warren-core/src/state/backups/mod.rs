@@ -16,6 +16,7 @@ use crate::objects::backup::{
     Backup, BackupChange, BackupFailure, BackupTarget, Catalog, CheckDepth, Repository, Standing,
     Upload,
 };
+use crate::objects::directory::STAGING_ENTRY;
 use crate::objects::event::EventKind;
 use crate::objects::restic::ResticAction;
 use crate::objects::run::RunChange;
@@ -112,7 +113,17 @@ impl State {
         };
         let is_live = matches!(&source, DataSource::Volume(location) if !is_staged(location));
         let writer = (*repository == Repository::Cluster).then(|| self.writer_tag());
-        ResticAction::Upload { cluster, writer, source, is_live, check, expired }
+
+        // Other backups upload a copy, which lacks these already.
+        let mut skipped = Vec::new();
+        if let DataSource::Volume(location) = &source
+            && location.storage.path().is_some()
+        {
+            let nested = self.nested_volumes(&location.volume);
+            skipped.extend(nested.into_iter().map(|(_, below)| below.to_owned()));
+            skipped.push(STAGING_ENTRY.to_owned());
+        }
+        ResticAction::Upload { cluster, writer, source, is_live, skipped, check, expired }
     }
 
     pub(super) fn change_backups(

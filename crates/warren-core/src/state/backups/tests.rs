@@ -11,9 +11,11 @@ use crate::objects::secret::StoredContent;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::objects::transfer::{CopyReport, TransferChange, TransferRequest, TransferStep};
+use crate::objects::volume::VolumeChange;
 use crate::observed::Observed;
 use crate::plan::plan;
 use crate::spec::{Mode, Mount, MountKind, VolumeSettings};
+use crate::state::Doubt;
 use crate::state::tests::Feed;
 use crate::units::Bytes;
 
@@ -386,4 +388,74 @@ fn job_that_starts_during_a_live_upload_is_reported() {
     site.upload(id, Bytes(1));
 
     assert!(site.problem(minute(3 * HOUR)).contains("the job dump was writing"));
+}
+
+impl Site {
+    fn back_up_with_size(&mut self, wall: WallTime, mib: u64) -> CopyId {
+        let id = self.begin_backup(wall);
+        self.step(id, TransferStep::Copied(CopyReport::default()));
+        self.upload(id, Bytes::from_mib(mib));
+        id
+    }
+
+    fn restore(&mut self, wall: WallTime, copy: CopyId) {
+        let copies = [(data(), copy)].into();
+        let request =
+            TransferRequest::Restore { copies, new_name: None, to: None, accepts_loss: false };
+        let id = self.begin(wall, request);
+        self.step(id, TransferStep::Copied(CopyReport::default()));
+        self.step(id, TransferStep::Stopped);
+    }
+
+    /// What a recovery would restore, and why it passes over newer copies.
+    fn recovery(&self) -> (Option<CopyId>, Vec<Doubt>) {
+        let groups = self.feed.state.plan_recovery(&[data()].into(), &[], None, self.feed.wall);
+        let volume = &groups[0].volumes[0];
+        (volume.copy, volume.passed_over.iter().map(|copy| copy.doubt).collect())
+    }
+}
+
+#[test]
+fn recovery_takes_the_newest_copy_that_there_is_no_reason_to_doubt() {
+    let mut site = Site::created_at(minute(0));
+    assert_eq!(site.recovery(), (None, vec![]));
+
+    site.back_up_with_size(minute(HOUR), 100);
+    let good = site.back_up_with_size(minute(2 * HOUR), 100);
+    assert_eq!(site.recovery(), (Some(good), vec![]));
+
+    let unwanted = site.back_up_with_size(minute(3 * HOUR), 100);
+    site.restore(minute(4 * HOUR), good);
+    assert_eq!(site.recovery(), (Some(good), vec![Doubt::Displaced, Doubt::Diverged]));
+
+    // Undoing the restore makes that backup a part of the data's past again.
+    let replaced =
+        site.feed.state.copies_of(&data()).iter().rfind(|copy| copy.is_kept()).unwrap().id;
+    site.restore(minute(5 * HOUR), replaced);
+    assert_eq!(site.recovery().0, Some(unwanted));
+
+    let latest = site.back_up_with_size(minute(6 * HOUR), 100);
+    site.back_up_with_size(minute(7 * HOUR), 1);
+    assert_eq!(site.recovery(), (Some(latest), vec![Doubt::Shrunk]));
+}
+
+#[test]
+fn recovery_takes_linked_volumes_from_one_pause() {
+    let mut site = Site::created_at(minute(0));
+    let wal = VolumeName::parse("wal").unwrap();
+    let change = VolumeChange::Adopted(site.node);
+    site.feed
+        .apply(Command::ChangeVolume { name: wal.clone(), change, by: Actor::warren() })
+        .unwrap();
+    site.db().spec.template.mounts.push(Mount::new(MountKind::Volume(wal.clone()), "/wal"));
+
+    let complete = site.back_up_with_size(minute(HOUR), 1);
+    site.upload(complete, Bytes::from_mib(1));
+    let partial = site.back_up_with_size(minute(2 * HOUR), 1);
+    site.step(partial, TransferStep::Uploaded(Err("timeout".to_owned())));
+
+    let groups = site.feed.state.plan_recovery(&[data(), wal].into(), &[], None, site.feed.wall);
+    let chosen: Vec<_> = groups[0].volumes.iter().map(|volume| volume.copy).collect();
+    assert_eq!(chosen, [Some(complete); 2]);
+    assert_eq!(groups[0].volumes[0].passed_over[0].doubt, Doubt::Incomplete);
 }

@@ -40,9 +40,29 @@ pub struct LostVolume {
 }
 
 impl State {
-    /// Plans to restore the `lost` volumes on `to`. Without that, they stay on their nodes if those are up.
+    /// Plans to restore the `lost` volumes on `to`. Without that, they stay on their nodes if those are up. `vanished`
+    /// has the copies that are known to be gone, although that isn't recorded yet.
     #[must_use]
     pub fn plan_recovery(
+        &self,
+        lost: &BTreeSet<VolumeName>,
+        vanished: &[(VolumeName, CopyId)],
+        to: Option<NodeId>,
+        wall: WallTime,
+    ) -> Vec<LostGroup> {
+        let mut state = self.clone();
+        for (volume, id) in vanished {
+            state.drop_copies(volume, |copy| copy.id == *id);
+        }
+
+        // An exchange on a lost node ends as soon as the user has given that up.
+        for transfer in self.active_transfers().filter(|transfer| !self.is_up(transfer.to)) {
+            state.stored.transfers.remove(&transfer.id);
+        }
+        state.plan_groups(lost, to, wall)
+    }
+
+    fn plan_groups(
         &self,
         lost: &BTreeSet<VolumeName>,
         to: Option<NodeId>,

@@ -153,6 +153,7 @@ impl State {
         }
 
         self.check_paths(transfer)?;
+        self.check_ties(transfer)?;
 
         let mut changes_node = false;
         for name in transfer.volumes() {
@@ -169,6 +170,23 @@ impl State {
 
         if changes_node {
             self.check_arrival(&transfer.volumes().collect::<Vec<_>>(), transfer.to)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a volume that has no node yet from pulling an app away from the one that it's tied to.
+    fn check_ties(&self, transfer: &Transfer) -> Result<(), String> {
+        let mut new_volumes: Vec<_> = transfer.volumes().collect();
+        new_volumes.retain(|name| self.volume(name).is_none());
+
+        let target = self.host(transfer.to);
+        for name in self.tied_apps_with(&new_volumes) {
+            let host = self.app(name).ok().and_then(|app| app.node.as_ref());
+            if let Some(host) = host.filter(|host| host.as_str() != target) {
+                return Err(format!(
+                    "{name} is tied to {host}, so its data belongs there: add --node {host}"
+                ));
+            }
         }
         Ok(())
     }

@@ -273,6 +273,11 @@ impl State {
 
     /// Makes the new copies current, and keeps those that they replace. `displaced` is the result of the exchange.
     fn switch_volumes(&mut self, now: Now, transfer: &mut Transfer, displaced: &[Option<String>]) {
+        let home_of = |name| self.volume(name)?.node;
+        if transfer.volumes().filter_map(home_of).any(|home| !self.is_up(home)) {
+            self.restart_clients(now, transfer);
+        }
+
         let order = self.exchange_order(transfer);
         for (exchange, displaced_to) in
             order.items.iter().zip(displaced.iter().chain(repeat(&None)))

@@ -4,9 +4,10 @@ use super::backup::download_item;
 use super::draft::{Draft, STOP_TIMEOUT};
 use crate::command::Rejection;
 use crate::id::{CopyId, NodeId};
-use crate::objects::transfer::{DataSource, TransferItem, TransferKind};
+use crate::objects::task::StopReason;
+use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
 use crate::spec::VolumeName;
-use crate::state::State;
+use crate::state::{Now, State};
 use crate::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,6 +86,25 @@ impl State {
         };
         let from = from.unwrap_or(to);
         Ok(Draft { kind: TransferKind::Restore, items, from, to, limit: STOP_TIMEOUT })
+    }
+
+    /// Replaces the tasks without data in the apps of a lost volume. A dead server resets no connection, so a client
+    /// that only waits for data would never notice that it's gone.
+    pub(super) fn restart_clients(&mut self, now: Now, transfer: &mut Transfer) {
+        let mut clients = Vec::new();
+        for service in self.services_affected_by(transfer) {
+            if service.spec.is_one_off() {
+                continue;
+            }
+            for task in self.tasks_of(service.id) {
+                let is_serving = task.is_wanted() && !task.slot.is_run();
+                if is_serving && self.mounted(task).is_empty() {
+                    clients.push(task.id);
+                    transfer.services.insert(service.spec.name.clone());
+                }
+            }
+        }
+        self.stop_tasks(now, &clients, StopReason::VolumeSwitch);
     }
 
     /// When a kept copy or a backup was taken. Any other data is as unrelated to its volume as the oldest.

@@ -90,8 +90,18 @@ impl State {
                 }
             }
             CopyChange::Vanish => {
+                // Those were lost with the servers, as the user knows.
+                let restored = self.stored.backups.restored;
+                self.drop_copies(volume, |copy| copy.id == id && copy.taken < restored);
+
                 for copy in self.copies_mut(volume).filter(|copy| copy.id == id && copy.is_kept()) {
                     copy.retention = Retention::Vanished;
+                }
+                return Ok(Applied::Done);
+            }
+            CopyChange::Reappear => {
+                for copy in self.copies_mut(volume).filter(|copy| copy.id == id && copy.is_kept()) {
+                    copy.retention = Retention::Indefinite;
                 }
                 return Ok(Applied::Done);
             }

@@ -11,9 +11,10 @@ use crate::spec::{AppName, Mount, ServiceSpec, VolumeName, path_below};
 use crate::state::{Now, State};
 use crate::units::Bytes;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The largest directory that's backed up unasked. More is probably a media library, which may be costly to upload.
-const UNASKED_SIZE_MAX: Bytes = Bytes(10 << 30);
+const BACKUP_UNASKED_MAX: Bytes = Bytes(10 << 30);
 
 impl State {
     /// The volume that stands for a normalized path of a node.
@@ -67,40 +68,56 @@ impl State {
         self.volumes().map(AsRef::as_ref).filter(overlaps).collect()
     }
 
-    /// Whether a task needs a volume to be from the same instant as its others. A path doesn't if it's only read, or
-    /// if it's the project itself.
+    /// Whether a task needs a volume to be from the same instant as its others. A path doesn't if no task can write to
+    /// it, or if it's the project itself.
     #[must_use]
     pub fn is_restored_with_others(&self, volume: &Volume) -> bool {
+        let Some(path) = volume.path() else { return true };
+        let is_data = |own: &Volume| own.place != Some(Place::Project) && self.is_written(own);
+        let encloses =
+            |outer: &Volume| outer.path().is_some_and(|outer| path_below(outer, path).is_some());
+
+        is_data(volume)
+            || self
+                .overlapping_volumes(volume)
+                .into_iter()
+                .any(|other| encloses(other) && is_data(other))
+    }
+
+    fn is_written(&self, volume: &Volume) -> bool {
         let name = &volume.name;
         let mut mounts = self.services_with(name).flat_map(|service| &service.spec.template.mounts);
-        let is_written = mounts.any(|mount| mount.may_be(name) && !mount.read_only);
-        volume.path().is_none() || (is_written && volume.place != Some(Place::Project))
+        mounts.any(|mount| mount.may_be(name) && !mount.read_only)
     }
 
     /// What to do about a path that [needs a choice](Self::needs_choice) although backups are set up.
     pub(in crate::state) fn choice_advice(&self, volume: &Volume) -> Option<String> {
         self.backup_target()?;
         self.check_copyable(volume).ok()?;
-        Some(choice_advice(volume.path()?, self.needs_choice(volume)?))
+        Some(ask_for_choice(volume, self.needs_choice(volume)?))
     }
 
     /// Why a user has to say whether a path is backed up. Once it has a backup, it keeps getting them, so that a
     /// database doesn't lose its protection by growing.
     pub(in crate::state) fn needs_choice(&self, volume: &Volume) -> Option<&'static str> {
-        let specs: Vec<_> = self.services_with(&volume.name).collect();
-        self.needs_choice_with(volume, specs.iter().map(|service| &service.spec))
+        if self.declared_settings(&volume.name).is_some() {
+            return None;
+        }
+        self.needs_choice_with(
+            volume,
+            self.services_with(&volume.name).map(|service| &service.spec),
+        )
     }
 
-    /// The same once the services with `specs` mount it.
+    /// The same for a path without settings, once the services with `specs` mount it.
     pub(in crate::state) fn needs_choice_with<'s>(
         &self,
         volume: &Volume,
-        specs: impl Iterator<Item = &'s ServiceSpec> + Clone,
+        specs: impl Iterator<Item = &'s ServiceSpec>,
     ) -> Option<&'static str> {
         volume.path()?;
         let name = &volume.name;
-        let is_chosen = specs.clone().any(|spec| spec.settings_of(name).is_some());
-        if is_chosen || self.last_backup(volume).is_some() {
+        if self.last_backup(volume).is_some() {
             return None;
         }
 
@@ -113,7 +130,7 @@ impl State {
 
         if volume.place == Some(Place::Network) {
             Some("it's on a network filesystem")
-        } else if size.is_some_and(|size| size.is_partial || size.bytes > UNASKED_SIZE_MAX) {
+        } else if size.is_some_and(|size| size.is_partial || size.bytes > BACKUP_UNASKED_MAX) {
             Some("it has more than 10 GiB, or too many files to measure")
         } else if apps.len() > 1 {
             Some("several apps share it")
@@ -169,6 +186,16 @@ impl State {
         by: Actor,
     ) -> Result<(), Rejection> {
         let TrackedPath { node, path, app, place, size } = tracked;
+
+        // A task has created the record anew, after a user had forgotten or removed it.
+        if let Some(volume) = self.stored.volumes.get_mut(name)
+            && volume.path() == Some(path)
+            && volume.place.is_none()
+        {
+            Arc::make_mut(volume).place = Some(*place);
+            return Ok(());
+        }
+
         if self.volume(name).is_some() || self.volume_at(*node, path).is_some() {
             return Err(Rejection::VolumeTaken(name.clone()));
         }
@@ -193,9 +220,12 @@ impl State {
 }
 
 /// Says that a path isn't backed up for the reason `why`, and how to choose.
-pub(in crate::state) fn choice_advice(path: &str, why: &str) -> String {
+pub(in crate::state) fn ask_for_choice(volume: &Volume, why: &str) -> String {
+    let path = volume.path().unwrap_or_default();
+    let owner = volume.app.as_ref().map(|app| format!(" of {app}")).unwrap_or_default();
     format!(
         "{path} isn't backed up until you choose, because {why}. Add `x-warren: {{paths: {{{path}: {{backup: true}}}}}}` \
-         to the compose file, and deploy. Write `false` to do without, or `{{live: true}}` for files that never change"
+         to the compose file{owner}, and deploy. Write `false` to do without, or `{{live: true}}` for files that never \
+         change"
     )
 }

@@ -7,7 +7,7 @@ mod copies;
 mod directories;
 mod settings;
 
-pub(super) use directories::choice_advice;
+pub(super) use directories::ask_for_choice;
 
 use super::{Now, State};
 use crate::command::{Applied, Placing, Rejection};

@@ -12,12 +12,14 @@ impl State {
     /// that another can't turn off its backups.
     #[must_use]
     pub fn volume_settings(&self, name: &VolumeName) -> VolumeSettings {
+        self.declared_settings(name).cloned().unwrap_or_else(|| VolumeSettings::new(name.clone()))
+    }
+
+    pub(in crate::state) fn declared_settings(&self, name: &VolumeName) -> Option<&VolumeSettings> {
         let owner = self.volume(name).and_then(|volume| volume.app.as_ref());
-        let declared = self
-            .services_with(name)
+        self.services_with(name)
             .filter(|service| owner.is_none() || service.app.as_ref() == owner)
-            .find_map(|service| service.spec.settings_of(name));
-        declared.cloned().unwrap_or_else(|| VolumeSettings::new(name.clone()))
+            .find_map(|service| service.spec.settings_of(name))
     }
 
     /// The limit for a pause that these volumes share.

@@ -11,7 +11,7 @@ use warren_core::id::NodeId;
 use warren_core::objects::app::Member;
 use warren_core::objects::directory::PathFacts;
 use warren_core::objects::node::Node;
-use warren_core::objects::volume::{Place, TrackedPath, VolumeChange};
+use warren_core::objects::volume::{Place, TrackedPath, Volume, VolumeChange};
 use warren_core::spec::{
     AppName, HostName, Mode, Mount, ServiceSpec, VolumeName, normalize_path, path_below,
 };
@@ -39,25 +39,30 @@ impl Api {
         let is_host = |node: &&Node| Some(&node.facts.hostname) == site.host;
         let node = state.nodes().map(AsRef::as_ref).filter(is_host).max_by_key(|node| node.up);
 
+        let node = node.map(|node| node.id);
+
+        // Anybody else is about to be refused, and mustn't learn anything about the node's files before that.
+        let paths =
+            if principal.may(Permission::Host) { self.paths_of(members) } else { BTreeSet::new() };
+
         let mut names = BTreeMap::new();
         let mut commands = Vec::new();
-        // Anybody else is about to be refused, and mustn't learn anything about the node's files before that.
-        if let Some(node) = node.map(|node| node.id)
-            && principal.may(Permission::Host)
-        {
-            for path in self.paths_of(members) {
-                if let Some(name) = known_name(state, site.app, node, &path) {
-                    names.insert(path, name);
-                } else if let Some(tracked) = self.examine(state, site, node, &path).await? {
-                    let name = free_name(state, site.app, &path);
-                    let change = VolumeChange::Tracked(Box::new(tracked));
-                    let command =
-                        Command::ChangeVolume { name: name.clone(), change, by: principal.actor() };
-                    try_on(state, command.clone())?;
-                    commands.push(command);
-                    names.insert(path, name);
-                }
+        for path in paths {
+            let known = known_volume(state, site.app, node, &path);
+            let mut name = known.map(|volume| volume.name.clone());
+            let is_examined = known.is_some_and(|volume| volume.place.is_some());
+
+            if !is_examined
+                && let Some(node) = node
+                && let Some(tracked) = self.examine(state, site, node, &path).await?
+            {
+                let name = name.get_or_insert_with(|| free_name(state, site.app, &path)).clone();
+                let change = VolumeChange::Tracked(Box::new(tracked));
+                let command = Command::ChangeVolume { name, change, by: principal.actor() };
+                try_on(state, command.clone())?;
+                commands.push(command);
             }
+            names.extend(name.map(|name| (path, name)));
         }
 
         for Member { spec, .. } in members {
@@ -129,7 +134,12 @@ impl Api {
 
 /// The volume that stands for a path already. That of the app itself counts even if it's on a lost node, so that its
 /// tasks wait for their data.
-fn known_name(state: &State, app: &AppName, node: NodeId, path: &str) -> Option<VolumeName> {
+fn known_volume<'s>(
+    state: &'s State,
+    app: &AppName,
+    node: Option<NodeId>,
+    path: &str,
+) -> Option<&'s Volume> {
     let is_own = |name: &VolumeName| {
         state.services_with(name).any(|service| service.app.as_ref() == Some(app))
     };
@@ -137,8 +147,7 @@ fn known_name(state: &State, app: &AppName, node: NodeId, path: &str) -> Option<
         volume.path() == Some(path)
             && (is_own(&volume.name) || volume.name == VolumeName::of_path(app, path))
     });
-    let volume = own.map(AsRef::as_ref).or_else(|| state.volume_at(node, path))?;
-    Some(volume.name.clone())
+    own.map(AsRef::as_ref).or_else(|| state.volume_at(node?, path))
 }
 
 /// The usual name for a path, unless another volume has taken that.
@@ -149,6 +158,7 @@ fn free_name(state: &State, app: &AppName, path: &str) -> VolumeName {
         if state.volume(&name).is_none() {
             return name;
         }
+        // The name ends in a hash of the path, which this changes.
         salted.insert(0, '/');
     }
 }

@@ -201,7 +201,7 @@ async fn attack_nested() -> anyhow::Result<()> {
     for command in [
         format!("warren volume restore {name} --yes"),
         format!("warren volume restore {name} --as mine"),
-        format!("warren volume snapshot {name} --node m1"),
+        format!("warren volume snapshot {name}"),
         format!("warren volume forget {name} --yes"),
         format!("warren service create spy --image musl:v1 --mount source={name},target=/data"),
     ] {

@@ -51,6 +51,7 @@ pub(super) struct Backup {
 /// The part of `warren backup ls` that says where a cluster has come from.
 #[derive(Deserialize)]
 struct Origin {
+    /// Whether it comes from a restore that hasn't finished. A drill never does.
     restored: bool,
     drill: bool,
 }
@@ -129,6 +130,7 @@ impl Add {
     ) -> Result {
         let bucket = backup.bucket.to_string();
         let mut words = vec![binary, "cluster", "restore", &bucket, "--data-dir", &report.data_dir];
+        words.push("--new-server");
         if let Some(image) = &self.restore.access.image {
             words.extend(["--restic-image", image.as_str()]);
         }
@@ -192,7 +194,7 @@ impl Add {
             output::say(
                 "this is a drill; `warren context use` takes your commands back to the real cluster",
             );
-        } else if outcome.has_failed_restore {
+        } else if outcome.is_incomplete {
             output::say(
                 "backups, scheduled jobs and Git sources stay paused until the data is back",
             );

@@ -41,6 +41,18 @@ struct BackupSummary {
     total_bytes_processed: u64,
 }
 
+/// The flag that leaves one relative path out of a backup. restic takes a glob.
+fn exclude_flag(path: &str) -> String {
+    let mut flag = format!("--exclude={DATA}/");
+    for letter in path.chars() {
+        if "*?[\\".contains(letter) {
+            flag.push('\\');
+        }
+        flag.push(letter);
+    }
+    flag
+}
+
 pub(super) async fn run(
     client: &Client,
     options: &DockerOptions,
@@ -53,8 +65,9 @@ pub(super) async fn run(
     match &order.action {
         ResticAction::Claim { cluster } => restic.claim(cluster).await.map(ResticReport::Done),
         ResticAction::Prepare => restic.open().await.map(ResticReport::Done),
-        ResticAction::Upload { cluster, writer, source, is_live, check, expired } => {
-            let mut upload = restic.upload(cluster, writer.as_deref(), source, *is_live).await?;
+        ResticAction::Upload { cluster, writer, source, is_live, skipped, check, expired } => {
+            let mut upload =
+                restic.upload(cluster, writer.as_deref(), source, *is_live, skipped).await?;
             restic.maintain(&mut upload, *check, expired).await;
             Ok(ResticReport::Uploaded(upload))
         }
@@ -121,12 +134,15 @@ impl Restic<'_> {
         writer: Option<&str>,
         source: &DataSource,
         is_live: bool,
+        skipped: &[String],
     ) -> Result<Upload, RuntimeError> {
         let repository_id = self.open().await?;
         // This only removes stale locks, such as those of a node that has lost power.
         self.check(self.command(&["unlock"], Access::None, SHORT).await?)?;
 
+        let excludes: Vec<_> = skipped.iter().map(|path| exclude_flag(path)).collect();
         let mut arguments = vec!["backup", DATA, "--host", cluster];
+        arguments.extend(excludes.iter().map(String::as_str));
         let mut previous_writer = None;
         if let Some(writer) = writer {
             previous_writer =

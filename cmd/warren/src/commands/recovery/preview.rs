@@ -1,15 +1,19 @@
 //! Says what a recovery will bring back, and what it can't.
 
+use std::collections::BTreeSet;
 use warren_view::backups::age;
 use warren_wire::v1;
 
 /// The plan as text. Data without a copy comes first, because it may be a reason not to go on.
 pub(super) fn describe(plan: &v1::FindLostVolumesResponse) -> String {
+    let mut text = String::new();
+    for path in &plan.untracked_paths {
+        text += &format!("! {path} has no backups, so it starts empty if its node was lost\n");
+    }
     if plan.groups.is_empty() && plan.tied_apps.is_empty() {
-        return "every volume has its data, so there is nothing to restore".to_owned();
+        return text + "every volume has its data, so there is nothing to restore";
     }
 
-    let mut text = String::new();
     for group in &plan.groups {
         for volume in group.volumes.iter().filter(|volume| volume.copy.is_none()) {
             let fate =
@@ -37,11 +41,17 @@ pub(super) fn describe(plan: &v1::FindLostVolumesResponse) -> String {
                 &format!("  {}: its {kind} from {} ago\n", label(volume), age(copy.taken_unix_ms));
             text += &indented(&volume.passed_over);
         }
+
+        let copies = group.volumes.iter().filter_map(|volume| volume.copy.as_ref());
+        if copies.map(|copy| &copy.id).collect::<BTreeSet<_>>().len() > 1 {
+            text += "  ! these aren't from the same instant, so they may not match\n";
+        }
     }
 
     for (app, node) in &plan.tied_apps {
         if plan.groups.iter().all(|group| group.app != *app) {
-            text += &format!("{app} has no data on {node}, and moves to another node\n");
+            text +=
+                &format!("{app} has nothing to restore from {node}, and moves to another node\n");
         }
     }
     text
