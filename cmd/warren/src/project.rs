@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
-use warren_compose::{Build, Deployed, FileTree, FileType, Plan, Problem, Source};
+use warren_compose::{Build, Deployed, FileTree, FileType, Plan, Problem, Project, Source};
 use warren_core::spec::{FileKind, PullPolicy};
 use warren_wire::v1;
 
@@ -153,6 +153,23 @@ pub fn warn_of_untracked(plan: &Plan) {
             directory.display(),
             names.join(", ")
         ));
+    }
+}
+
+/// Warns if the app mounts paths of this directory from another node than `node_id`, as it does after a move.
+pub async fn warn_of_moved_paths(client: &Client, project: &Project, node_id: &str) {
+    let request = failover_request(v1::ListVolumesRequest::default());
+    let Ok(listed) = client.volumes().list_all_volumes(request).await else { return };
+
+    let app = warren_compose::app_name(&project.name);
+    for volume in listed.into_inner().volumes {
+        let is_in_project = Path::new(&volume.path).starts_with(&project.directory);
+        if volume.app == app && is_in_project && volume.node_id != node_id {
+            output::say(format_args!(
+                "warning: {app} uses the {} of {}, so edits on this machine have no effect",
+                volume.path, volume.node
+            ));
+        }
     }
 }
 

@@ -429,6 +429,14 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
     let added = added.filter_map(|(i, mount)| Some((i, volume_name(&mount.kind)?)));
 
     let uses = added.filter_map(|(i, name)| {
+        if has_protected_remains(state, name) {
+            return Some(HostUse {
+                field: format!("mounts[{i}].volume"),
+                does: format!("takes the name of volume {name}, whose copies are from a service with access to its node"),
+                instead: "use another volume",
+            });
+        }
+
         // This includes the service itself: a rollback runs an earlier version with the current content of its volumes.
         let owner = &owner(state, name)?.spec.name;
         Some(HostUse {
@@ -438,6 +446,15 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
         })
     });
     uses.collect()
+}
+
+/// Whether a volume is gone, but has left copies or backups that need the permission `host`. Whoever takes its name
+/// would get their data in a restore, and could slip their own backups in among them.
+#[must_use]
+pub fn has_protected_remains(state: &State, name: &VolumeName) -> bool {
+    let copies = state.copies_of(name).iter().map(|copy| &copy.owner);
+    let mut owners = copies.chain(state.backups_of(name).iter().map(|backup| &backup.owner));
+    state.volume(name).is_none() && owners.any(|owner| owner.has_host_access)
 }
 
 /// A service with access to its node that mounts `volume`, in any kept version.

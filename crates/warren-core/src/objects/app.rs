@@ -425,7 +425,7 @@ impl Member {
         let is_own_data = |mount: &Mount| {
             mount.holds_data()
                 && !matches!(mount.kind, MountKind::VolumePerTask(_))
-                && !other_mounts.iter().any(|other| other.kind == mount.kind)
+                && !other_mounts.iter().any(|other| other.kind.is_same(&mount.kind))
         };
 
         self.spec.mode != Mode::Job

@@ -69,6 +69,8 @@ pub struct Exchange {
     pub path: String,
     /// The relative paths below it that are volumes of their own, and stay as they are.
     pub nested: Vec<String>,
+    /// The same for volumes that nothing mounts any longer. They stay if the new data lacks them.
+    pub formerly_nested: Vec<String>,
     /// Whether it must be missing or empty, because Warren doesn't know whose data it would be.
     pub must_be_vacant: bool,
 }

@@ -68,6 +68,15 @@ pub enum MountKind {
 }
 
 impl MountKind {
+    /// Whether both are the same volume or path, with or without a trailing slash.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Bind(one), Self::Bind(other)) => normalize_path(one) == normalize_path(other),
+            _ => self == other,
+        }
+    }
+
     /// Whether a task in any slot would mount this volume.
     #[must_use]
     pub fn may_be(&self, volume: &VolumeName) -> bool {

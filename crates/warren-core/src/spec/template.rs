@@ -247,7 +247,8 @@ impl Template {
         self.mounts.iter().filter(|old| {
             let volume = old.kind.volume(Slot(1));
             let is_same = |new: &&Mount| {
-                new.kind == old.kind || (volume.is_some() && new.kind.volume(Slot(1)) == volume)
+                new.kind.is_same(&old.kind)
+                    || (volume.is_some() && new.kind.volume(Slot(1)) == volume)
             };
             let has_same_target =
                 |new: &Mount| new.target.trim_end_matches('/') == old.target.trim_end_matches('/');
@@ -263,10 +264,9 @@ impl Template {
     /// Whether the tasks of both write to the same volume or path.
     pub(crate) fn shares_data_with(&self, other: &Self) -> bool {
         let is_shared = |mount: &Mount| {
-            other
-                .mounts
-                .iter()
-                .any(|other_mount| other_mount.holds_data() && other_mount.kind == mount.kind)
+            other.mounts.iter().any(|other_mount| {
+                other_mount.holds_data() && other_mount.kind.is_same(&mount.kind)
+            })
         };
         self.mounts.iter().filter(|mount| mount.holds_data()).any(is_shared)
     }

@@ -51,7 +51,10 @@ impl State {
         let mut hazards = Vec::new();
         let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
         let is_kept = |mount: &Mount| {
-            specs.iter().flat_map(|spec| &spec.template.mounts).any(|own| own.kind == mount.kind)
+            specs
+                .iter()
+                .flat_map(|spec| &spec.template.mounts)
+                .any(|own| own.kind.is_same(&mount.kind))
         };
         let is_unused = |mount: &Mount| {
             let volumes = self.volumes_of_mount(&mount.kind);

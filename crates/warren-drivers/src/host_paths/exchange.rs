@@ -41,6 +41,8 @@ struct Item {
     staging: PathBuf,
     /// The new data in there, and afterwards the old.
     data: PathBuf,
+    /// The inode of the new data. Anything else in its place may be a user's only copy.
+    inode: u64,
 }
 
 /// Moves an inode, and whatever is at its destination to where it was.
@@ -49,6 +51,17 @@ struct Step {
     from: PathBuf,
     to: PathBuf,
     inode: u64,
+}
+
+/// What has become of a step's inode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renamed {
+    /// It's at its destination.
+    Arrived,
+    /// It's in neither place, and another is where it was.
+    Replaced,
+    /// It's in neither place, and nothing is where it was.
+    Missing,
 }
 
 impl Host {
@@ -118,21 +131,28 @@ impl Host {
         processes::check_unused(&staging.destination)?;
 
         let data = staged_entry(&staging.data())?;
-        journal.items.push(Item { staging: staging.directory.clone(), data: data.clone() });
+        let inode = data.symlink_metadata()?.ino();
+        journal.items.push(Item { staging: staging.directory.clone(), data: data.clone(), inode });
         set_kept(&staging.directory, true)?;
 
-        // What's nested would leave with the old directory, so it moves into the new one first.
-        let is_outermost = |way: &&String| {
-            !exchange.nested.iter().any(|other| other != *way && Path::new(way).starts_with(other))
-        };
-        for way in exchange.nested.iter().filter(is_outermost) {
-            let from = staging.destination.join(way);
-            if let Some(nested) = find(&from)? {
-                journal.steps.push(Step { from, to: data.join(way), inode: nested.ino() });
+        let mut nested = exchange.nested.clone();
+        for relative in &exchange.formerly_nested {
+            if data.is_dir() && find(&data.join(relative))?.is_none() {
+                nested.push(relative.clone());
             }
         }
 
-        let inode = data.symlink_metadata()?.ino();
+        // What's nested would leave with the old directory, so it moves into the new one first.
+        let is_outermost = |own: &&String| {
+            !nested.iter().any(|other| other != *own && Path::new(own).starts_with(other))
+        };
+        for relative in nested.iter().filter(is_outermost) {
+            let from = staging.destination.join(relative);
+            if let Some(found) = find(&from)? {
+                journal.steps.push(Step { from, to: data.join(relative), inode: found.ino() });
+            }
+        }
+
         journal.steps.push(Step { from: data, to: staging.destination, inode });
         Ok(())
     }
@@ -145,19 +165,31 @@ impl Journal {
             if let Some(last) = self.done_count.checked_sub(1) {
                 let Step { from, to, inode } = self.steps[last].clone();
                 let back = Step { from: to, to: from, inode };
-                back.rename()?;
-                back.sync()?;
+
+                // If somebody has replaced the inode meanwhile, theirs stays, and so does the staged one.
+                if back.rename()? == Renamed::Arrived {
+                    back.sync()?;
+                }
                 self.done_count = last;
                 return Ok(());
             }
 
             for item in &self.items {
-                set_kept(&item.staging, false)?;
+                item.release();
             }
             self.result = Some(Exchanged::Refused(why.clone()));
         } else if let Some(step) = self.steps.get(self.done_count) {
-            if let Err(error) = step.rename() {
-                self.failure = Some(format!("{} can't be replaced: {error}", step.to.display()));
+            // Only this journal changes a staging directory. So the step was taken just before a crash, and somebody
+            // has replaced its destination since.
+            let is_staged = self.items.iter().any(|item| item.data == step.from);
+            let why = match step.rename() {
+                Ok(Renamed::Arrived) => None,
+                Ok(Renamed::Replaced) if is_staged => None,
+                Ok(_) => Some(format!("something has changed {}", step.from.display())),
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(why) = why {
+                self.failure = Some(format!("{} can't be replaced: {why}", step.to.display()));
                 return Ok(());
             }
             step.sync()?;
@@ -183,6 +215,13 @@ impl Journal {
 }
 
 impl Item {
+    /// Allows the staging directory to be deleted, if it still has the new data. A failure only costs space.
+    fn release(&self) {
+        if self.data.symlink_metadata().is_ok_and(|found| found.ino() == self.inode) {
+            let _ = set_kept(&self.staging, false);
+        }
+    }
+
     /// Where the old data is, if there was any. Without that, its staging directory may be deleted.
     fn displaced(&self) -> io::Result<Option<String>> {
         if is_vacant(&self.data, &[])? {
@@ -195,28 +234,29 @@ impl Item {
 
 impl Step {
     /// Does nothing if the inode has arrived already. After an error, it hasn't moved.
-    fn rename(&self) -> io::Result<()> {
+    fn rename(&self) -> io::Result<Renamed> {
         let (from_parent, from_name) = split(&self.from)?;
         let (to_parent, to_name) = split(&self.to)?;
         create_directories(to_parent, PARENT_MODE)?;
         let to_parent = open_directory(to_parent)?;
 
         let present = match statat(&to_parent, to_name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(stat) if stat.st_ino == self.inode => return Ok(()),
+            Ok(stat) if stat.st_ino == self.inode => return Ok(Renamed::Arrived),
             Err(Errno::NOENT) => None,
             stat => Some(stat?),
         };
+        if find(&self.from)?.is_none() {
+            return Ok(Renamed::Missing);
+        }
 
         let from_parent = open_directory(from_parent)?;
         if statat(&from_parent, from_name, AtFlags::SYMLINK_NOFOLLOW)?.st_ino != self.inode {
-            return Err(io::Error::other(format!(
-                "something has replaced {}",
-                self.from.display()
-            )));
+            return Ok(Renamed::Replaced);
         }
 
         let flags = if present.is_some() { RenameFlags::EXCHANGE } else { RenameFlags::NOREPLACE };
-        Ok(renameat_with(&from_parent, from_name, &to_parent, to_name, flags)?)
+        renameat_with(&from_parent, from_name, &to_parent, to_name, flags)?;
+        Ok(Renamed::Arrived)
     }
 
     fn sync(&self) -> io::Result<()> {

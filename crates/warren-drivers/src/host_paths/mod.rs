@@ -4,11 +4,13 @@
 //! once, under the rules of [`Host::resolve`], and never through a symlink after that. All calls block.
 
 mod exchange;
+mod former_mounts;
 mod mount_table;
 mod processes;
 mod resolve;
 mod staging;
 
+pub(crate) use former_mounts::remember_mounts;
 pub(crate) use resolve::{Host, Intent, nearest_existing};
 pub(crate) use staging::Staging;
 

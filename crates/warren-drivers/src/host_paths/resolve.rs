@@ -2,7 +2,7 @@
 
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, mkdirat, openat2};
 use rustix::io::Errno;
-use std::fs::Metadata;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
@@ -20,6 +20,8 @@ pub(crate) struct Host {
     pub(crate) reserved: Vec<PathBuf>,
     /// What containers have mounted writable, resolved.
     pub(crate) writable_mounts: Vec<PathBuf>,
+    /// The same for containers that may be gone. The links that they have planted are still there.
+    pub(crate) former_mounts: Vec<PathBuf>,
     /// The directory above Warren's own, resolved. It has the staged copies of the paths on its mount.
     pub(crate) home: Option<PathBuf>,
 }
@@ -84,17 +86,30 @@ impl Host {
             || resolved.iter().any(|name| name == STAGING_ENTRY)
     }
 
+    /// A writable mount whose container can swap `resolved` for a symlink at any time.
+    pub(crate) fn writable_mount_above(&self, resolved: &Path) -> Option<&PathBuf> {
+        mount_above(&self.writable_mounts, resolved)
+    }
+
     fn check_not_planted(&self, link: &Path) -> io::Result<()> {
-        // A container that can write to all of the machine has no need for tricks.
-        let contains_link = |mount: &&PathBuf| link.starts_with(mount) && mount.parent().is_some();
-        let Some(mount) = self.writable_mounts.iter().find(contains_link) else { return Ok(()) };
+        let current = self.writable_mount_above(link);
+        let Some(mount) = current.or_else(|| mount_above(&self.former_mounts, link)) else {
+            return Ok(());
+        };
         Err(io::Error::other(format!(
-            "{} is a symlink, which a container can have created, because it writes to {}. If the link is yours, \
+            "{} is a symlink, which a container can have created, because it could write to {}. If the link is yours, \
              mount its target instead",
             link.display(),
             mount.display()
         )))
     }
+}
+
+fn mount_above<'m>(mounts: &'m [PathBuf], path: &Path) -> Option<&'m PathBuf> {
+    // A container that can write to all of the machine has no need for tricks.
+    mounts
+        .iter()
+        .find(|mount| mount.parent().is_some() && path.starts_with(mount) && path != *mount)
 }
 
 fn check_link_owner(link: &Path, owner: u32, target: &Path) -> io::Result<()> {
@@ -132,6 +147,13 @@ pub(crate) fn nearest_existing(path: &Path) -> io::Result<&Path> {
 pub(super) fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
     Ok(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?)
+}
+
+/// Creates or truncates a file, and fails if any part of its path is a symlink.
+pub(super) fn create_file(path: &Path) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC;
+    let mode = Mode::RUSR | Mode::WUSR;
+    Ok(openat2(CWD, path, flags, mode, ResolveFlags::NO_SYMLINKS)?.into())
 }
 
 /// Like `mkdir -p`, without following symlinks. What it creates is on the disk when it returns.

@@ -3,10 +3,10 @@
 //! A rename can't leave its mount, so it's on the same one. It's beside Warren's data directory if possible, and
 //! otherwise at the top of the mount. In the project, `git clean` would delete it, and `docker build` would send it.
 
-use super::resolve::{Host, Intent, create_directories, find, nearest_existing};
+use super::resolve::{Host, Intent, create_directories, create_file, find, nearest_existing};
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, statx};
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -44,6 +44,15 @@ impl Staging {
             Some(_) | None => top.join(STAGING_ENTRY),
         };
 
+        if let Some(mount) = host.writable_mount_above(&all) {
+            return Err(io::Error::other(format!(
+                "its copies would be in {}, where a container could tamper with them, because it writes to {}. \
+                 Remove that container first, or restore with --as NEW",
+                all.display(),
+                mount.display()
+            )));
+        }
+
         // Anybody can create it first in a directory such as /tmp.
         let owner = rustix::process::geteuid().as_raw();
         if find(&all)?.is_some_and(|found| {
@@ -65,10 +74,8 @@ impl Staging {
     pub(crate) fn create(&self) -> io::Result<()> {
         if find(&self.data())?.is_none() {
             create_directories(&self.directory, Mode::RWXU)?;
-            std::fs::write(
-                self.directory.join(DESTINATION),
-                self.destination.as_os_str().as_bytes(),
-            )?;
+            let mut file = create_file(&self.directory.join(DESTINATION))?;
+            file.write_all(self.destination.as_os_str().as_bytes())?;
             create_directories(&self.data(), Mode::RWXU)?;
         }
         Ok(())
@@ -98,7 +105,7 @@ impl Staging {
 pub(super) fn set_kept(directory: &Path, is_kept: bool) -> io::Result<()> {
     let marker = directory.join(KEEP);
     if is_kept {
-        File::create(marker)?.sync_all()?;
+        create_file(&marker)?.sync_all()?;
         return File::open(directory)?.sync_all();
     }
 

@@ -1,7 +1,7 @@
 //! Exchanges in a temporary directory, with a crash at every point.
 
 use super::exchange::Journal;
-use super::{Host, Intent, Staging};
+use super::{Host, Intent, Staging, remember_mounts};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
@@ -46,6 +46,7 @@ impl Project {
             volume: way.replace('/', "-").parse().unwrap(),
             path: self.path(way).display().to_string(),
             nested: nested.iter().map(ToString::to_string).collect(),
+            formerly_nested: Vec::new(),
             must_be_vacant: false,
         });
 
@@ -139,6 +140,56 @@ fn failed_exchange_is_undone_after_a_crash_at_any_step() {
         assert_eq!(project.contents(), ["old"; 4]);
         has_ended
     });
+}
+
+#[test]
+fn old_data_survives_an_edit_between_a_crash_and_the_restart() {
+    at_every_crash(|count, stores_last| {
+        let project = Project::new();
+        fs::write(project.path("app.conf"), "only copy").unwrap();
+        let has_ended = project.crash_after(project.host.begin(&project.order), count, stores_last);
+
+        // Like `sed -i`, this gives the path another inode.
+        let was_displaced = project.contents()[0] == "new";
+        fs::copy(project.path("app.conf"), project.path("edited")).unwrap();
+        fs::rename(project.path("edited"), project.path("app.conf")).unwrap();
+
+        let result = project.exchange();
+        project.staging(0).discard().unwrap();
+        let staged = fs::read_to_string(project.staging(0).data().join(FILE_ENTRY));
+        assert_eq!(staged.unwrap(), "only copy", "{was_displaced}, {result:?}");
+        has_ended
+    });
+}
+
+#[test]
+fn path_that_was_nested_stays_unless_the_copy_has_it() {
+    let mut project = Project::new();
+    project.order.items.truncate(2);
+    project.order.items[1].nested.clear();
+    project.order.items[1].formerly_nested = vec!["db".to_owned(), "upload".to_owned()];
+
+    project.exchange();
+    assert_eq!(project.contents(), ["new", "new", "old", ""]);
+}
+
+#[test]
+fn nothing_is_staged_where_a_container_can_write() {
+    let mut project = Project::new();
+    project.host.writable_mounts.push(project.root.clone());
+    assert!(project.refusal().contains("could tamper"));
+}
+
+#[test]
+fn symlink_of_a_removed_container_is_not_followed() {
+    let mut project = Project::new();
+    let file = project.root.join("mounts");
+    remember_mounts(&file, &[project.path("data")]).unwrap();
+    project.host.former_mounts = remember_mounts(&file, &[]).unwrap();
+    symlink(project.root.join("victim"), project.path("data/planted")).unwrap();
+
+    let path = project.path("data/planted").display().to_string();
+    assert!(project.host.resolve(&path, Intent::Replace).is_err());
 }
 
 #[test]

@@ -145,6 +145,8 @@ impl Api {
 
         let reason = if host_access::is_node_mount(state, name) {
             format!("volume {name} is a bind or another mount of its node")
+        } else if host_access::has_protected_remains(state, name) {
+            format!("volume {name} has copies from a service with access to its node")
         } else if let Some(owner) = host_access::owner(state, name) {
             format!("service {} mounts volume {name} and has access to its node", owner.spec.name)
         } else {

@@ -98,7 +98,7 @@ impl Run for Restore {
         if has_bucket {
             output::say(format_args!(
                 "the state is from {} ago, and has no volumes in it: once the node is up, run `warren volume restore \
-                 --all{flag}`",
+                 --all --accept-loss{flag}`",
                 warren_view::backups::age(backup.header.made_unix_ms)
             ));
         }

@@ -335,6 +335,11 @@ impl Deploy {
             output::say(format_args!("warning: {warning}"));
         }
 
+        if let Ok(connected) = &connection {
+            let node_id = client.local_node().ok().flatten().unwrap_or_default();
+            project::warn_of_moved_paths(connected, &loaded, &node_id).await;
+        }
+
         let mut adoption = None;
         if self.adopt {
             adoption =

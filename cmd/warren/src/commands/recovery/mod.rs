@@ -14,7 +14,13 @@ use crate::output;
 use crate::progress::{self, Goal, WaitArgs};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use warren_wire::status::Code;
 use warren_wire::v1;
+
+/// How long an app's tasks may crash after a recovery. Many do until their database is back.
+const CRASH_TOLERANCE: Duration = Duration::from_mins(1);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// What would be restored.
 pub(super) struct Recovery<'c> {
@@ -160,10 +166,26 @@ impl<'c> Recovery<'c> {
             return Ok(());
         }
         for volume in group.volumes.iter().filter(|volume| volume.copy.is_none()) {
-            let message = v1::ForgetVolumeRequest { name: volume.name.clone() };
-            self.client.volumes().forget_volume(change(message)?).await?;
+            self.forget(&volume.name).await?;
         }
         Ok(())
+    }
+
+    /// A task that has just got its other volumes back holds this one until it finds it missing.
+    async fn forget(&self, name: &str) -> Result {
+        let deadline = Instant::now() + CRASH_TOLERANCE;
+        loop {
+            let message = v1::ForgetVolumeRequest { name: name.to_owned() };
+            match self.client.volumes().forget_volume(change(message)?).await {
+                Ok(_) => return Ok(()),
+                Err(status)
+                    if status.code() == Code::FailedPrecondition && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(status) => return Err(status.into()),
+            }
+        }
     }
 
     /// Gives an app a new node, unless restoring its data has done that.
@@ -263,8 +285,14 @@ impl Outcome {
 
 /// One service may need another's data, so no page is judged before the `starting` ones all run.
 async fn await_app(client: &Client, app: &str, starting: &[String]) -> Result {
+    let deadline = Instant::now() + CRASH_TOLERANCE;
     for service in starting {
-        Box::pin(await_tasks(client, service)).await?;
+        while let Err(error) = Box::pin(await_tasks(client, service)).await {
+            if error.exit != Exit::Failed as u8 || Instant::now() > deadline {
+                return Err(error);
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
     Box::pin(progress::check_app(client, app, &WaitArgs::default())).await
 }

@@ -1,6 +1,5 @@
 //! Says what a recovery will bring back, and what it can't.
 
-use std::collections::BTreeSet;
 use warren_view::backups::age;
 use warren_wire::v1;
 
@@ -36,14 +35,18 @@ pub(super) fn describe(plan: &v1::FindLostVolumesResponse) -> String {
 
         for volume in &group.volumes {
             let Some(copy) = &volume.copy else { continue };
-            let kind = if copy.cause() == v1::CopyCause::Backup { "backup" } else { "snapshot" };
+            let kind = if copy.cause() == v1::CopyCause::Backup { "backup" } else { "copy" };
             text +=
                 &format!("  {}: its {kind} from {} ago\n", label(volume), age(copy.taken_unix_ms));
             text += &indented(&volume.passed_over);
         }
 
-        let copies = group.volumes.iter().filter_map(|volume| volume.copy.as_ref());
-        if copies.map(|copy| &copy.id).collect::<BTreeSet<_>>().len() > 1 {
+        let copies: Vec<_> =
+            group.volumes.iter().filter_map(|volume| volume.copy.as_ref()).collect();
+        let differs = |copy: &&v1::VolumeCopy| {
+            copy.id != copies[0].id && copy.taken_unix_ms != copies[0].taken_unix_ms
+        };
+        if copies.iter().any(differs) {
             text += "  ! these aren't from the same instant, so they may not match\n";
         }
     }

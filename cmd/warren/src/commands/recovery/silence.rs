@@ -46,7 +46,7 @@ impl Silence {
     /// The error for a user who hasn't said that `nodes` are lost.
     pub(in crate::commands) fn unaccepted_loss(nodes: &str) -> Error {
         Error::new(Exit::Failed, format!("{nodes} may still have newer data")).hint(
-            "a node that's only cut off still accepts writes. Reconnect it, or power it off and run `warren node replace`",
+            "a node that's only cut off still accepts writes. Reconnect it, or power it off and add --accept-loss",
         )
     }
 }

@@ -56,6 +56,10 @@ impl Job {
             let mut skipped: Vec<_> = source.skipped.iter().map(PathBuf::from).collect();
             if path_of(source).is_some() {
                 skipped.push(STAGING_ENTRY.into());
+                // A task could otherwise have its directory restored as a file.
+                if tokio::fs::metadata(&path).await.is_ok_and(|found| found.is_dir()) {
+                    skipped.push(FILE_ENTRY.into());
+                }
             }
             sources.push(Source { path, skipped, file_entry: FILE_ENTRY });
         }

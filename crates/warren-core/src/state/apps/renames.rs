@@ -58,8 +58,21 @@ impl State {
         Ok(())
     }
 
-    /// The other name of `service` in its app's last release, while a task of that is still running.
-    pub(crate) fn running_predecessor(&self, service: &Service) -> Option<&ServiceName> {
+    /// The other name of `service`, while a task of that is still running.
+    pub(crate) fn running_predecessor<'s>(
+        &'s self,
+        service: &'s Service,
+    ) -> Option<&'s ServiceName> {
+        // Another release may have begun while it's being deleted.
+        for old in self.services_of(service.app.as_ref()?) {
+            let has_left_data = old.deleting
+                && old.id != service.id
+                && old.spec.template.shares_data_with(&service.spec.template);
+            if has_left_data && self.tasks_of(old.id).any(|task| task.is_live()) {
+                return Some(&old.spec.name);
+            }
+        }
+
         let release = self.last_release_of(service)?;
         for old in release.removed.iter().filter_map(|name| self.service_named(name)) {
             for step in release.steps.iter().filter(|step| is_renamed(old, step)) {
@@ -105,5 +118,5 @@ fn writable_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 }
 
 fn writes_to(spec: &ServiceSpec, mount: &Mount) -> bool {
-    writable_mounts(spec).any(|own| own.kind == mount.kind)
+    writable_mounts(spec).any(|own| own.kind.is_same(&mount.kind))
 }

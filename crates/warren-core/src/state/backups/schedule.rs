@@ -215,6 +215,13 @@ impl State {
             }
         }
 
+        // A config file that has gone missing must not cost the database its backups.
+        let goes_alone =
+            |volume: &Volume| has_failed(volume) && !self.is_restored_with_others(volume);
+        group.retain(|volume| {
+            volume.name == first.name || !(goes_alone(volume) || goes_alone(first))
+        });
+
         group.sort_by_key(|volume| &volume.name);
         group.dedup_by_key(|volume| &volume.name);
         group.retain(|volume| self.backup_settings(volume).is_ok());

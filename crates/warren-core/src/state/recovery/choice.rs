@@ -51,8 +51,18 @@ pub enum Doubt {
 #[derive(Clone, Copy)]
 struct Candidate {
     id: CopyId,
+    pause: Pause,
     taken: WallTime,
     doubt: Option<Doubt>,
+}
+
+/// Identifies the copies that are from one instant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pause {
+    /// Those of one snapshot or backup share its ID.
+    Transfer(CopyId),
+    /// What a move leaves behind has IDs of its own, but the time of the switch.
+    Move(WallTime),
 }
 
 /// A volume with its candidates, newest first.
@@ -67,14 +77,14 @@ impl State {
             .iter()
             .map(|volume| Choices { volume, candidates: self.candidates(volume) })
             .collect();
-        let mut pauses: Vec<_> = all.iter().flat_map(Choices::usable).collect();
-        pauses.sort_by_key(|pause| Reverse(pause.taken));
+        let mut newest_first: Vec<_> = all.iter().flat_map(Choices::usable).collect();
+        newest_first.sort_by_key(|candidate| Reverse(candidate.taken));
 
         let mut chosen: BTreeMap<&VolumeName, CopyId> = BTreeMap::new();
-        for pause in pauses {
+        for &Candidate { pause, .. } in newest_first {
             let open = all.iter().filter(|choices| !chosen.contains_key(&choices.volume.name));
             let (mut present, mut absent): (Vec<_>, Vec<_>) =
-                open.partition(|choices| choices.has(pause.id));
+                open.partition(|choices| choices.copy_of(pause).is_some());
 
             // Whatever has to match a volume that's absent from this pause can't use it either.
             while let Some(index) = present
@@ -83,7 +93,9 @@ impl State {
             {
                 absent.push(present.remove(index));
             }
-            chosen.extend(present.iter().map(|choices| (&choices.volume.name, pause.id)));
+            for choices in present {
+                chosen.extend(choices.copy_of(pause).map(|id| (&choices.volume.name, id)));
+            }
         }
 
         let mut lost = Vec::new();
@@ -117,7 +129,8 @@ impl State {
             self.is_restored_with_others(volume)
                 && !self.volume_settings(&volume.name).backup.disable
         };
-        let Some(shared) = one.usable().find(|candidate| other.has(candidate.id)) else {
+        let Some(shared) = one.usable().find(|candidate| other.copy_of(candidate.pause).is_some())
+        else {
             return false;
         };
         if !takes_part(one.volume) || !takes_part(other.volume) {
@@ -136,14 +149,27 @@ impl State {
             // One with a wrong date must not pass for the newest.
             if backups.last().is_some_and(|latest| backup.taken <= latest.taken) {
                 let doubt = self.doubt_about_backup(volume, backup);
-                candidates.push(Candidate { id: backup.id, taken: backup.taken, doubt });
+                candidates.push(Candidate {
+                    id: backup.id,
+                    pause: Pause::Transfer(backup.id),
+                    taken: backup.taken,
+                    doubt,
+                });
             }
         }
 
         for copy in self.copies_of(&volume.name) {
-            if copy.exists() && self.is_up(copy.node) {
+            // A restored manager has the old one's ID, but whatever is at that path now isn't this copy.
+            let is_on_old_disk = copy.path().is_some() && copy.taken < self.stored.backups.restored;
+            if copy.exists() && self.is_up(copy.node) && !is_on_old_disk {
+                let is_moved = copy.cause == CopyCause::Moved;
                 candidates.push(Candidate {
                     id: copy.id,
+                    pause: if is_moved {
+                        Pause::Move(copy.taken)
+                    } else {
+                        Pause::Transfer(copy.id)
+                    },
                     taken: copy.taken,
                     doubt: self.doubt_about_copy(volume, copy),
                 });
@@ -204,8 +230,8 @@ impl Choices<'_> {
         self.candidates.iter().filter(|candidate| candidate.doubt.is_none())
     }
 
-    fn has(&self, id: CopyId) -> bool {
-        self.usable().any(|candidate| candidate.id == id)
+    fn copy_of(&self, pause: Pause) -> Option<CopyId> {
+        Some(self.usable().find(|candidate| candidate.pause == pause)?.id)
     }
 }
 

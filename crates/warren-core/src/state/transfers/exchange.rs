@@ -6,10 +6,10 @@ use crate::id::NodeId;
 use crate::objects::data_history::DataHistory;
 use crate::objects::directory::{Exchange, ExchangeOrder};
 use crate::objects::node::Availability;
-use crate::objects::transfer::{Transfer, TransferPhase};
+use crate::objects::transfer::{Transfer, TransferKind, TransferPhase};
 use crate::objects::volume::Place;
 use crate::objects::volume_copy::{CopyCause, EngineVolume, Retention, Storage, VolumeCopy};
-use crate::spec::VolumeName;
+use crate::spec::{VolumeName, path_below};
 use crate::state::{Now, State};
 
 impl State {
@@ -25,12 +25,26 @@ impl State {
                 volume: item.volume.clone(),
                 path: path.clone(),
                 nested: item.nested.clone(),
+                formerly_nested: self.unmounted_paths_below(transfer.to, path),
                 must_be_vacant: !is_known,
             });
         }
 
         items.sort_by(|one, other| one.path.cmp(&other.path));
         ExchangeOrder { id: transfer.id, items }
+    }
+
+    /// The relative paths of the volumes below `path` that no service mounts.
+    fn unmounted_paths_below(&self, node: NodeId, path: &str) -> Vec<String> {
+        let mut found = Vec::new();
+        for volume in self.volumes().filter(|volume| volume.node == Some(node)) {
+            if let Some(relative) = volume.path().and_then(|inner| path_below(path, inner))
+                && self.services_with(&volume.name).next().is_none()
+            {
+                found.push(relative.to_owned());
+            }
+        }
+        found
     }
 
     /// Whether a node was removed, or is down and has been drained, so that nothing waits for it any longer.
@@ -77,12 +91,34 @@ impl State {
                 ));
             }
 
+            if transfer.kind == TransferKind::Move {
+                self.check_nested_move(transfer, name, path)?;
+            }
+
             // Each would carry the other's path along while that's being replaced.
             for other in self.overlapping_volumes(volume) {
                 let active = self.transfer_of(&other.name);
                 if active.is_some_and(|active| active.id != transfer.id && active.switches()) {
                     return Err(format!("volume {} is being replaced: wait for that", other.name));
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to move a path without a part of it.
+    fn check_nested_move(
+        &self,
+        transfer: &Transfer,
+        name: &VolumeName,
+        path: &str,
+    ) -> Result<(), String> {
+        for (inner, relative) in self.nested_volumes(name) {
+            let follows = inner.place == Some(Place::Network);
+            if !follows && transfer.volumes().all(|moving| *moving != inner.name) {
+                return Err(format!(
+                    "{path}/{relative} would stay behind, because another app mounts it"
+                ));
             }
         }
         Ok(())

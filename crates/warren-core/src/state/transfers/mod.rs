@@ -273,8 +273,7 @@ impl State {
 
     /// Makes the new copies current, and keeps those that they replace. `displaced` is the result of the exchange.
     fn switch_volumes(&mut self, now: Now, transfer: &mut Transfer, displaced: &[Option<String>]) {
-        let home_of = |name| self.volume(name)?.node;
-        if transfer.volumes().filter_map(home_of).any(|home| !self.is_up(home)) {
+        if transfer.volumes().any(|name| self.is_lost(name)) {
             self.restart_clients(now, transfer);
         }
 

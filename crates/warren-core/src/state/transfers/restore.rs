@@ -50,6 +50,7 @@ impl State {
         if let Some(new_name) = new_name {
             self.rename_item(&mut items, new_name)?;
         }
+        self.check_trusted(&items)?;
         for item in items.iter_mut().filter(|item| self.volume(&item.volume).is_some()) {
             let (_, home) = self.local_volume(&item.volume)?;
             if self.is_up(home) {
@@ -88,6 +89,12 @@ impl State {
         Ok(Draft { kind: TransferKind::Restore, items, from, to, limit: STOP_TIMEOUT })
     }
 
+    /// Whether a volume's node is down, or no longer has it.
+    pub(super) fn is_lost(&self, name: &VolumeName) -> bool {
+        let Some(volume) = self.volume(name) else { return false };
+        volume.node.is_some_and(|home| !self.is_up(home)) || self.is_missing(volume)
+    }
+
     /// Replaces the tasks without data in the apps of a lost volume. A dead server resets no connection, so a client
     /// that only waits for data would never notice that it's gone.
     pub(super) fn restart_clients(&mut self, now: Now, transfer: &mut Transfer) {
@@ -102,6 +109,11 @@ impl State {
                     clients.push(task.id);
                     transfer.services.insert(service.spec.name.clone());
                 }
+            }
+
+            // They may have crashed for as long as their database was gone.
+            if let Ok(service) = self.service_mut(service.id) {
+                service.failures.clear();
             }
         }
         self.stop_tasks(now, &clients, StopReason::VolumeSwitch);
@@ -123,6 +135,20 @@ impl State {
             | DataSource::Directory(_) => None,
         };
         taken.unwrap_or_default()
+    }
+
+    /// Keeps the files of somebody without the permission `host` out of a node's own directories.
+    fn check_trusted(&self, items: &[TransferItem]) -> Result<(), Rejection> {
+        for item in items.iter().filter(|item| !item.owner.has_host_access) {
+            if let Some(path) = self.path_of(&item.volume) {
+                return Err(Rejection::NotNow(format!(
+                    "that copy is from a Docker volume of the same name, and not from {path}. Choose another from \
+                     `warren volume history {}`, or add --as NEW",
+                    item.volume
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn rename_item(

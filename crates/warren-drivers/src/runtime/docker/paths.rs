@@ -2,7 +2,7 @@
 
 use super::DockerOptions;
 use super::client::{Client, READ_TIMEOUT};
-use crate::host_paths::Host;
+use crate::host_paths::{Host, Intent, remember_mounts};
 use crate::runtime::RuntimeError;
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use std::io;
@@ -14,6 +14,8 @@ use warren_core::objects::directory::{ExchangeOrder, Exchanged};
 const TIMEOUT: Duration = Duration::from_mins(10);
 /// Where the journals of exchanges are, in the node's data directory.
 const JOURNALS: &str = "exchanges";
+/// The file in there that lists the directories which containers have had mounted writable.
+const FORMER_MOUNTS: &str = "writable-mounts.json";
 
 /// Runs blocking `work` on `path`, which errors name.
 pub(super) async fn on_host<T: Send + 'static>(
@@ -22,9 +24,15 @@ pub(super) async fn on_host<T: Send + 'static>(
     path: &str,
     work: impl FnOnce(&Host, &str) -> io::Result<T> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    let host = examine(client, options).await?;
+    let mut host = examine(client, options).await?;
     let owned_path = path.to_owned();
-    let thread = tokio::task::spawn_blocking(move || work(&host, &owned_path));
+    let former_mounts = options.data_dir.as_ref().map(|directory| directory.join(FORMER_MOUNTS));
+    let thread = tokio::task::spawn_blocking(move || {
+        if let Some(file) = former_mounts {
+            host.former_mounts = remember_mounts(&file, &host.writable_mounts)?;
+        }
+        work(&host, &owned_path)
+    });
 
     let what = path.to_owned();
     match tokio::time::timeout(TIMEOUT, thread).await {
@@ -36,6 +44,24 @@ pub(super) async fn on_host<T: Send + 'static>(
         Ok(Err(panic)) => Err(client.unavailable(panic.to_string())),
         Err(_) => Err(RuntimeError::Timeout { what, after: TIMEOUT }),
     }
+}
+
+/// Refuses to give Docker a path that a container can swap for a symlink, since Docker resolves it anew (TOCTOU).
+pub(super) async fn check_mountable(
+    client: &Client,
+    options: &DockerOptions,
+    path: &str,
+) -> Result<(), RuntimeError> {
+    let check = |host: &Host, path: &str| {
+        let resolved = host.resolve(path, Intent::Read)?;
+        let Some(mount) = host.writable_mount_above(&resolved) else { return Ok(()) };
+        Err(io::Error::other(format!(
+            "it can't be backed up `live`, because a container that writes to {} could replace it with a symlink. \
+             Remove `live`, or mount it from another place",
+            mount.display()
+        )))
+    };
+    on_host(client, options, path, check).await
 }
 
 pub(super) async fn exchange(
@@ -73,6 +99,7 @@ async fn examine(client: &Client, options: &DockerOptions) -> Result<Host, Runti
         let source = PathBuf::from(mount.source.unwrap_or_default());
         if mount.rw == Some(true)
             && let Ok(resolved) = canonical(&source).await
+            && !host.reserved.iter().any(|reserved| resolved.starts_with(reserved))
         {
             host.writable_mounts.push(resolved);
         }

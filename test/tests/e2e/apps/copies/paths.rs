@@ -223,6 +223,13 @@ async fn attack_nested() -> anyhow::Result<()> {
         project.says(1, command, "a container can have created").await?;
     }
     ensure!(read_to_string(project.path("victim/secret"))? == "untouched");
+
+    // Whoever took the name would get the copies' data in the next restore.
+    project.expect(0, "warren app rm files --volumes --yes").await?;
+    let squat =
+        format!("warren service create spy --image musl:v1 --mount source={name},target=/data");
+    let output = deployer.command(&squat)?.output().await?;
+    ensure!(String::from_utf8_lossy(&output.stdout).contains("takes the name"), "{output:?}");
     Ok(())
 }
 

@@ -359,8 +359,9 @@ async fn install(server: &Server, binary: &str, settings: &[&str], token: &str) 
     // If it didn't get as far as its checks, its error says why.
     let found: Vec<Check> = serde_json::from_str(&checks.stdout).unwrap_or_default();
     for Check { name, status, message } in found {
-        // Its advice about the firewall is what this command does for each server that joins.
-        if matches!(status.as_str(), "warning" | "failed") && name != "firewall" {
+        // Its advice about these is what this command does.
+        let is_handled = matches!(name.as_str(), "firewall" | "boot");
+        if matches!(status.as_str(), "warning" | "failed") && !is_handled {
             output::say(format_args!("{status}: {message}"));
         }
     }

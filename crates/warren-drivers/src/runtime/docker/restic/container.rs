@@ -2,7 +2,7 @@
 
 use super::output::{Exit, Output};
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client};
-use crate::runtime::docker::{DockerOptions, data, exec};
+use crate::runtime::docker::{DockerOptions, data, exec, paths};
 use crate::runtime::{ContainerKey, RuntimeError, label};
 use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, MountVolumeOptions,
@@ -196,6 +196,12 @@ impl Restic<'_> {
     }
 
     async fn mount(&self, source: &DataSource, target: &str) -> Result<Mount, RuntimeError> {
+        if let DataSource::Volume(volume) = source
+            && let Some(path) = volume.storage.path()
+        {
+            paths::check_mountable(self.client, self.options, path).await?;
+        }
+
         // This fails for a missing volume, which the engine would create.
         let path = data::locate(self.client, self.options, source).await?;
         let volume = match source {

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
 use warren_core::objects::backup::{CheckDepth, Repository, ResticId, Upload};
+use warren_core::objects::directory::FILE_ENTRY;
 use warren_core::objects::restic::{ResticAction, ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::units::Bytes;
@@ -140,7 +141,15 @@ impl Restic<'_> {
         // This only removes stale locks, such as those of a node that has lost power.
         self.check(self.command(&["unlock"], Access::None, SHORT).await?)?;
 
-        let excludes: Vec<_> = skipped.iter().map(|path| exclude_flag(path)).collect();
+        let mut excludes: Vec<_> = skipped.iter().map(|path| exclude_flag(path)).collect();
+        if let DataSource::Volume(volume) = source
+            && let Some(path) = volume.storage.path()
+            && tokio::fs::metadata(path).await.is_ok_and(|found| found.is_dir())
+        {
+            // A task could otherwise have its directory restored as a file.
+            excludes.push(exclude_flag(FILE_ENTRY));
+        }
+
         let mut arguments = vec!["backup", DATA, "--host", cluster];
         arguments.extend(excludes.iter().map(String::as_str));
         let mut previous_writer = None;
