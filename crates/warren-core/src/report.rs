@@ -308,10 +308,8 @@ impl fmt::Display for WaitReason {
                 write_with_detail(f, &format!("{task} is {phase} on {node}"), detail)
             }
             Self::CutOff { task, node } => {
-                write!(
-                    f,
-                    "{node} is down: the replacement of {task} waits until it has stopped there"
-                )
+                write!(f, "{node} is down: the replacement of {task} ")?;
+                f.write_str("waits until it has stopped there")
             }
             Self::NotReady { task, restarts, detail } => {
                 write!(f, "{task} is not ready")?;

@@ -16,7 +16,8 @@ use std::sync::Arc;
 /// With a single one, a long move would hold up an urgent restore.
 pub const TRANSFERS_PER_NODE: usize = 2;
 
-/// The queued transfers that may begin and those that wait for their exchange, besides those that this leader is `running`.
+/// The queued transfers that may begin and those that wait for their exchange, besides those that this leader is
+/// `running`.
 #[must_use]
 pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Transfer>> {
     let mut busy: Vec<_> = running.iter().filter_map(|id| state.transfer(*id)).collect();

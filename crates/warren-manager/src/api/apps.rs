@@ -10,6 +10,7 @@ use futures::stream::BoxStream;
 use std::collections::BTreeMap;
 use tonic::{Request, Status};
 use v1::apps_server::Apps;
+use warren_core::State;
 use warren_core::command::Command;
 use warren_core::objects::app::{App, AppChange, MEMBERS_MAX, Progress, Step};
 use warren_core::objects::data_step::DataProgress;
@@ -274,22 +275,10 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         );
     }
 
-    let mut new_volumes = BTreeMap::new();
-    let mut new_paths = BTreeMap::new();
-    for volume in state.volumes().filter(|volume| before.volume(&volume.name).is_none()) {
-        let name = volume.name.to_string();
-        if let Some(path) = volume.path() {
-            new_paths.insert(name, path.to_owned());
-        } else if let Some(node) = volume.node
-            && volume.used.is_none()
-        {
-            new_volumes.insert(name, state.host(node));
-        }
-    }
-
+    let volumes = new_volumes(&before, &state);
     Ok(v1::PlanReleaseResponse {
-        new_volumes: new_volumes.into_iter().collect(),
-        new_paths: new_paths.into_iter().collect(),
+        new_volumes: volumes.nodes.into_iter().collect(),
+        new_paths: volumes.paths.into_iter().collect(),
         unprotected: state.unprotected_data(&app),
         snapshots,
         number: result.number,
@@ -300,6 +289,30 @@ pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiErr
         newer_images: Vec::new(),
         hazards: hazard::render(&hazards),
     })
+}
+
+/// The volumes that a release creates, by name.
+#[derive(Default)]
+struct NewVolumes {
+    /// The hostnames of those that start empty.
+    nodes: BTreeMap<String, String>,
+    /// The paths of those that stand for one.
+    paths: BTreeMap<String, String>,
+}
+
+fn new_volumes(before: &State, after: &State) -> NewVolumes {
+    let mut new = NewVolumes::default();
+    for volume in after.volumes().filter(|volume| before.volume(&volume.name).is_none()) {
+        let name = volume.name.to_string();
+        if let Some(path) = volume.path() {
+            new.paths.insert(name, path.to_owned());
+        } else if let Some(node) = volume.node
+            && volume.used.is_none()
+        {
+            new.nodes.insert(name, after.host(node));
+        }
+    }
+    new
 }
 
 /// Warns about the first new plain port of a step, whose tasks may trust private addresses.

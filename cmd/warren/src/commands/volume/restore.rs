@@ -32,7 +32,7 @@ pub struct Restore {
     /// NAME@ID from `warren volume history`, or a volume's name for its latest backup or snapshot
     #[arg(required_unless_present = "all", value_name = "NAME")]
     names: Vec<String>,
-    /// Restore the latest backup or snapshot of every volume that's missing or whose node is down, and leave the others alone
+    /// Restore every volume that's missing or whose node is down, and leave the others alone
     #[arg(long, conflicts_with_all = ["names", "new_name", "detach"])]
     all: bool,
     /// Create a volume of this name, and leave the existing one alone

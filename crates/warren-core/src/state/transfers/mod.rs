@@ -181,15 +181,7 @@ impl State {
             (Backup, _, TransferStep::Yield) => self.yield_backup(now, transfer),
             (_, Queued, TransferStep::Begin) => transfer.phase = Copying,
 
-            (Snapshot, Copying, TransferStep::Copied(_)) => {
-                let cause = if transfer.parent.is_some() {
-                    CopyCause::Release
-                } else {
-                    CopyCause::Snapshot
-                };
-                self.record_new_copies(now, transfer, cause, Retention::Indefinite);
-                self.end_transfer(now, transfer, TransferPhase::Succeeded);
-            }
+            (Snapshot, Copying, TransferStep::Copied(_)) => self.keep_snapshot(now, transfer),
 
             (Backup, Copying, TransferStep::Copied(_)) => {
                 transfer.unfinished_jobs = self.unfinished_jobs(transfer);
@@ -228,6 +220,13 @@ impl State {
             _ => return Err("a node has skipped a step".to_owned()),
         }
         Ok(())
+    }
+
+    fn keep_snapshot(&mut self, now: Now, transfer: &mut Transfer) {
+        let cause =
+            if transfer.parent.is_some() { CopyCause::Release } else { CopyCause::Snapshot };
+        self.record_new_copies(now, transfer, cause, Retention::Indefinite);
+        self.end_transfer(now, transfer, TransferPhase::Succeeded);
     }
 
     /// Stops the tasks without draining them, since no other task can take their traffic.

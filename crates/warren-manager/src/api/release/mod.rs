@@ -95,13 +95,8 @@ impl Api {
             if commit.is_some() {
                 check_owner(&state, &app, upload)?;
             }
-            uploads.extend(self.stage_upload(
-                principal,
-                &mut state,
-                &app,
-                upload,
-                &mut versions,
-            )?);
+            let staged = self.stage_upload(principal, &mut state, &app, upload, &mut versions)?;
+            uploads.extend(staged);
         }
 
         if let Some(adoption) = &request.adoption {
