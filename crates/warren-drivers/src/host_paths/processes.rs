@@ -7,13 +7,15 @@ use super::mount_table::{MountTable, Position};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Fails if another process has a resolved path mounted, works in it, or has a file in it open.
 pub(super) fn check_unused(path: &Path) -> io::Result<()> {
-    let Some(data) = MountTable::own()?.position(path) else { return Ok(()) };
+    let own_table = MountTable::own()?;
+    let Some(data) = own_table.position(path) else { return Ok(()) };
 
-    let mut tables: BTreeMap<PathBuf, MountTable> = BTreeMap::new();
+    // A process only lists the mounts below its own root, and a kernel thread may list none.
+    let mut tables = BTreeMap::from([(std::fs::read_link("/proc/self/ns/mnt")?, own_table)]);
     for entry in std::fs::read_dir("/proc")? {
         let entry = entry?;
         let Ok(pid) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
@@ -29,6 +31,9 @@ pub(super) fn check_unused(path: &Path) -> io::Result<()> {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
                 let Ok(table) = MountTable::of(&process) else { continue };
+                if table.0.is_empty() {
+                    continue;
+                }
                 unknown.insert(table)
             }
         };
