@@ -42,7 +42,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[command(after_help = examples!(
     "warren node add root@one.example",
     "warren node add ops@two.example -- --advertise 10.0.0.2",
-    "warren node add root@test.example --context staging",
     "warren node add root@new.example --restore s3:https://s3.example.com/acme --env-file s3.env --key-file backup.key"
 ))]
 pub struct Add {
