@@ -386,10 +386,13 @@ async fn draining_the_node_of_an_in_place_app_needs_consent() {
         let project = Project::new(&fleet, &[("one/compose.yaml", IN_PLACE)])?;
         project.expect(0, "cd one && warren deploy --in-place").await?;
 
-        for flags in ["", "--move-volumes", "--accept stops-service:other"] {
+        for flags in ["", "--accept stops-service:other"] {
             let drain = format!("warren node drain m1 {flags}");
             project.says(UNACCEPTED, &drain, "--accept stops-service:one-db").await?;
         }
+
+        // These nodes share a filesystem, so the path is taken on the other one. `apps::recovery` has a real move.
+        project.says(1, "warren node drain m1 --move-volumes", "it isn't empty").await?;
         ensure!(!project.expect(0, "warren node ls").await?.contains("drain"));
 
         project.expect(0, "warren node drain m2").await?;
