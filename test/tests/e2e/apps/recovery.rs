@@ -47,7 +47,9 @@ impl Hoster {
             servers.laptop.expect(0, &format!("docker tag {RESTIC} {RESTIC_IMAGE}")).await?;
         }
 
+        // The jump host is the server that gets lost.
         let laptop = &servers.laptop;
+        laptop.expect(0, "sed -i /ProxyJump/d ssh_config").await?;
         for number in 1..=members {
             laptop.expect(0, &format!("warren node add root@m{number} --yes")).await?;
             laptop.expect(0, &format!("ssh root@m{number} ufw allow 8080/tcp")).await?;
