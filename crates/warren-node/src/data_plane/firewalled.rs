@@ -3,7 +3,7 @@
 //! Docker's own published ports bypass ufw, so people who come from Compose have never had to open one.
 
 use super::OpenSockets;
-use super::sockets::is_virtual;
+use super::sockets::{is_virtual, wanted_ports_changed};
 use super::wanted::{Wanted, wanted};
 use crate::status::conditions::{self, Problems};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,19 +27,21 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Reports the published and route ports that the host's firewall blocks. Never returns.
 pub(super) async fn follow(
     own: NodeId,
-    traffic: watch::Receiver<Arc<TrafficView>>,
+    mut traffic: watch::Receiver<Arc<TrafficView>>,
     mut sockets: watch::Receiver<Arc<OpenSockets>>,
     problems: watch::Sender<Problems>,
 ) {
     let mut reported = Problems::new();
     loop {
         let addresses = external_addresses(&sockets.borrow_and_update());
+        let view = Arc::clone(&traffic.borrow_and_update());
+        let wanted_sockets = wanted(&view, own, &addresses);
+
         let mut current_problems = Problems::new();
         if !addresses.is_empty()
             && let Some(firewall) = HostFirewall::read().await
         {
-            let view = Arc::clone(&traffic.borrow());
-            let mut needed = wanted(&view, own, &addresses);
+            let mut needed = wanted_sockets.clone();
             needed.retain(|socket, port_use| !is_also_routed(&view, socket, port_use));
             current_problems = blocked_port_problems(&firewall, &needed);
         }
@@ -51,6 +53,9 @@ pub(super) async fn follow(
         tokio::select! {
             () = sleep(pause) => {}
             Ok(()) = sockets.changed() => {}
+            // A socket stays open for a while after its last task, so the next task may not change it. The command
+            // that has started that task is about to judge whether it can be reached.
+            () = wanted_ports_changed(&mut traffic, own, &addresses, &wanted_sockets) => {}
         }
     }
 }

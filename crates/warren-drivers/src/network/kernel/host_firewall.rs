@@ -35,7 +35,8 @@ struct Rule {
 impl HostFirewall {
     /// Reads the machine's IPv4 firewall. `None` if neither of the two is active, or its rules can't be read.
     pub async fn read() -> Option<Self> {
-        let iptables = run("iptables", &["-w", "1", "-S"], "").await.unwrap_or_default();
+        // Docker holds the lock of iptables while it starts a container, which is just when a port is checked.
+        let iptables = run("iptables", &["-w", "10", "-S"], "").await.unwrap_or_default();
         if let Some(ufw) = Self::ufw(&iptables) {
             return Some(ufw);
         }

@@ -338,7 +338,7 @@ fn bind_dns(address: SocketAddr, workers: NonZeroUsize) -> Result<warren_dns::So
 }
 
 /// Waits until the node needs other ports than `before`.
-async fn wanted_ports_changed(
+pub(super) async fn wanted_ports_changed(
     traffic: &mut watch::Receiver<Arc<TrafficView>>,
     own: NodeId,
     addresses: &BTreeSet<IpAddr>,
