@@ -40,6 +40,7 @@ mod worker;
 pub use agent::Agent;
 pub use cache::{Membership, assigned_tasks};
 pub use published::{Acked, Published};
+pub use relay::find_room;
 pub use runtime::OpenRuntime;
 pub use teardown::remove_tasks;
 pub use usage::{Sample, Samples};

@@ -123,5 +123,5 @@ mod variants;
 
 pub use state::{
     BackupStatus, Changes, Cluster, ClusterId, Doubt, EPOCH_GAP, LostGroup, LostVolume,
-    OutdatedData, PassedOver, State, next_epoch_start,
+    OutdatedData, PassedOver, SpaceDemand, State, next_epoch_start,
 };

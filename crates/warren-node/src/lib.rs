@@ -44,7 +44,7 @@ pub use crate::lifecycle::start::run;
 pub use crate::storage::data_dir::{RunInfo, assigned_tasks, down_problem, running_process};
 pub use crate::storage::format::{check_format, has_cluster};
 pub use crate::storage::recovery::{
-    Restore, Restored, Survivor, check_empty, inspect_manager, restore,
+    Restore, Restored, Survivor, check_empty, check_space, inspect_manager, restore,
 };
 pub use data_plane::{set_traffic, stop_data_plane};
 pub use identity::{Member, NodeFiles, managers_of};

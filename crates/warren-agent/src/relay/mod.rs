@@ -12,6 +12,8 @@ mod logs;
 mod paths;
 mod restic;
 
+pub use paths::find_room;
+
 use crate::log_archive::LogArchive;
 use crate::metrics;
 use crate::pauses::Pauses;

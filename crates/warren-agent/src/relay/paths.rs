@@ -30,7 +30,11 @@ pub(super) async fn run(
     replies.send(Reply::AboutPaths(reply)).await
 }
 
-async fn find_room(runtime: &dyn ContainerRuntime, path: Option<&str>) -> Result<Room, Status> {
+/// The space on this machine for the data at `path`, or else for a new Docker volume.
+///
+/// # Errors
+/// The path may not be used, or its disk can't be read.
+pub async fn find_room(runtime: &dyn ContainerRuntime, path: Option<&str>) -> Result<Room, Status> {
     let directory = runtime.locate_disk(path).await.map_err(to_status)?;
     let measure = move || {
         let bytes = Bytes(warren_copier::room(&directory)?);

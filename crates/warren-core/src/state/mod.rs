@@ -74,7 +74,7 @@ pub use cluster::{Cluster, ClusterId};
 pub use epoch::{EPOCH_GAP, next_epoch_start};
 use machine::Now;
 pub use machine::State;
-pub use recovery::{Doubt, LostGroup, LostVolume, PassedOver};
+pub use recovery::{Doubt, LostGroup, LostVolume, PassedOver, SpaceDemand};
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -2,17 +2,14 @@
 
 use super::{Api, Snapshot, lookup};
 use crate::wall_clock::wall_now;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use warren_core::id::{CopyId, NodeId};
 use warren_core::objects::transfer::Transfer;
 use warren_core::objects::volume::Place;
 use warren_core::spec::VolumeName;
-use warren_core::{LostGroup, LostVolume, State};
+use warren_core::{LostGroup, LostVolume, SpaceDemand, State};
 use warren_wire::status::ApiError;
 use warren_wire::v1;
-
-/// The bytes that a recovery needs so far, by node and device.
-type Demand = BTreeMap<(NodeId, u64), u64>;
 
 impl Api {
     pub(super) async fn plan_recovery(
@@ -29,7 +26,7 @@ impl Api {
             return Ok(response);
         }
 
-        let mut demand = Demand::new();
+        let mut demand = SpaceDemand::default();
         let lost = self.lost_volumes(state, only).await?;
         let vanished = self.vanished_copies(state, &lost).await?;
         for mut group in state.plan_recovery(&lost, &vanished, to, wall_now()) {
@@ -107,7 +104,7 @@ impl Api {
         &self,
         state: &State,
         restores: &[Transfer],
-        demand: &mut Demand,
+        demand: &mut SpaceDemand,
     ) -> Result<(), String> {
         let relay = self.manager.relay();
         for restore in restores {
@@ -124,16 +121,8 @@ impl Api {
                     continue;
                 }
                 let room = relay.find_room(restore.to, item.path.clone()).await.map_err(blame)?;
-                let needed = demand.entry((restore.to, room.device)).or_default();
-                *needed = needed.saturating_add(item.size.unwrap_or_default().0);
-
-                if *needed > room.bytes.0 {
-                    return Err(format!(
-                        "{host} has too little space: the data needs {} MiB, and {} MiB are free beyond a reserve",
-                        needed.div_ceil(1 << 20),
-                        room.bytes.0 >> 20
-                    ));
-                }
+                let size = item.size.unwrap_or_default();
+                demand.add(restore.to, room, size).map_err(|why| format!("{host} {why}"))?;
             }
         }
         Ok(())

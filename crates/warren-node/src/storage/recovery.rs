@@ -15,7 +15,8 @@ use warren_core::objects::service::Actor;
 use warren_core::objects::volume::Place;
 use warren_core::time::{WallTime, millis};
 use warren_core::units::counted;
-use warren_core::{Cluster, State, next_epoch_start};
+use warren_core::{Cluster, SpaceDemand, State, next_epoch_start};
+use warren_drivers::runtime::ContainerRuntime;
 use warren_raft::{LogContent, NewLog, StoreKind, create_log, read_log, replace_log, store_of};
 use warren_wire::pki::Authority;
 use warren_wire::pki::{
@@ -88,6 +89,33 @@ pub fn check_empty(path: &Path) -> Result {
         Some(_) => Err(Error::new(Kind::Failed, format!("{shown} is not empty"))
             .hint("rename it, or choose another directory for the restored node with --data-dir")),
     }
+}
+
+/// Checks that the latest backups of all volumes would fit on this machine.
+///
+/// # Errors
+/// They wouldn't, or a path can't be used here.
+pub async fn check_space(state: &State, runtime: &dyn ContainerRuntime) -> Result {
+    let refused = |why: String| Error::new(Kind::Failed, format!("{why}; nothing was restored"));
+    let volumes: Vec<_> = state.volumes().collect();
+
+    let mut demand = SpaceDemand::default();
+    for volume in volumes {
+        let Some(backup) = state.last_backup(volume) else { continue };
+        // The size of a live backup includes the holes of sparse files.
+        if volume.place == Some(Place::Network) || state.volume_settings(&volume.name).backup.live {
+            continue;
+        }
+
+        let room = warren_agent::find_room(runtime, volume.path()).await;
+        let room = room.map_err(|status| refused(status.message().to_owned()))?;
+        demand.add(NodeId(0), room, backup.size).map_err(|why| {
+            refused(format!("this server {why}")).hint(
+                "use one with a larger disk. To spread the data over several servers, see `warren cluster restore --help`",
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Creates a manager from a backup in the empty directory `path`.

@@ -130,6 +130,14 @@ async fn replace_a_server() -> anyhow::Result<()> {
     .await?;
     laptop.says(2, &replace, "powered off").await?;
 
+    // Two of the three managers are gone.
+    let other = if visited_m2 { "m2" } else { "m3" };
+    laptop.expect(0, &format!("ssh root@{other} systemctl stop warren")).await?;
+    laptop.says(5, &format!("{replace} --yes"), "no leader").await?;
+    laptop.expect(0, &format!("ssh root@{other} systemctl start warren")).await?;
+    wait::until("there's a leader", LONG, async || laptop.says(2, &replace, "powered off").await)
+        .await?;
+
     laptop.expect(0, &on_fresh("mkdir -p /srv/pages && touch /srv/pages/other")).await?;
     laptop.says(1, &format!("{replace} --yes"), "isn't empty").await?;
     laptop.expect(0, &on_fresh("rm -r /srv/pages && mkdir -p /srv/blog && mount -t tmpfs -o size=4m none /srv/blog")).await?;
@@ -195,6 +203,11 @@ async fn restore_a_cluster() -> anyhow::Result<()> {
     laptop.expect(0, "rm -r blog .config/warren/contexts.toml").await?;
     laptop.write("wrong.key", &"k".repeat(64))?;
     laptop.says(1, &restore("m2")?.replace("backup.key", "wrong.key"), "another key").await?;
+
+    let small_disk = "mkdir -p /srv/blog && mount -t tmpfs -o size=4m none /srv/blog";
+    laptop.expect(0, &format!("ssh root@m2 '{small_disk}'")).await?;
+    laptop.says(1, &restore("m2")?, "too little space").await?;
+    laptop.expect(0, "ssh root@m2 'test -z \"$(ls /var/lib/warren)\" && umount /srv/blog'").await?;
 
     // PostgreSQL must not take what it finds on the new server for its data.
     laptop

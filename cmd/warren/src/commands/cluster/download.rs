@@ -9,6 +9,7 @@ use crate::output;
 use crate::progress::ProgressLines;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::watch;
 use warren_core::id::NodeId;
 use warren_core::objects::backup::{BackupTarget, Bucket, RESTIC_IMAGE, Repository, ResticId};
@@ -19,7 +20,7 @@ use warren_core::spec::Image;
 use warren_core::units::Bytes;
 use warren_drivers::private;
 use warren_drivers::runtime::docker::DockerOptions;
-use warren_drivers::runtime::{self, Options, Scope};
+use warren_drivers::runtime::{self, ContainerRuntime, Options, Scope};
 use warren_wire::backup::{BucketAccess, BucketSecrets, IMAGES_DIRECTORY, STATE_FILE};
 use warren_wire::pki::SealKeys;
 
@@ -37,6 +38,7 @@ pub(super) struct Download {
     access: BucketAccess,
     id: ResticId,
     scratch: Scratch,
+    pub(super) docker: Arc<dyn ContainerRuntime>,
 }
 
 impl Download {
@@ -57,8 +59,9 @@ impl Download {
         let scratch = Scratch(data_dir.canonicalize().map_err(failed)?.join("download"));
         std::fs::create_dir(&scratch.0).map_err(failed)?;
 
-        match run_restic(client, &access, &scratch.0).await? {
-            ResticReport::Done(id) => Ok(Self { access, id, scratch }),
+        let docker = open_docker(client).await?;
+        match run_restic(&*docker, &access, &scratch.0).await? {
+            ResticReport::Done(id) => Ok(Self { access, id, scratch, docker }),
             ResticReport::Damaged(why) => {
                 let hint = "docs/guides/backups.md shows how to use an earlier one";
                 Err(failed(format!("the latest backup of the state may be damaged: {why}"))
@@ -93,18 +96,20 @@ impl Download {
     }
 }
 
-async fn run_restic(
-    client: &ClientArgs,
-    access: &BucketAccess,
-    directory: &Path,
-) -> Result<ResticReport> {
+async fn open_docker(client: &ClientArgs) -> Result<Arc<dyn ContainerRuntime>> {
     let config =
         node_config(&settings(&NodeFlags::default(), client, |name| std::env::var(name).ok())?)?;
     let endpoint = format!("unix://{}", config.docker_socket.display());
     let scope = Scope { cluster: String::new(), node: NodeId(0) };
     let options = DockerOptions { endpoint, ..DockerOptions::new(scope) };
-    let docker = runtime::open(Options::Docker(options)).await.map_err(failed)?;
+    runtime::open(Options::Docker(options)).await.map_err(failed)
+}
 
+async fn run_restic(
+    docker: &dyn ContainerRuntime,
+    access: &BucketAccess,
+    directory: &Path,
+) -> Result<ResticReport> {
     let target = DataSource::Directory(directory.display().to_string());
     let order = access.order(
         Repository::Cluster,

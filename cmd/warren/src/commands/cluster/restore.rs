@@ -37,7 +37,8 @@ pub struct Restore {
     /// Only practice: the restored cluster never writes to the bucket, and sends no notifications
     #[arg(long)]
     drill: bool,
-    /// Refuse files at the paths of bind mounts, instead of taking them for data that has survived
+    /// Refuse files at the paths of bind mounts, instead of taking them for data that has survived, and a disk that's
+    /// too small
     #[arg(long, hide = true)]
     new_server: bool,
     /// Manager of the old cluster that this machine becomes [default: the one that wrote the backup]
@@ -66,6 +67,11 @@ impl Run for Restore {
             None => backup::open(&self.file, || self.passphrase.read(Purpose::Decrypt))?,
         };
         let has_bucket = backup.state.backup_target().is_some();
+        if self.new_server
+            && let Some(download) = &download
+        {
+            warren_node::check_space(&backup.state, &*download.docker).await?;
+        }
 
         let options = RestoreOptions {
             bucket: download.as_ref().map(|download| download.target(&backup)).transpose()?,

@@ -1,8 +1,10 @@
 //! Works out how to bring back volumes that were lost: from which copies, and on which node (ADR-059).
 
 mod choice;
+mod space;
 
 pub use choice::{Doubt, PassedOver};
+pub use space::SpaceDemand;
 
 use super::{Now, State};
 use crate::id::{CopyId, NodeId};
