@@ -22,6 +22,7 @@ OMITTED = """adduser debconf dpkg init-system-helpers iproute2 perl ucf systemd 
     default-mysql-client galera-4 rsync socat lsof libdbi-perl liberror-perl passwd procps gawk""".split()
 USERS = {"root": 0, "www-data": 33, "nginx": 101, "redis": 998, "mysql": 999, "git": 1000, "nobody": 65534}
 WHEELS = "rq==2.3.2 rq-dashboard==0.8.2.2 redis==5.2.1 flask==3.0.3 gunicorn==23.0.0 click<8.2 async-timeout six"
+RESTIC_IMAGE = "restic/restic:0.18.1"
 
 # Tags, and the stages of images/Dockerfile that they name. A stage comes after those that it builds on.
 TAGS = {
@@ -127,3 +128,12 @@ def prepare(work):
             server.run("DOCKER_BUILDKIT=0", "docker", "build", "--network=none", "--force-rm", "--tag", tag,
                        "--target", stage, HERE / "images")
     stamp.touch()
+
+
+def prepare_with_restic(work):
+    """Like `prepare`, and adds a stand-in for restic's image."""
+    prepare(work)
+    with Server(work / "template") as server:
+        if not server.run("docker", "images", "--quiet", RESTIC_IMAGE):
+            layer = run(HERE.parent / "images/build", "restic", work / "layers").splitlines()[-1]
+            server.run("docker", "import", "--change", 'ENTRYPOINT ["/usr/bin/restic"]', layer, RESTIC_IMAGE)
