@@ -21,6 +21,9 @@ pub(super) async fn run(
         PathRequest::Inspect(path) => {
             render(&runtime.inspect_path(&path).await.map_err(to_status)?)
         }
+        PathRequest::Resolve(paths) => {
+            render(&runtime.resolve_paths(&paths).await.map_err(to_status)?)
+        }
         PathRequest::FindRoom(path) => render(&find_room(runtime, path.as_deref()).await?),
         PathRequest::Check(exchange) => {
             render(&runtime.check_exchange(&exchange).await.map_err(to_status)?)

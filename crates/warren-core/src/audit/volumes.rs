@@ -14,7 +14,7 @@ pub(super) fn of_volume(
     change: &VolumeChange,
     by: &Actor,
 ) -> Option<AuditAction> {
-    let is_report = matches!(change, VolumeChange::Measured { .. });
+    let is_report = matches!(change, VolumeChange::Resolved(_) | VolumeChange::Measured { .. });
     (!is_report).then(|| AuditAction::new(by, format!("volume {}", change.verb()), name))
 }
 

@@ -5,6 +5,7 @@ use crate::objects::volume::VolumeSize;
 use crate::spec::VolumeName;
 use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The only entry of a copy whose source is a single file.
 pub const FILE_ENTRY: &str = ".warren-file";
@@ -17,6 +18,8 @@ pub const STAGING_ENTRY: &str = ".warren-copies";
 pub enum PathRequest {
     /// The reply is the path's [`PathFacts`].
     Inspect(String),
+    /// The reply maps each path to what it is without symlinks.
+    Resolve(BTreeSet<String>),
     /// The reply is the [`Room`] at a path, or else for the container engine's volumes.
     FindRoom(Option<String>),
     /// Fails if it's clear already that this exchange would be refused.
@@ -55,7 +58,7 @@ pub struct Room {
 pub struct ExchangeOrder {
     /// The transfer.
     pub id: CopyId,
-    /// The paths. Each comes before those below it.
+    /// The paths.
     pub items: Vec<Exchange>,
 }
 
@@ -71,6 +74,8 @@ pub struct Exchange {
     pub nested: Vec<String>,
     /// The same for volumes that nothing mounts any longer. They stay if the new data lacks them.
     pub formerly_nested: Vec<String>,
+    /// The node's other paths that services mount. A symlink may have made one of them nested since the last release.
+    pub neighbors: Vec<String>,
     /// Whether it must be missing or empty, because Warren doesn't know whose data it would be.
     pub must_be_vacant: bool,
 }

@@ -447,7 +447,7 @@ impl VolumeChange {
             Self::AdoptedMount(node) => format!("adopted on {}, with access to it", host(node)),
             Self::Forgotten => "forgotten".to_owned(),
             Self::Deleted => "deleted".to_owned(),
-            Self::Measured { .. } => "measured".to_owned(),
+            Self::Resolved(_) | Self::Measured { .. } => "measured".to_owned(),
         }
     }
 }

@@ -3,10 +3,11 @@
 use crate::id::NodeId;
 use crate::objects::data_history::DataHistory;
 use crate::objects::volume_copy::{DataRelease, EngineVolume, Storage};
-use crate::spec::{AppName, ServiceName, VolumeName};
+use crate::spec::{AppName, ServiceName, VolumeName, path_below};
 use crate::time::WallTime;
 use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The maximum number of volumes in a cluster. Their records stay when services are deleted, and take about 200 bytes
 /// each.
@@ -23,6 +24,9 @@ pub struct Volume {
     /// What the path is to its project, if the volume stands for one and a release has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
+    /// Where symlinks made its path point when a release last checked. Absent if it had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_target: Option<LinkTarget>,
     /// The node that has the data. Absent if every node can mount it, as with NFS.
     pub node: Option<NodeId>,
     /// The service whose task created it. Absent if a user did.
@@ -47,6 +51,16 @@ pub struct Volume {
     /// from its current data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discarded: Vec<Period>,
+}
+
+/// A path without its symlinks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LinkTarget {
+    /// The node that has those symlinks. Once the volume is on another, this says nothing about it.
+    pub node: NodeId,
+    /// The resolved path.
+    pub path: String,
 }
 
 /// A stretch of the leader's wall clock, without its ends.
@@ -86,6 +100,35 @@ impl Volume {
     #[must_use]
     pub fn path(&self) -> Option<&str> {
         self.current.path()
+    }
+
+    /// That path without its symlinks, as far as those are known.
+    #[must_use]
+    pub fn resolved_path(&self) -> Option<&str> {
+        match &self.link_target {
+            Some(target) if self.node == Some(target.node) => Some(&target.path),
+            Some(_) | None => self.path(),
+        }
+    }
+
+    /// Where the path of `inner` is below this one's, as they're written or once they're resolved.
+    pub(crate) fn relative_paths<'i>(&self, inner: &'i Self) -> BTreeSet<&'i str> {
+        let mut found = BTreeSet::new();
+        for (outer, inner) in
+            [(self.path(), inner.path()), (self.resolved_path(), inner.resolved_path())]
+        {
+            if let (Some(outer), Some(inner)) = (outer, inner) {
+                found.extend(path_below(outer, inner));
+            }
+        }
+        found
+    }
+
+    /// Whether both stand for the same directory or file by different paths.
+    pub(crate) fn is_alias_of(&self, other: &Self) -> bool {
+        self.node == other.node
+            && self.path() != other.path()
+            && self.resolved_path() == other.resolved_path()
     }
 }
 
@@ -171,6 +214,8 @@ pub enum VolumeChange {
     AdoptedMount(NodeId),
     /// It stands for a path that a release is about to mount.
     Tracked(Box<TrackedPath>),
+    /// Its node has resolved its path. This leaves no event.
+    Resolved(LinkTarget),
     /// Its data is only kept as a copy. The next task that mounts it creates a new one.
     Forgotten,
     /// It was deleted from its node.
@@ -209,7 +254,7 @@ impl VolumeChange {
             Self::Adopted(_) | Self::AdoptedMount(_) => "adopt",
             Self::Forgotten => "forget",
             Self::Deleted => "rm",
-            Self::Measured { .. } => "measure",
+            Self::Resolved(_) | Self::Measured { .. } => "measure",
         }
     }
 }

@@ -20,7 +20,7 @@ impl State {
         paths
     }
 
-    /// The hazard of a release that leads to `after`, if it's from another project. Compose names a project after its
+    /// The hazard of a release that results in `after`, if it's from another project. Compose names a project after its
     /// directory, and many are called `docker`.
     pub(super) fn replaced_app(&self, after: &Self, app: &AppName) -> Option<Hazard> {
         let old = self.app(app).ok()?.git_remote.clone();

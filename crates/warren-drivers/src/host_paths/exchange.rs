@@ -10,6 +10,7 @@ use super::staging::{Staging, set_kept};
 use rustix::fs::{AtFlags, Mode, RenameFlags, fsync, renameat_with, statat};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -79,13 +80,28 @@ impl Host {
             )));
         }
 
-        let nested: Vec<_> = exchange.nested.iter().map(|way| destination.join(way)).collect();
+        let nested = self.nested_paths(exchange, &destination);
+        let nested: Vec<_> = nested.iter().map(|relative| destination.join(relative)).collect();
         if exchange.must_be_vacant && !is_vacant(&destination, &nested)? {
             return Err(io::Error::other(
                 "it isn't empty, and may be something else's data: move it away first",
             ));
         }
         Ok(())
+    }
+
+    /// The relative paths below `destination` that are other volumes, by their spelling or through a symlink.
+    fn nested_paths(&self, exchange: &Exchange, destination: &Path) -> BTreeSet<PathBuf> {
+        let mut nested: BTreeSet<_> = exchange.nested.iter().map(PathBuf::from).collect();
+        for neighbor in &exchange.neighbors {
+            if let Ok(resolved) = self.resolve(neighbor, Intent::Read)
+                && let Ok(relative) = resolved.strip_prefix(destination)
+                && resolved != destination
+            {
+                nested.insert(relative.to_owned());
+            }
+        }
+        nested
     }
 
     /// Carries out an order, or goes on with it. Its journal is in the directory `journals`.
@@ -111,50 +127,67 @@ impl Host {
 
     pub(super) fn begin(&self, order: &ExchangeOrder) -> Journal {
         let mut journal = Journal::default();
-        for exchange in &order.items {
-            let staging =
-                Staging::of(self, &exchange.volume, &exchange.path, order.id, Intent::Replace);
-            if let Err(error) =
-                staging.and_then(|staging| self.plan(exchange, staging, &mut journal))
-            {
-                journal.failure = Some(format!("{}: {error}", exchange.path));
-                break;
-            }
+        match self.plan_all(order, &mut journal.items) {
+            Ok(steps) => journal.steps = steps,
+            Err(why) => journal.failure = Some(why),
         }
         journal
     }
 
-    /// Checks one path, and adds its steps.
-    fn plan(&self, exchange: &Exchange, staging: Staging, journal: &mut Journal) -> io::Result<()> {
+    /// The steps of all paths. Each path comes before those below it, which it has to carry along.
+    fn plan_all(&self, order: &ExchangeOrder, items: &mut Vec<Item>) -> Result<Vec<Step>, String> {
+        let mut by_destination: BTreeMap<PathBuf, Vec<Step>> = BTreeMap::new();
+        for exchange in &order.items {
+            let blame = |error: io::Error| format!("{}: {error}", exchange.path);
+            let staging =
+                Staging::of(self, &exchange.volume, &exchange.path, order.id, Intent::Replace)
+                    .map_err(blame)?;
+
+            let destination = staging.destination.clone();
+            let steps = self.plan(exchange, staging, items).map_err(blame)?;
+            if by_destination.insert(destination, steps).is_some() {
+                return Err(blame(io::Error::other("a symlink makes it the same as another path")));
+            }
+        }
+        Ok(by_destination.into_values().flatten().collect())
+    }
+
+    /// Checks one path, adds it to `items`, and returns its steps.
+    fn plan(
+        &self,
+        exchange: &Exchange,
+        staging: Staging,
+        items: &mut Vec<Item>,
+    ) -> io::Result<Vec<Step>> {
         staging.check_ready()?;
         self.check_exchange(exchange)?;
         processes::check_unused(&staging.destination)?;
 
         let data = staged_entry(&staging.data())?;
         let inode = data.symlink_metadata()?.ino();
-        journal.items.push(Item { staging: staging.directory.clone(), data: data.clone(), inode });
+        items.push(Item { staging: staging.directory.clone(), data: data.clone(), inode });
         set_kept(&staging.directory, true)?;
 
-        let mut nested = exchange.nested.clone();
+        let mut nested = self.nested_paths(exchange, &staging.destination);
         for relative in &exchange.formerly_nested {
             if data.is_dir() && find(&data.join(relative))?.is_none() {
-                nested.push(relative.clone());
+                nested.insert(relative.into());
             }
         }
 
         // What's nested would leave with the old directory, so it moves into the new one first.
-        let is_outermost = |own: &&String| {
-            !nested.iter().any(|other| other != *own && Path::new(own).starts_with(other))
-        };
+        let is_outermost =
+            |own: &&PathBuf| !nested.iter().any(|other| other != *own && own.starts_with(other));
+        let mut steps = Vec::new();
         for relative in nested.iter().filter(is_outermost) {
             let from = staging.destination.join(relative);
             if let Some(found) = find(&from)? {
-                journal.steps.push(Step { from, to: data.join(relative), inode: found.ino() });
+                steps.push(Step { from, to: data.join(relative), inode: found.ino() });
             }
         }
 
-        journal.steps.push(Step { from: data, to: staging.destination, inode });
-        Ok(())
+        steps.push(Step { from: data, to: staging.destination, inode });
+        Ok(steps)
     }
 }
 

@@ -15,6 +15,7 @@ pub(crate) use resolve::{Host, Intent, nearest_existing};
 pub(crate) use staging::Staging;
 
 use crate::disk_usage::{Limits, disk_usage};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -53,6 +54,20 @@ impl Host {
             return Ok(PathFacts::Local(Some(size)));
         }
         Ok(PathFacts::Local(disk_usage(&resolved, limits).ok()))
+    }
+
+    /// Maps each path to what it is without symlinks. A link that can't be trusted stays, since a container could
+    /// otherwise have any data left out of backups, by making it pass for a nested path.
+    pub(crate) fn resolve_all(&self, paths: BTreeSet<String>) -> BTreeMap<String, String> {
+        let mut resolved = BTreeMap::new();
+        for path in paths {
+            let target = match self.resolve(&path, Intent::Read) {
+                Ok(target) => target.display().to_string(),
+                Err(_) => path.clone(),
+            };
+            resolved.insert(path, target);
+        }
+        resolved
     }
 
     /// Fails if another process has `path` mounted, or a file in it open.

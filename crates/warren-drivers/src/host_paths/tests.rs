@@ -47,6 +47,7 @@ impl Project {
             path: self.path(way).display().to_string(),
             nested: nested.iter().map(ToString::to_string).collect(),
             formerly_nested: Vec::new(),
+            neighbors: Vec::new(),
             must_be_vacant: false,
         });
 
@@ -282,4 +283,69 @@ fn hostile_copy_cannot_redirect_what_is_nested() {
 
     project.refusal();
     assert_eq!(victim.read_dir().unwrap().count(), 0);
+}
+
+impl Project {
+    /// Has a service mount `target` through a link outside the project.
+    fn mount_through_link(&mut self, target: &str) {
+        let link = self.root.join("link");
+        symlink(self.path(target), &link).unwrap();
+        for item in &mut self.order.items {
+            item.neighbors.push(link.display().to_string());
+        }
+    }
+}
+
+#[test]
+fn path_that_a_symlink_makes_nested_stays() {
+    let mut project = Project::new();
+    project.order.items.truncate(2);
+    project.order.items[1].nested.clear();
+    fs::create_dir(project.staging(1).data().join("db")).unwrap();
+    fs::write(project.staging(1).data().join("db/table"), "stale").unwrap();
+    project.mount_through_link("data/db");
+
+    project.exchange();
+    assert_eq!(project.contents(), ["new", "new", "old", ""]);
+}
+
+#[test]
+fn nested_paths_are_replaced_in_whichever_order_they_are_named() {
+    let mut project = Project::new();
+    project.order.items.reverse();
+
+    project.exchange();
+    assert_eq!(project.contents(), ["new", "new", "new", "old"]);
+}
+
+#[test]
+fn container_cannot_exempt_data_from_a_restore_with_a_symlink() {
+    let mut project = Project::new();
+    let uploads = project.root.join("uploads");
+    fs::create_dir(&uploads).unwrap();
+    symlink(project.path("data/upload"), uploads.join("planted")).unwrap();
+    project.order.items[1].neighbors.push(uploads.join("planted").display().to_string());
+    project.host.writable_mounts.push(uploads);
+
+    project.exchange();
+    assert_eq!(project.contents(), ["new", "new", "new", "old"]);
+}
+
+#[test]
+fn path_is_resolved_before_it_exists() {
+    let project = Project::new();
+    symlink("data", project.path("link")).unwrap();
+
+    let path = project.path("link/new").display().to_string();
+    let resolved = project.host.resolve_all([path.clone()].into());
+    assert_eq!(resolved[&path], project.path("data/new").display().to_string());
+}
+
+#[test]
+fn directory_with_the_entry_of_a_single_file_stays_a_directory() {
+    let project = Project::new();
+    fs::write(project.staging(1).data().join(FILE_ENTRY), "forged").unwrap();
+
+    project.exchange();
+    assert_eq!(project.contents(), ["new", "new", "new", "old"]);
 }

@@ -7,6 +7,7 @@ use crate::runtime::{
     RuntimeInfo, RuntimeKind, Stats, TtySize, Writer,
 };
 use async_trait::async_trait;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -16,7 +17,7 @@ use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::smoke::Sockets;
-use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
+use warren_core::spec::{Image, Mount, PinnedImage, PullPolicy, Signal, VolumeName};
 
 /// A runtime whose calls are measured. For a stream, only the call that opens it is measured.
 pub(crate) struct Instrumented<R> {
@@ -95,6 +96,8 @@ measured! {
     measure_volume(name: &EngineVolume) -> Option<VolumeSize>;
     locate_data(source: &DataSource) -> PathBuf;
     inspect_path(path: &str) -> PathFacts;
+    resolve_paths(paths: &BTreeSet<String>) -> BTreeMap<String, String>;
+    check_paths(mounts: &[Mount], existing: &[VolumeName]) -> ();
     locate_disk(path: Option<&str>) -> PathBuf;
     check_unused(path: &str) -> ();
     check_exchange(exchange: &Exchange) -> ();

@@ -35,6 +35,7 @@ use self::docker::{Docker, DockerOptions};
 use self::instrumented::Instrumented;
 use self::process::{Process, ProcessOptions};
 use async_trait::async_trait;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,7 @@ use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::smoke::Sockets;
-use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
+use warren_core::spec::{Image, Mount, PinnedImage, PullPolicy, Signal, VolumeName};
 
 /// Which runtime to open, and how.
 #[derive(Clone, Debug)]
@@ -386,6 +387,30 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::Refused`] if it can't be looked up.
     async fn inspect_path(&self, _path: &str) -> Result<PathFacts, RuntimeError> {
         Ok(PathFacts::NotData)
+    }
+
+    /// Maps each path to what it is without symlinks. One with a link that Warren doesn't follow maps to itself.
+    ///
+    /// # Errors
+    /// The runtime is unavailable.
+    async fn resolve_paths(
+        &self,
+        _paths: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, String>, RuntimeError> {
+        Ok(BTreeMap::new())
+    }
+
+    /// Checks that the paths of the `existing` volumes among `mounts` are still there, before a container is started
+    /// again. [`create`](Self::create) does that by itself.
+    ///
+    /// # Errors
+    /// [`RuntimeError::VolumeMissing`] if one isn't.
+    async fn check_paths(
+        &self,
+        _mounts: &[Mount],
+        _existing: &[VolumeName],
+    ) -> Result<(), RuntimeError> {
+        Ok(())
     }
 
     /// An existing directory on the disk that would get the data for a path, or else for a new volume.

@@ -2,6 +2,7 @@
 
 use super::{RESPONSE_TIMEOUT, Relay, connection_lost};
 use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_core::id::NodeId;
 use warren_core::objects::directory::{
     Exchange, ExchangeOrder, Exchanged, PathFacts, PathRequest, Room,
@@ -11,6 +12,9 @@ use warren_wire::internal::relay::Request;
 use warren_wire::internal::relay_reply::Reply;
 use warren_wire::status::ApiError;
 
+/// Linux's limit for the bytes in a path.
+const PATH_MAX: usize = 4096;
+
 impl Relay {
     pub(crate) async fn inspect_path(
         &self,
@@ -18,6 +22,20 @@ impl Relay {
         path: &str,
     ) -> Result<PathFacts, ApiError> {
         self.ask_about_paths(node, &PathRequest::Inspect(path.to_owned())).await
+    }
+
+    /// Maps each of `paths` to what it is without symlinks.
+    pub(crate) async fn resolve_paths(
+        &self,
+        node: NodeId,
+        paths: BTreeSet<String>,
+    ) -> Result<BTreeMap<String, String>, ApiError> {
+        let mut resolved: BTreeMap<String, String> =
+            self.ask_about_paths(node, &PathRequest::Resolve(paths)).await?;
+
+        // These end up in the log, and a node isn't trusted.
+        resolved.retain(|_, target| target.len() <= PATH_MAX);
+        Ok(resolved)
     }
 
     /// The space for the data at `path`, or else for a new Docker volume.

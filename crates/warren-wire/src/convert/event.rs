@@ -132,7 +132,7 @@ const fn volume_action(change: &VolumeChange) -> &'static str {
         | VolumeChange::AdoptedMount(_) => "created",
         VolumeChange::Forgotten => "forgotten",
         VolumeChange::Deleted => "deleted",
-        VolumeChange::Measured { .. } => "measured",
+        VolumeChange::Resolved(_) | VolumeChange::Measured { .. } => "measured",
     }
 }
 

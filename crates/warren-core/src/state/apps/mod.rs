@@ -1,6 +1,7 @@
 //! Starts releases. All members are checked first, so a release that's refused changes nothing.
 
 mod advance;
+mod aliases;
 mod data_releases;
 mod draft;
 mod handover;
@@ -238,6 +239,8 @@ impl State {
             return Ok(Applied::Release { number, changed });
         }
 
+        let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
+        self.check_aliases(name, &specs)?;
         self.check_writers(name, &release)?;
         self.check_volumes(name, &release)?;
         self.check_driver_opts(&release)?;

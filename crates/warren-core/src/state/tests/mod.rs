@@ -1,5 +1,6 @@
 //! Tests of `apply`.
 
+mod paths;
 mod rollouts;
 
 use super::*;

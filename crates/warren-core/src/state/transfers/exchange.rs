@@ -21,11 +21,15 @@ impl State {
             let Some(path) = &item.path else { continue };
             let is_known = self.is_at(&item.volume, transfer.to)
                 || self.copy_at_path(&item.volume, transfer.to).is_some();
+            let mut neighbors = self.mounted_paths(transfer.to);
+            neighbors.remove(path);
+
             items.push(Exchange {
                 volume: item.volume.clone(),
                 path: path.clone(),
                 nested: item.nested.clone(),
                 formerly_nested: self.unmounted_paths_below(transfer.to, path),
+                neighbors: neighbors.into_iter().collect(),
                 must_be_vacant: !is_known,
             });
         }

@@ -58,7 +58,7 @@ impl State {
         for item in &mut items {
             item.path = self.path_of(&item.volume);
             let nested = self.nested_volumes(&item.volume);
-            item.nested = nested.into_iter().map(|(_, way)| way.to_owned()).collect();
+            item.nested = nested.into_iter().map(|(_, relative)| relative.to_owned()).collect();
         }
 
         let transfer = Transfer {

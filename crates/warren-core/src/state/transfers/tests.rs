@@ -233,3 +233,14 @@ fn failed_restore_leaves_waiting_tasks_no_empty_volume() {
     assert!(volume.used.is_some(), "so its node refuses to create it");
     assert!(volume.current.id().is_some_and(|current| current != id));
 }
+
+#[test]
+fn recovery_takes_the_copy_that_a_move_has_left() {
+    let mut site = Site::new();
+    let id = site.start_move();
+    site.finish_move(id);
+    site.feed.state.node_mut(site.new).unwrap().up = false;
+
+    let groups = site.feed.state.plan_recovery(&[data()].into(), &[], None, site.feed.wall);
+    assert_eq!(groups[0].volumes[0].copy, Some(site.first_copy().id));
+}

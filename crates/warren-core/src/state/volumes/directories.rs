@@ -5,7 +5,7 @@ use crate::command::Rejection;
 use crate::id::{NodeId, Slot};
 use crate::objects::service::Actor;
 use crate::objects::task::Task;
-use crate::objects::volume::{Place, RecordedSize, TrackedPath, VOLUMES_MAX, Volume};
+use crate::objects::volume::{LinkTarget, Place, RecordedSize, TrackedPath, VOLUMES_MAX, Volume};
 use crate::objects::volume_copy::Storage;
 use crate::spec::{AppName, Mount, ServiceSpec, VolumeName, path_below};
 use crate::state::{Now, State};
@@ -24,6 +24,21 @@ impl State {
         volumes.find(|volume| volume.node == Some(node) && volume.path() == Some(path))
     }
 
+    /// The paths on a node's own disks that services mount. Resolving one on a network filesystem could hang.
+    #[must_use]
+    pub fn mounted_paths(&self, node: NodeId) -> BTreeSet<String> {
+        let mut paths = BTreeSet::new();
+        for volume in self.volumes().filter(|volume| volume.node == Some(node)) {
+            if let Some(path) = volume.path()
+                && volume.place != Some(Place::Network)
+                && self.services_with(&volume.name).next().is_some()
+            {
+                paths.insert(path.to_owned());
+            }
+        }
+        paths
+    }
+
     /// The path that a name stands for. Without a record, that's what the specs say.
     pub(crate) fn path_of(&self, name: &VolumeName) -> Option<String> {
         if let Some(volume) = self.volume(name) {
@@ -35,35 +50,43 @@ impl State {
         mounts.find(|mount| mount.as_volume.as_ref() == Some(name))?.app_path()
     }
 
-    /// The volumes for the paths below that of `name`, with the way to each. Only those that a service mounts count,
-    /// since the others get no backups of their own.
+    /// The volumes for the paths below that of `name`, each with its relative path. Only those that a service mounts
+    /// count, since the others get no backups of their own.
     pub(in crate::state) fn nested_volumes(&self, name: &VolumeName) -> Vec<(&Volume, &str)> {
         let Some(path) = self.path_of(name) else { return Vec::new() };
         let outer = self.volume(name);
 
         let mut nested = Vec::new();
         for inner in self.volumes() {
-            let Some(way) = inner.path().and_then(|inner| path_below(&path, inner)) else {
-                continue;
+            let relative_paths = match outer {
+                Some(outer) => outer.relative_paths(inner),
+                None => {
+                    inner.path().and_then(|inner| path_below(&path, inner)).into_iter().collect()
+                }
             };
             // While an app is being restored on another node, some of its paths are there already.
             let is_together =
                 outer.is_none_or(|outer| outer.node == inner.node || outer.app == inner.app);
-            if is_together && self.services_with(&inner.name).next().is_some() {
-                nested.push((&**inner, way));
+
+            for relative in relative_paths {
+                if is_together && self.services_with(&inner.name).next().is_some() {
+                    nested.push((&**inner, relative));
+                }
             }
         }
         nested
     }
 
-    /// The volumes for the paths above and below that of `volume`. Their tasks have its files mounted too.
+    /// The other volumes for paths at, above and below that of `volume`. Their tasks have its files mounted too.
     pub(in crate::state) fn overlapping_volumes(&self, volume: &Volume) -> Vec<&Volume> {
-        let Some(path) = volume.path() else { return Vec::new() };
+        if volume.path().is_none() {
+            return Vec::new();
+        }
+
         let overlaps = |other: &&Volume| {
-            other.node == volume.node
-                && other.path().is_some_and(|other| {
-                    path_below(path, other).is_some() || path_below(other, path).is_some()
-                })
+            let is_nested = !volume.relative_paths(other).is_empty()
+                || !other.relative_paths(volume).is_empty();
+            other.node == volume.node && (is_nested || volume.is_alias_of(other))
         };
         self.volumes().map(AsRef::as_ref).filter(overlaps).collect()
     }
@@ -72,10 +95,12 @@ impl State {
     /// it, or if it's the project itself.
     #[must_use]
     pub fn is_restored_with_others(&self, volume: &Volume) -> bool {
-        let Some(path) = volume.path() else { return true };
+        if volume.path().is_none() {
+            return true;
+        }
+
         let is_data = |own: &Volume| own.place != Some(Place::Project) && self.is_written(own);
-        let encloses =
-            |outer: &Volume| outer.path().is_some_and(|outer| path_below(outer, path).is_some());
+        let encloses = |outer: &Volume| !outer.relative_paths(volume).is_empty();
 
         is_data(volume)
             || self
@@ -209,6 +234,16 @@ impl State {
         volume.app = Some(app.clone());
         volume.size = size.map(|size| RecordedSize { size, at: now.wall });
         Ok(())
+    }
+
+    /// Does nothing if the volume has been removed since its node was asked.
+    pub(super) fn record_link_target(&mut self, name: &VolumeName, target: LinkTarget) {
+        if let Some(volume) = self.stored.volumes.get_mut(name)
+            && let Some(path) = volume.path()
+        {
+            let has_link = path != target.path;
+            Arc::make_mut(volume).link_target = has_link.then_some(target);
+        }
     }
 
     /// Drops the record of a kept copy at a path that's about to be current again.

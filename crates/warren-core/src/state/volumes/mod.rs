@@ -319,6 +319,7 @@ impl State {
                 self.adopt_volume(now, &name, node, Storage::AdoptedMount, by)?;
             }
             VolumeChange::Tracked(tracked) => self.track_path(now, &name, &tracked, by)?,
+            VolumeChange::Resolved(target) => self.record_link_target(&name, target),
             VolumeChange::Forgotten | VolumeChange::Deleted => {
                 self.unused_volume(&name)?;
                 if change == VolumeChange::Forgotten {
@@ -493,6 +494,7 @@ impl State {
             name: name.clone(),
             current,
             place: self.volume(&name).and_then(|known| known.place),
+            link_target: self.volume(&name).and_then(|known| known.link_target.clone()),
             node,
             service,
             app,

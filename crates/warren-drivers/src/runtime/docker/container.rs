@@ -87,18 +87,11 @@ async fn network_owner(
 
 /// Checks that the task may use its volumes, and that those which should hold data still exist.
 async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), RuntimeError> {
-    for mount in &spec.template.mounts {
-        let Some(name) = mount.volume(spec.labels.slot) else { continue };
-        let has_data = spec.existing.contains(&name);
+    super::paths::check_existing(&spec.template.mounts, &spec.existing).await?;
 
-        // Docker would create an empty directory, and a database would start anew.
-        if let Some(path) = mount.app_path() {
-            let found = super::paths::canonical(Path::new(&path)).await;
-            if has_data && matches!(found, Err(RuntimeError::NotFound { .. })) {
-                return Err(RuntimeError::VolumeMissing { name });
-            }
-            continue;
-        }
+    for mount in &spec.template.mounts {
+        let Some(name) = mount.kind.volume(spec.labels.slot) else { continue };
+        let has_data = spec.existing.contains(&name);
 
         match check_volume(client, &spec.location_of(name.clone())).await {
             Ok(exists) if has_data && !exists => return Err(RuntimeError::VolumeMissing { name }),

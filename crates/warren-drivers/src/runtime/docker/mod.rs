@@ -41,6 +41,7 @@ use crate::runtime::{
     RuntimeInfo, RuntimeKind, Scope, Stats, TtySize, Writer,
 };
 use async_trait::async_trait;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +52,7 @@ use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::{EngineVolume, Storage};
 use warren_core::smoke::Sockets;
-use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal, VolumeName};
+use warren_core::spec::{Image, Mount, PinnedImage, PullPolicy, Signal, VolumeName};
 use warren_core::units::Bytes;
 
 /// Options for the Docker runtime.
@@ -342,6 +343,24 @@ impl ContainerRuntime for Docker {
             host.inspect(path, volume::LIMITS)
         };
         paths::on_host(&self.client, &self.options, path, inspect).await
+    }
+
+    async fn resolve_paths(
+        &self,
+        paths: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, String>, RuntimeError> {
+        self.check_local()?;
+        let paths = paths.clone();
+        let resolve = move |host: &Host, _: &str| Ok(host.resolve_all(paths));
+        paths::on_host(&self.client, &self.options, "the mounted paths", resolve).await
+    }
+
+    async fn check_paths(
+        &self,
+        mounts: &[Mount],
+        existing: &[VolumeName],
+    ) -> Result<(), RuntimeError> {
+        paths::check_existing(mounts, existing).await
     }
 
     async fn locate_disk(&self, path: Option<&str>) -> Result<PathBuf, RuntimeError> {

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use warren_core::objects::directory::{ExchangeOrder, Exchanged};
+use warren_core::spec::{Mount, VolumeName};
 
 /// How long any such work may take. A path may be on an NFS server that hangs.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -44,6 +45,23 @@ pub(super) async fn on_host<T: Send + 'static>(
         Ok(Err(panic)) => Err(client.unavailable(panic.to_string())),
         Err(_) => Err(RuntimeError::Timeout { what, after: TIMEOUT }),
     }
+}
+
+/// Refuses to mount a path with data that has gone. Each time that Docker starts a container, it would create an empty
+/// directory there, and a database would start anew.
+pub(super) async fn check_existing(
+    mounts: &[Mount],
+    existing: &[VolumeName],
+) -> Result<(), RuntimeError> {
+    for mount in mounts {
+        if let Some(name) = mount.as_volume.as_ref().filter(|name| existing.contains(name))
+            && let Some(path) = mount.app_path()
+            && let Err(RuntimeError::NotFound { .. }) = canonical(Path::new(&path)).await
+        {
+            return Err(RuntimeError::VolumeMissing { name: name.clone() });
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to give Docker a path that a container can swap for a symlink, since Docker resolves it anew (TOCTOU).

@@ -1,6 +1,6 @@
 //! Snapshots, backups and restores of the directories and files that a project mounts in place.
 
-use crate::apps::bucket::{Bucket, RESTIC};
+use crate::apps::bucket::{Bucket, RESTIC, load_restic};
 use crate::apps::project::Project;
 use crate::apps::{docker, fleet_with};
 use anyhow::{Context as _, ensure};
@@ -231,6 +231,122 @@ async fn attack_nested() -> anyhow::Result<()> {
     let output = deployer.command(&squat)?.output().await?;
     ensure!(String::from_utf8_lossy(&output.stdout).contains("takes the name"), "{output:?}");
     Ok(())
+}
+
+#[tokio::test]
+async fn symlink_hides_neither_a_nested_path_nor_a_shared_one() {
+    let test = concat!(module_path!(), "::symlink_hides_neither_a_nested_path_nor_a_shared_one");
+    testbed::or_skip(test, Box::pin(mount_through_symlink()).await);
+}
+
+async fn mount_through_symlink() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &["musl:v1"]).await?;
+    let compose = NESTED.replace("./data/db:", "./alias:");
+    let files = [("compose.yaml", &*compose), ("data/upload", "1"), ("data/db/table", "1")];
+    let project = Project::new(&fleet, &files)?;
+    symlink("data/db", project.path("alias"))?;
+    project.expect(0, "warren deploy --in-place").await?;
+    project.expect(0, "warren volume snapshot ./data ./alias").await?;
+    project.expect(0, "echo -n 2 | tee data/upload data/db/table").await?;
+
+    project.expect(0, "warren volume restore ./data --yes").await?;
+    ensure!(seen(&project).await? == "122");
+    project.expect(0, "warren volume restore ./data ./alias --yes").await?;
+    ensure!(seen(&project).await? == "111");
+
+    // The service would run twice on the same files.
+    project.write("compose.yaml", &NESTED.replace("inner:", "store:"))?;
+    let deploy = "warren deploy --prune --yes --accept leaves-data";
+    project.says(1, deploy, "which a symlink makes the same as").await?;
+
+    // It takes two releases, and one rollback can't undo both. The copies from before stay usable.
+    project.write("compose.yaml", NESTED)?;
+    project.expect(0, deploy).await?;
+    project.expect(0, "echo -n 2 >data/db/table; warren volume restore ./alias --yes").await?;
+    ensure!(seen(&project).await? == "111");
+    project.write("compose.yaml", &NESTED.replace("inner:", "store:"))?;
+    project.expect(0, deploy).await?;
+    let rollback = "warren app rollback files --to 1 --yes --accept leaves-data";
+    project.says(1, rollback, "which a symlink makes the same as").await
+}
+
+#[tokio::test]
+async fn crashed_task_waits_for_a_path_that_has_gone() {
+    let test = concat!(module_path!(), "::crashed_task_waits_for_a_path_that_has_gone");
+    testbed::or_skip(test, Box::pin(crash_without_data()).await);
+}
+
+async fn crash_without_data() -> anyhow::Result<()> {
+    let (fleet, project) = deploy_nested().await?;
+    project.expect(0, "rm -r data").await?;
+    for container in docker(&fleet, 0, &["ps", "--quiet"])?.lines() {
+        docker(&fleet, 0, &["kill", container])?;
+    }
+
+    wait::until("both tasks wait", SOON, async || {
+        let volumes = project.expect(0, "warren volume ls").await?;
+        ensure!(volumes.matches("is missing").count() >= 2, "{volumes}");
+        Ok(())
+    })
+    .await?;
+    ensure!(!project.path("data").exists());
+
+    project.says(0, "warren volume restore --all --yes", "files is up").await?;
+    ensure!(seen(&project).await? == "111");
+    Ok(())
+}
+
+#[tokio::test]
+async fn missing_config_file_costs_no_backup_and_a_racing_path_gets_no_live_one() {
+    let test = concat!(
+        module_path!(),
+        "::missing_config_file_costs_no_backup_and_a_racing_path_gets_no_live_one"
+    );
+    testbed::or_skip(test, Box::pin(back_up_the_rest()).await);
+}
+
+async fn back_up_the_rest() -> anyhow::Result<()> {
+    Image::build(RESTIC).await?;
+    let fleet = fleet_with(1, &["musl:v1"]).await?;
+    let compose = NESTED.replace("'./data:/data'", "'./data:/data', './app.conf:/app.conf:ro'");
+    let files = [("compose.yaml", &*compose), ("app.conf", ""), ("data/db/table", "1")];
+    let project = Project::new(&fleet, &files)?;
+    project.expect(0, "warren deploy --in-place").await?;
+    load_restic(&fleet).await?;
+    project.expect(0, "mkdir bucket && warren backup setup $PWD/bucket").await?;
+
+    project.expect(0, "rm app.conf").await?;
+    project.says(1, "warren backup run files", "backed up files_data-").await?;
+
+    // The outer task could swap the inner path for a link while Docker is mounting it for restic.
+    project.write("app.conf", "")?;
+    let live = "x-warren: {paths: {./data/db: {backup: {live: true}}}}";
+    project.write("compose.yaml", &format!("{compose}{live}"))?;
+    project.expect(0, "warren deploy").await?;
+    project.says(1, "warren backup run ./data/db", "could replace it with a symlink").await
+}
+
+#[tokio::test]
+async fn deployer_without_host_cannot_move_a_tied_app_by_its_volume() {
+    let test =
+        concat!(module_path!(), "::deployer_without_host_cannot_move_a_tied_app_by_its_volume");
+    testbed::or_skip(test, Box::pin(move_as_deployer()).await);
+}
+
+async fn move_as_deployer() -> anyhow::Result<()> {
+    let fleet = fleet_with(2, &["musl:v1"]).await?;
+    let compose = "
+name: tools
+services:
+  cache: {image: 'musl:v1', command: sleep 1d, stop_grace_period: 1s, volumes: ['cache:/cache']}
+  agent: {image: 'musl:v1', command: sleep 1d, stop_grace_period: 1s, volumes: ['/run:/host']}
+volumes: {cache: {}}
+";
+    let project = Project::new(&fleet, &[("compose.yaml", compose)])?;
+    project.expect(0, "warren deploy --in-place").await?;
+
+    let deployer = Project::logged_in(&fleet, "ann", "--role deployer").await?;
+    deployer.says(1, "warren volume move tools_cache --to m2", "permission `host`").await
 }
 
 #[tokio::test]
