@@ -158,8 +158,8 @@ impl TaskRunner {
                 self.provide_files().await?;
                 if let Some(assignment) = &self.assignment {
                     self.task_files.gate.pass(assignment).await?;
-                    let paths =
-                        runtime.check_paths(&assignment.template.mounts, &assignment.existing);
+                    let paths = runtime
+                        .check_paths_exist(&assignment.template.mounts, &assignment.existing);
                     call("checking the mounted paths", paths).await?;
                 }
                 self.record_start().await?;

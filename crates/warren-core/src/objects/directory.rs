@@ -18,7 +18,7 @@ pub const STAGING_ENTRY: &str = ".warren-copies";
 pub enum PathRequest {
     /// The reply is the path's [`PathFacts`].
     Inspect(String),
-    /// The reply maps each path to what it is without symlinks.
+    /// The reply maps each path to its canonical path.
     Resolve(BTreeSet<String>),
     /// The reply is the [`Room`] at a path, or else for the container engine's volumes.
     FindRoom(Option<String>),
@@ -58,7 +58,7 @@ pub struct Room {
 pub struct ExchangeOrder {
     /// The transfer.
     pub id: CopyId,
-    /// The paths.
+    /// The paths. [`Exchanged::Done`] has the same order.
     pub items: Vec<Exchange>,
 }
 

@@ -24,7 +24,7 @@ pub struct Volume {
     /// What the path is to its project, if the volume stands for one and a release has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
-    /// Where symlinks made its path point when a release last checked. Absent if it had none.
+    /// Its canonical path, if that differed when its node was last asked: before a release, and about once an hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_target: Option<LinkTarget>,
     /// The node that has the data. Absent if every node can mount it, as with NFS.
@@ -57,7 +57,7 @@ pub struct Volume {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkTarget {
-    /// The node that has those symlinks. Once the volume is on another, this says nothing about it.
+    /// The node that has those symlinks. A report that arrives after the volume has left it doesn't count.
     pub node: NodeId,
     /// The resolved path.
     pub path: String,
@@ -111,7 +111,7 @@ impl Volume {
         }
     }
 
-    /// Where the path of `inner` is below this one's, as they're written or once they're resolved.
+    /// The paths of `inner` relative to this volume, as written and with symlinks resolved. Empty if it isn't nested.
     pub(crate) fn relative_paths<'i>(&self, inner: &'i Self) -> BTreeSet<&'i str> {
         let mut found = BTreeSet::new();
         for (outer, inner) in

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use warren_core::objects::directory::{Exchange, ExchangeOrder, Exchanged, FILE_ENTRY};
 
@@ -145,8 +145,9 @@ impl Host {
 
             let destination = staging.destination.clone();
             let steps = self.plan(exchange, staging, items).map_err(blame)?;
-            if by_destination.insert(destination, steps).is_some() {
-                return Err(blame(io::Error::other("a symlink makes it the same as another path")));
+            if by_destination.insert(destination.clone(), steps).is_some() {
+                let why = format!("another path is {} too: name only one", destination.display());
+                return Err(blame(io::Error::other(why)));
             }
         }
         Ok(by_destination.into_values().flatten().collect())
@@ -173,6 +174,12 @@ impl Host {
             if data.is_dir() && find(&data.join(relative))?.is_none() {
                 nested.insert(relative.into());
             }
+        }
+
+        // These are joined to the destination, so they must not point out of it.
+        let mut components = nested.iter().flat_map(|relative| relative.components());
+        if !components.all(|component| matches!(component, Component::Normal(_))) {
+            return Err(io::Error::other("a nested path isn't inside it"));
         }
 
         // What's nested would leave with the old directory, so it moves into the new one first.

@@ -56,7 +56,7 @@ impl Host {
         Ok(PathFacts::Local(disk_usage(&resolved, limits).ok()))
     }
 
-    /// Maps each path to what it is without symlinks. A link that can't be trusted stays, since a container could
+    /// Maps each path to its canonical path. A link that can't be trusted stays, since a container could
     /// otherwise have any data left out of backups, by making it pass for a nested path.
     pub(crate) fn resolve_all(&self, paths: BTreeSet<String>) -> BTreeMap<String, String> {
         let mut resolved = BTreeMap::new();

@@ -349,3 +349,10 @@ fn directory_with_the_entry_of_a_single_file_stays_a_directory() {
     project.exchange();
     assert_eq!(project.contents(), ["new", "new", "new", "old"]);
 }
+
+#[test]
+fn nested_path_cannot_point_out_of_the_directory() {
+    let mut project = Project::new();
+    project.order.items[1].nested.push("../app.conf".to_owned());
+    assert!(project.refusal().contains("isn't inside it"));
+}

@@ -97,7 +97,7 @@ measured! {
     locate_data(source: &DataSource) -> PathBuf;
     inspect_path(path: &str) -> PathFacts;
     resolve_paths(paths: &BTreeSet<String>) -> BTreeMap<String, String>;
-    check_paths(mounts: &[Mount], existing: &[VolumeName]) -> ();
+    check_paths_exist(mounts: &[Mount], existing: &[VolumeName]) -> ();
     locate_disk(path: Option<&str>) -> PathBuf;
     check_unused(path: &str) -> ();
     check_exchange(exchange: &Exchange) -> ();

@@ -389,7 +389,7 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(PathFacts::NotData)
     }
 
-    /// Maps each path to what it is without symlinks. One with a link that Warren doesn't follow maps to itself.
+    /// Maps each path to its canonical path. One with a link that Warren doesn't follow maps to itself.
     ///
     /// # Errors
     /// The runtime is unavailable.
@@ -405,7 +405,7 @@ pub trait ContainerRuntime: Send + Sync {
     ///
     /// # Errors
     /// [`RuntimeError::VolumeMissing`] if one isn't.
-    async fn check_paths(
+    async fn check_paths_exist(
         &self,
         _mounts: &[Mount],
         _existing: &[VolumeName],

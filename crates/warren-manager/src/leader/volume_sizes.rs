@@ -3,6 +3,8 @@
 //!
 //! Sizes are only informational, so they must be cheap. A node measures one volume at a time, and each about once an
 //! hour. A size is only written to the log if it changed by more than 10%, or if the recorded one is a day old.
+//!
+//! The same rounds notice when a symlink in a bind-mounted path has changed.
 
 use crate::relay::Relay;
 use futures::stream::{self, StreamExt};
@@ -56,11 +58,32 @@ impl VolumeSizes {
             sleep(self.pause).await;
             let state = Arc::clone(&self.raft.state().borrow());
             let due = schedule.due(measurable(&state), Instant::now());
+            let nodes: Vec<_> = due.keys().copied().collect();
             let requests = due.into_iter().map(|(node, names)| self.measure(&state, node, names));
             let responses = stream::iter(requests).buffer_unordered(NODES_AT_ONCE);
             let measured: Vec<Vec<Measured>> = responses.collect().await;
             let commands = schedule.changes_to_record(&state, measured.into_iter().flatten());
             self.record(commands).await;
+
+            let requests = nodes.into_iter().map(|node| self.find_link_changes(&state, node));
+            let responses = stream::iter(requests).buffer_unordered(NODES_AT_ONCE);
+            self.record(responses.concat().await).await;
+        }
+    }
+
+    /// Backups leave out the paths that a symlink makes nested, so they mustn't rely on one that has gone.
+    async fn find_link_changes(&self, state: &State, node: NodeId) -> Vec<Command> {
+        let paths = state.mounted_paths(node);
+        if paths.is_empty() {
+            return Vec::new();
+        }
+
+        match self.relay.resolve_paths(node, paths).await {
+            Ok(resolved) => state.link_changes(node, resolved),
+            Err(error) => {
+                tracing::debug!(%node, error = error.message, "paths are not resolved");
+                Vec::new()
+            }
         }
     }
 

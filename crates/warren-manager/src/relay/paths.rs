@@ -7,6 +7,7 @@ use warren_core::id::NodeId;
 use warren_core::objects::directory::{
     Exchange, ExchangeOrder, Exchanged, PathFacts, PathRequest, Room,
 };
+use warren_core::spec::normalize_path;
 use warren_wire::convert::volume::{parse_about_paths, render_about_paths, sanitize_exchanged};
 use warren_wire::internal::relay::Request;
 use warren_wire::internal::relay_reply::Reply;
@@ -24,7 +25,7 @@ impl Relay {
         self.ask_about_paths(node, &PathRequest::Inspect(path.to_owned())).await
     }
 
-    /// Maps each of `paths` to what it is without symlinks.
+    /// Maps each of `paths` to its canonical path.
     pub(crate) async fn resolve_paths(
         &self,
         node: NodeId,
@@ -33,8 +34,8 @@ impl Relay {
         let mut resolved: BTreeMap<String, String> =
             self.ask_about_paths(node, &PathRequest::Resolve(paths)).await?;
 
-        // These end up in the log, and a node isn't trusted.
-        resolved.retain(|_, target| target.len() <= PATH_MAX);
+        // These end up in the log, and in the orders of other nodes, where `..` would be a path traversal.
+        resolved.retain(|_, target| target.len() <= PATH_MAX && *target == normalize_path(target));
         Ok(resolved)
     }
 

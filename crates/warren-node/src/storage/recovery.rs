@@ -108,10 +108,14 @@ pub async fn check_space(state: &State, runtime: &dyn ContainerRuntime) -> Resul
         }
 
         let room = warren_agent::find_room(runtime, volume.path()).await;
-        let room = room.map_err(|status| refused(status.message().to_owned()))?;
+        let room = room.map_err(|status| {
+            refused(status.message().to_owned())
+                .hint("fix that on this server, and run this command again")
+        })?;
         demand.add(NodeId(0), room, backup.size).map_err(|why| {
             refused(format!("this server {why}")).hint(
-                "use one with a larger disk. To spread the data over several servers, see `warren cluster restore --help`",
+                "use one with a larger disk. To spread the data over several servers, run `warren cluster restore` on \
+                 one, add the others, and then run `warren volume restore --all --accept-loss`",
             )
         })?;
     }

@@ -15,11 +15,16 @@ struct PathMount<'s> {
 
 impl State {
     /// Refuses a release in which a service starts to mount what's also mounted by another path, unless both only read.
+    /// The services with `specs` are its members, and those in `removed` are pruned.
     pub(in crate::state) fn check_aliases(
         &self,
         app: &AppName,
         specs: &[&ServiceSpec],
+        removed: &[ServiceName],
     ) -> Result<(), Rejection> {
+        let is_replaced = |name: &ServiceName| {
+            removed.contains(name) || specs.iter().any(|spec| spec.name == *name)
+        };
         let planned: Vec<_> = specs.iter().flat_map(|spec| self.path_mounts(spec)).collect();
 
         for new in &planned {
@@ -37,17 +42,27 @@ impl State {
             }
 
             for service in self.services() {
-                for old in self.path_mounts(&service.spec) {
-                    // The services that share a path may all switch to another at once.
-                    let is_switching = service.app.as_ref() == Some(app)
-                        && current.iter().any(|own| own.volume.name == old.volume.name);
-                    if new.conflicts_with(&old) && !is_switching {
-                        return Err(Rejection::NotNow(format!(
-                            "{}. Mount it by that path, or run `warren service rm {}` first, which keeps the data",
-                            new.describe_conflict(&old),
-                            old.service
-                        )));
-                    }
+                let mounts = self.path_mounts(&service.spec);
+                let Some(old) = mounts.iter().find(|old| new.conflicts_with(old)) else { continue };
+
+                // A token for one app may roll back to a path, and mustn't learn about the others.
+                if service.app.as_ref() != Some(app) {
+                    return Err(Rejection::NotNow(format!(
+                        "{} would mount {}, which a service outside its app mounts by another path. A symlink makes \
+                         them the same. Use the path that `warren volume ls` shows for it",
+                        new.service,
+                        new.volume.path().unwrap_or_default()
+                    )));
+                }
+
+                // The services that share a path may all switch to another at once.
+                let shares_it = current.iter().any(|own| own.volume.name == old.volume.name);
+                if !(shares_it && is_replaced(old.service)) {
+                    return Err(Rejection::NotNow(format!(
+                        "{}. Mount it by that path, or run `warren service rm {}` first, which keeps the data",
+                        new.describe_conflict(old),
+                        old.service
+                    )));
                 }
             }
         }

@@ -240,7 +240,7 @@ impl State {
         }
 
         let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();
-        self.check_aliases(name, &specs)?;
+        self.check_aliases(name, &specs, &release.removed)?;
         self.check_writers(name, &release)?;
         self.check_volumes(name, &release)?;
         self.check_driver_opts(&release)?;

@@ -94,7 +94,7 @@ impl Site {
     fn check_release(&mut self, members: &[(&str, &str)]) -> Result<(), Rejection> {
         let specs: Vec<_> = members.iter().map(|(name, path)| self.spec(name, path)).collect();
         let specs: Vec<_> = specs.iter().collect();
-        self.feed.state.check_aliases(&app("shop"), &specs)
+        self.feed.state.check_aliases(&app("shop"), &specs, &[])
     }
 
     fn start_move(&mut self, path: &str, to: NodeId) -> Result<Applied, Rejection> {
@@ -124,9 +124,11 @@ fn services_switch_to_another_path_together_or_not_at_all() {
     site.run("shop", "worker", "/link");
     site.check_release(&[("web", "/srv/data"), ("worker", "/srv/data")]).unwrap();
     assert!(site.check_release(&[("web", "/srv/data"), ("worker", "/link")]).is_err());
+    assert!(site.check_release(&[("web", "/srv/data")]).is_err(), "the worker isn't pruned");
 
     site.run("blog", "gallery", "/link");
-    assert!(site.check_release(&[("web", "/srv/data"), ("worker", "/srv/data")]).is_err());
+    let refusal = site.check_release(&[("web", "/srv/data"), ("worker", "/srv/data")]).unwrap_err();
+    assert!(!refusal.to_string().contains("gallery"), "{refusal}");
 }
 
 #[test]
@@ -136,7 +138,7 @@ fn readers_may_use_two_paths_until_one_starts_to_write() {
     for spec in &mut specs {
         spec.template.mounts[0].read_only = true;
     }
-    site.feed.state.check_aliases(&app("shop"), &specs.each_ref()).unwrap();
+    site.feed.state.check_aliases(&app("shop"), &specs.each_ref(), &[]).unwrap();
 
     for spec in specs {
         site.add("shop", spec);
@@ -153,6 +155,9 @@ fn path_is_nested_through_a_symlink_only_on_the_node_that_has_it() {
     assert!(matches!(nested[..], [(_, "db")]), "{nested:?}");
 
     let other_node = site.feed.node("m2");
+    let refusal = site.start_move("/srv/data", other_node).unwrap_err().to_string();
+    assert!(refusal.contains("Mount /srv/data/db instead"), "{refusal}");
+
     for path in ["/srv/data", "/link/db"] {
         let moved = site.feed.state.stored.volumes.get_mut(&volume(path)).unwrap();
         Arc::make_mut(moved).node = Some(other_node);

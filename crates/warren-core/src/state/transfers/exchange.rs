@@ -28,7 +28,7 @@ impl State {
                 volume: item.volume.clone(),
                 path: path.clone(),
                 nested: item.nested.clone(),
-                formerly_nested: self.unmounted_paths_below(transfer.to, path),
+                formerly_nested: self.unmounted_paths_below(transfer.to, &item.volume),
                 neighbors: neighbors.into_iter().collect(),
                 must_be_vacant: !is_known,
             });
@@ -38,14 +38,14 @@ impl State {
         ExchangeOrder { id: transfer.id, items }
     }
 
-    /// The relative paths of the volumes below `path` that no service mounts.
-    fn unmounted_paths_below(&self, node: NodeId, path: &str) -> Vec<String> {
+    /// The relative paths of the volumes on `node` that are below `name`, and that no service mounts.
+    fn unmounted_paths_below(&self, node: NodeId, name: &VolumeName) -> Vec<String> {
         let mut found = Vec::new();
-        for volume in self.volumes().filter(|volume| volume.node == Some(node)) {
-            if let Some(relative) = volume.path().and_then(|inner| path_below(path, inner))
-                && self.services_with(&volume.name).next().is_none()
-            {
-                found.push(relative.to_owned());
+        for inner in self.volumes().filter(|volume| volume.node == Some(node)) {
+            for relative in self.paths_below(name, inner) {
+                if self.services_with(&inner.name).next().is_none() {
+                    found.push(relative.to_owned());
+                }
             }
         }
         found
@@ -118,6 +118,14 @@ impl State {
         path: &str,
     ) -> Result<(), String> {
         for (inner, relative) in self.nested_volumes(name) {
+            let inner_path = inner.path().unwrap_or_default();
+            if path_below(path, inner_path).is_none() {
+                return Err(format!(
+                    "{inner_path} is inside {path} through a symlink, which doesn't move. Mount {path}/{relative} \
+                     instead"
+                ));
+            }
+
             let follows = inner.place == Some(Place::Network);
             if !follows && transfer.volumes().all(|moving| *moving != inner.name) {
                 return Err(format!(

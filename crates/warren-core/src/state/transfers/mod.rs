@@ -347,6 +347,7 @@ impl State {
         let Some(volume) = self.stored.volumes.get_mut(name).map(Arc::make_mut) else { return };
         volume.current = item.path.clone().map_or(Storage::Copy(transfer.id), Storage::Directory);
         volume.node = Some(transfer.to);
+        volume.link_target.take_if(|target| target.node != transfer.to);
         if !is_move {
             volume.release = item.release;
             volume.rewind(taken, now.wall);

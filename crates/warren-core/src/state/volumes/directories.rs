@@ -1,16 +1,18 @@
 //! Volumes that stand for bind-mounted paths (ADR-058). A mount's `as_volume` ties the two together, so that such a
 //! path is placed, copied and backed up like any other volume.
 
-use crate::command::Rejection;
+use crate::command::{Command, Rejection};
 use crate::id::{NodeId, Slot};
 use crate::objects::service::Actor;
 use crate::objects::task::Task;
-use crate::objects::volume::{LinkTarget, Place, RecordedSize, TrackedPath, VOLUMES_MAX, Volume};
+use crate::objects::volume::{
+    LinkTarget, Place, RecordedSize, TrackedPath, VOLUMES_MAX, Volume, VolumeChange,
+};
 use crate::objects::volume_copy::Storage;
 use crate::spec::{AppName, Mount, ServiceSpec, VolumeName, path_below};
 use crate::state::{Now, State};
 use crate::units::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The largest directory that's backed up unasked. More is probably a media library, which may be costly to upload.
@@ -53,28 +55,37 @@ impl State {
     /// The volumes for the paths below that of `name`, each with its relative path. Only those that a service mounts
     /// count, since the others get no backups of their own.
     pub(in crate::state) fn nested_volumes(&self, name: &VolumeName) -> Vec<(&Volume, &str)> {
-        let Some(path) = self.path_of(name) else { return Vec::new() };
+        if self.path_of(name).is_none() {
+            return Vec::new();
+        }
         let outer = self.volume(name);
 
         let mut nested = Vec::new();
         for inner in self.volumes() {
-            let relative_paths = match outer {
-                Some(outer) => outer.relative_paths(inner),
-                None => {
-                    inner.path().and_then(|inner| path_below(&path, inner)).into_iter().collect()
-                }
-            };
             // While an app is being restored on another node, some of its paths are there already.
             let is_together =
                 outer.is_none_or(|outer| outer.node == inner.node || outer.app == inner.app);
 
-            for relative in relative_paths {
+            for relative in self.paths_below(name, inner) {
                 if is_together && self.services_with(&inner.name).next().is_some() {
                     nested.push((&**inner, relative));
                 }
             }
         }
         nested
+    }
+
+    /// Like [`Volume::relative_paths`], for a volume that may have no record because it's about to be restored.
+    pub(in crate::state) fn paths_below<'i>(
+        &self,
+        outer: &VolumeName,
+        inner: &'i Volume,
+    ) -> BTreeSet<&'i str> {
+        let Some(inner_path) = inner.path() else { return BTreeSet::new() };
+        if let Some(outer) = self.volume(outer) {
+            return outer.relative_paths(inner);
+        }
+        self.path_of(outer).and_then(|outer| path_below(&outer, inner_path)).into_iter().collect()
     }
 
     /// The other volumes for paths at, above and below that of `volume`. Their tasks have its files mounted too.
@@ -234,6 +245,24 @@ impl State {
         volume.app = Some(app.clone());
         volume.size = size.map(|size| RecordedSize { size, at: now.wall });
         Ok(())
+    }
+
+    /// The commands that record the symlinks which have changed on `node`. `resolved` maps paths to canonical ones.
+    #[must_use]
+    pub fn link_changes(&self, node: NodeId, resolved: BTreeMap<String, String>) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (path, target) in resolved {
+            if let Some(volume) = self.volume_at(node, &path)
+                && volume.resolved_path() != Some(&target)
+            {
+                commands.push(Command::ChangeVolume {
+                    name: volume.name.clone(),
+                    change: VolumeChange::Resolved(LinkTarget { node, path: target }),
+                    by: Actor::warren(),
+                });
+            }
+        }
+        commands
     }
 
     /// Does nothing if the volume has been removed since its node was asked.

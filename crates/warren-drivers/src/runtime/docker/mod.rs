@@ -355,7 +355,7 @@ impl ContainerRuntime for Docker {
         paths::on_host(&self.client, &self.options, "the mounted paths", resolve).await
     }
 
-    async fn check_paths(
+    async fn check_paths_exist(
         &self,
         mounts: &[Mount],
         existing: &[VolumeName],

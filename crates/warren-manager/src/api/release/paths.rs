@@ -11,7 +11,7 @@ use warren_core::id::NodeId;
 use warren_core::objects::app::Member;
 use warren_core::objects::directory::PathFacts;
 use warren_core::objects::node::Node;
-use warren_core::objects::volume::{LinkTarget, Place, TrackedPath, Volume, VolumeChange};
+use warren_core::objects::volume::{Place, TrackedPath, Volume, VolumeChange};
 use warren_core::spec::{
     AppName, HostName, Mode, Mount, ServiceSpec, VolumeName, normalize_path, path_below,
 };
@@ -71,9 +71,7 @@ impl Api {
         if let Some(node) = node.filter(|node| state.is_up(*node))
             && !names.is_empty()
         {
-            let changes = self.resolve_links(state, node, &names).await?;
-            for (name, change) in changes {
-                let command = Command::ChangeVolume { name, change, by: principal.actor() };
+            for command in self.resolve_links(state, node, &names).await? {
                 try_on(state, command.clone())?;
                 commands.push(command);
             }
@@ -81,13 +79,13 @@ impl Api {
         Ok(commands)
     }
 
-    /// The changes of symlinks on `node` since the last release there. They may be in the paths of any app.
+    /// The commands that record the changed symlinks on `node`. Those may be in the paths of any app.
     async fn resolve_links(
         &self,
         state: &State,
         node: NodeId,
         names: &BTreeMap<String, VolumeName>,
-    ) -> Result<BTreeMap<VolumeName, VolumeChange>, ApiError> {
+    ) -> Result<Vec<Command>, ApiError> {
         let mut paths = state.mounted_paths(node);
         paths.extend(names.keys().cloned());
         paths.retain(|path| {
@@ -99,17 +97,7 @@ impl Api {
                 format!("{} can't check the app's paths: {}", state.host(node), error.message);
             ApiError::new(Code::FailedPrecondition, why)
         })?;
-
-        let mut changes = BTreeMap::new();
-        for (path, target) in resolved {
-            if let Some(volume) = state.volume_at(node, &path)
-                && volume.resolved_path() != Some(&target)
-            {
-                let change = VolumeChange::Resolved(LinkTarget { node, path: target });
-                changes.insert(volume.name.clone(), change);
-            }
-        }
-        Ok(changes)
+        Ok(state.link_changes(node, resolved))
     }
 
     fn paths_of(&self, members: &[Member]) -> BTreeSet<String> {
