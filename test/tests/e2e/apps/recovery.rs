@@ -133,7 +133,7 @@ async fn replace_a_server() -> anyhow::Result<()> {
     // Two of the three managers are gone.
     let other = if visited_m2 { "m2" } else { "m3" };
     laptop.expect(0, &format!("ssh root@{other} systemctl stop warren")).await?;
-    laptop.says(5, &format!("{replace} --yes"), "no leader").await?;
+    laptop.says(1, &format!("{replace} --yes"), "no leader").await?;
     laptop.expect(0, &format!("ssh root@{other} systemctl start warren")).await?;
     wait::until("there's a leader", LONG, async || laptop.says(2, &replace, "powered off").await)
         .await?;
