@@ -188,8 +188,9 @@ pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
     let name = &location.volume;
     if let Some(path) = location.storage.path() {
         return format!(
-            "{path} is missing on {node}. Run `warren volume restore {name}` if it has a backup. If you've put it back, \
-             run `warren volume create {name} --node {node}`. To start without its data, run `warren volume forget {name}`"
+            "{path} is missing on {node}. If you've put it back or mounted its disk, run `warren volume create {name} \
+             --node {node}`. Otherwise run `warren volume restore {name}` if it has a backup. To start without its \
+             data, run `warren volume forget {name}`"
         );
     }
 

@@ -3,6 +3,7 @@
 //! All of this runs as root, in places that containers and local users can change meanwhile. So a path is resolved
 //! once, under the rules of [`Host::resolve`], and never through a symlink after that. All calls block.
 
+mod disks;
 mod exchange;
 mod former_mounts;
 mod mount_table;
@@ -10,6 +11,7 @@ mod processes;
 mod resolve;
 mod staging;
 
+pub(crate) use disks::{has_lost_disk, remember_disk};
 pub(crate) use former_mounts::remember_mounts;
 pub(crate) use resolve::{Host, Intent, nearest_existing};
 pub(crate) use staging::Staging;

@@ -48,11 +48,15 @@ impl MountTable {
         Self::of(Path::new("/proc/self"))
     }
 
+    /// The innermost mount that contains a resolved path.
+    pub(super) fn mount_of(&self, path: &Path) -> Option<&Mount> {
+        let above = self.0.iter().filter(|mount| path.starts_with(&mount.point));
+        above.max_by_key(|mount| mount.point.components().count())
+    }
+
     /// What the process finds at a resolved path.
     pub(super) fn position(&self, path: &Path) -> Option<Position> {
-        let above = self.0.iter().filter(|mount| path.starts_with(&mount.point));
-        let mount = above.max_by_key(|mount| mount.point.components().count())?;
-
+        let mount = self.mount_of(path)?;
         let way = path.strip_prefix(&mount.point).ok()?;
         Some(Position { device: mount.source.device.clone(), path: mount.source.path.join(way) })
     }

@@ -400,8 +400,8 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(BTreeMap::new())
     }
 
-    /// Checks that the paths of the `existing` volumes among `mounts` are still there, before a container is started
-    /// again. [`create`](Self::create) does that by itself.
+    /// Checks that the paths of the `existing` volumes among `mounts` are still there, on disks that are mounted,
+    /// before a container is started again. [`create`](Self::create) does that by itself.
     ///
     /// # Errors
     /// [`RuntimeError::VolumeMissing`] if one isn't.

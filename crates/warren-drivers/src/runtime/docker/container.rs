@@ -34,6 +34,7 @@ pub(super) async fn create(
 ) -> Result<ContainerKey, RuntimeError> {
     let name = spec.labels.container_name();
     let what = format!("container {name}");
+    super::paths::check_existing(options, &spec.template.mounts, &spec.existing).await?;
     check_volumes(client, spec).await?;
     super::mounts::check_driver_opts(client, spec).await?;
 
@@ -87,8 +88,6 @@ async fn network_owner(
 
 /// Checks that the task may use its volumes, and that those which should hold data still exist.
 async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), RuntimeError> {
-    super::paths::check_existing(&spec.template.mounts, &spec.existing).await?;
-
     for mount in &spec.template.mounts {
         let Some(name) = mount.kind.volume(spec.labels.slot) else { continue };
         let has_data = spec.existing.contains(&name);

@@ -360,7 +360,7 @@ impl ContainerRuntime for Docker {
         mounts: &[Mount],
         existing: &[VolumeName],
     ) -> Result<(), RuntimeError> {
-        paths::check_existing(mounts, existing).await
+        paths::check_existing(&self.options, mounts, existing).await
     }
 
     async fn locate_disk(&self, path: Option<&str>) -> Result<PathBuf, RuntimeError> {

@@ -2,7 +2,7 @@
 
 use super::DockerOptions;
 use super::client::{Client, READ_TIMEOUT};
-use crate::host_paths::{Host, Intent, remember_mounts};
+use crate::host_paths::{Host, Intent, has_lost_disk, remember_disk, remember_mounts};
 use crate::runtime::RuntimeError;
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use std::io;
@@ -17,6 +17,8 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 const JOURNALS: &str = "exchanges";
 /// The file in there that lists the directories which containers have had mounted writable.
 const FORMER_MOUNTS: &str = "writable-mounts.json";
+/// The directory in there with a file for each volume that stands for a path, which holds its mount point.
+const MOUNT_POINTS: &str = "mount-points";
 
 /// Runs blocking `work` on `path`, which errors name.
 pub(super) async fn on_host<T: Send + 'static>(
@@ -47,21 +49,51 @@ pub(super) async fn on_host<T: Send + 'static>(
     }
 }
 
-/// Refuses to mount a path with data that has gone. Each time that Docker starts a container, it would create an empty
-/// directory there, and a database would start anew.
+/// Refuses to mount a path whose data has gone, or whose disk isn't mounted. Each time that Docker starts a container,
+/// it would create or mount an empty directory there, and a database would start anew.
 pub(super) async fn check_existing(
+    options: &DockerOptions,
     mounts: &[Mount],
     existing: &[VolumeName],
 ) -> Result<(), RuntimeError> {
     for mount in mounts {
-        if let Some(name) = mount.as_volume.as_ref().filter(|name| existing.contains(name))
-            && let Some(path) = mount.app_path()
-            && let Err(RuntimeError::NotFound { .. }) = canonical(Path::new(&path)).await
-        {
+        let (Some(name), Some(path)) = (&mount.as_volume, mount.app_path()) else { continue };
+        let has_data = existing.contains(name);
+
+        let is_missing = match (canonical(Path::new(&path)).await, &options.data_dir) {
+            (Ok(resolved), Some(data_dir)) => {
+                let record = data_dir.join(MOUNT_POINTS).join(name.as_str());
+                track_disk(resolved, record, has_data).await
+            }
+            (Err(RuntimeError::NotFound { .. }), _) => has_data,
+            // Docker says what's wrong with a path that can't be read.
+            (Ok(_), None) | (Err(_), _) => false,
+        };
+        if is_missing {
             return Err(RuntimeError::VolumeMissing { name: name.clone() });
         }
     }
     Ok(())
+}
+
+/// Returns whether a path with data has lost its disk, and otherwise remembers where that's mounted now.
+async fn track_disk(path: PathBuf, record: PathBuf, has_data: bool) -> bool {
+    let thread = tokio::task::spawn_blocking(move || -> io::Result<bool> {
+        if has_data && has_lost_disk(&path, &record)? {
+            return Ok(true);
+        }
+        remember_disk(&path, &record)?;
+        Ok(false)
+    });
+
+    // A full system disk must not keep tasks from starting.
+    match tokio::time::timeout(READ_TIMEOUT, thread).await {
+        Ok(Ok(Ok(is_lost))) => is_lost,
+        failure => {
+            tracing::warn!(?failure, "cannot check the disk of a mounted path");
+            false
+        }
+    }
 }
 
 /// Refuses to give Docker a path that a container can swap for a symlink, since Docker resolves it anew (TOCTOU).

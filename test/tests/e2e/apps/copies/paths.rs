@@ -297,6 +297,41 @@ async fn crash_without_data() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+async fn task_waits_for_a_disk_but_not_for_an_empty_directory() {
+    let test = concat!(module_path!(), "::task_waits_for_a_disk_but_not_for_an_empty_directory");
+    testbed::or_skip(test, Box::pin(start_without_disk()).await);
+}
+
+async fn start_without_disk() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &["musl:v1"]).await?;
+    let compose = NESTED.replace("./data/db:", "./spool:");
+    let files = [("compose.yaml", &*compose), ("disk/table", "1"), ("spool/mail", "1")];
+    let project = Project::new(&fleet, &files)?;
+    project.expect(0, "mkdir data && mount --bind disk data").await?;
+    project.expect(0, "warren deploy --in-place").await?;
+
+    project.expect(0, "rm spool/mail && umount data").await?;
+    for container in docker(&fleet, 0, &["ps", "--quiet"])?.lines() {
+        docker(&fleet, 0, &["kill", container])?;
+    }
+    let volumes = wait::until("one task waits, and the other runs", SOON, async || {
+        project.expect(0, "warren service exec files-inner -- sleep 0").await?;
+        project.says(0, "warren volume ls", "/data is missing").await?;
+        project.expect(0, "warren volume ls").await
+    })
+    .await?;
+    ensure!(!volumes.contains("/spool is missing"), "{volumes}");
+
+    let advice = volumes.split('`').find(|part| part.starts_with("warren volume create"));
+    project.expect(0, "mount --bind disk data").await?;
+    project.expect(0, advice.context("a way back")?).await?;
+    let read = "warren service exec files-outer -- cat /data/table";
+    wait::until("the task has its data", SOON, async || project.expect(0, read).await).await?;
+    project.expect(0, "umount data").await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn missing_config_file_costs_no_backup_and_a_racing_path_gets_no_live_one() {
     let test = concat!(
         module_path!(),
