@@ -410,10 +410,13 @@ async fn second_database_on_the_same_directory_needs_consent() {
         let project = Project::new(&fleet, &[("one/compose.yaml", IN_PLACE)])?;
         project.expect(0, "cd one && warren deploy --in-place").await?;
 
-        // The directory has the same path, a symlink, and then another path.
+        // A second path through a symlink is refused outright. Its advice leads to the first of the cases below.
+        let linked = "mkdir linked && cd linked && cp ../one/compose.yaml . && ln -s ../one/data && warren deploy --in-place";
+        project.says(1, linked, "A symlink makes them the same").await?;
+
+        // The directory has the same path, and then another one.
         for line in [
             "cd one && warren deploy --in-place -p staging",
-            "mkdir linked && cd linked && cp ../one/compose.yaml . && ln -s ../one/data && warren deploy --in-place",
             "mv one two && cd two && warren deploy --in-place",
         ] {
             project.says(UNACCEPTED, line, "which the service one-db writes to").await?;
