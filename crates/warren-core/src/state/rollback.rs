@@ -97,6 +97,7 @@ impl State {
             // A third revision needs a rollout of its own.
             Some(to) => {
                 self.check_ports_of(id, to)?;
+                self.check_external_volumes_of(id, to)?;
                 let begin = without_steps(self.writable(id, None)?, to, by.clone(), reason);
                 touch(self.service_mut(id)?, now, &by);
                 self.begin_rollout(now, id, begin);
@@ -168,6 +169,7 @@ impl State {
             return Err(Rejection::NothingBefore(format!("{to} is already the stable version")));
         }
         self.check_ports_of(id, to)?;
+        self.check_external_volumes_of(id, to)?;
 
         let service = self.service_mut(id)?;
         let begin = without_steps(service, to, by.clone(), reason);

@@ -111,6 +111,7 @@ impl State {
             return Err(Rejection::NotNow(why));
         }
         self.check_ports_of(id, failed_rollout.to)?;
+        self.check_external_volumes_of(id, failed_rollout.to)?;
 
         let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         let service = self.service_mut(id)?;

@@ -103,10 +103,10 @@ impl Volumes for Api {
     ) -> RpcResult<v1::DeleteVolumeResponse> {
         let apply = |request: v1::DeleteVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &request.name)?;
-            self.linearizable_read().await?.state.unused_volume(&name)?;
+            self.linearizable_read().await?.state.deletable_volume(&name)?;
             // Check again in the unscoped state, because services that the caller can't see may use the volume too.
             let state = self.state();
-            let volume = state.unused_volume(&name)?;
+            let volume = state.deletable_volume(&name)?;
             self.may_change_volume(&author.principal, &state, &name)?;
 
             let Some(node) = volume.node else {

@@ -11,8 +11,10 @@ use warren_core::objects::app::{
     AppChange, Condition, Member, Outcome, Progress, Release, Transition,
 };
 use warren_core::objects::service::Actor;
+use warren_core::objects::volume::VolumeChange;
 use warren_core::observed::Observed;
 use warren_core::report::ServiceStatus;
+use warren_core::rollout::Back;
 use warren_core::scheduler::choose_homes;
 use warren_core::split_mix::SplitMix;
 use warren_core::time::WallTime;
@@ -318,6 +320,55 @@ fn second_app_only_writes_to_a_volume_that_it_calls_external() {
         assert_eq!(result.is_ok(), read_only || is_external, "{result:?}");
         cluster.request(deploy(shop(1, 2))).unwrap();
     }
+}
+
+#[test]
+fn external_volume_is_never_created_again_empty() {
+    let by = || Actor::named("ann");
+    let change = |change| Command::ChangeVolume { name: "data".parse().unwrap(), change, by: by() };
+    let mut cluster = Cluster::new(1, 1);
+    let node = cluster.state().nodes().next().unwrap().id;
+    cluster.request(change(VolumeChange::Created(Some(node)))).unwrap();
+
+    let mounts = json!([{ "volume": "data", "target": "/data" }]);
+    let mut db = member(json!({ "name": "db", "image": "pg", "mounts": mounts }), 1, &[]);
+    db.external_volumes.push("data".parse().unwrap());
+    cluster.request(deploy(vec![db])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    // Scaling up would create it.
+    let service = cluster.state().services().next().unwrap().id;
+    let scale = |replicas| Command::ScaleService { service, expect: None, replicas, by: by() };
+    cluster.request(scale(0)).unwrap();
+    cluster.advance(secs(600));
+    let refused = cluster.request(change(VolumeChange::Deleted)).unwrap_err().to_string();
+    assert!(refused.contains("db needs the external volume data"), "{refused}");
+    cluster.request(scale(1)).unwrap();
+    cluster.advance(secs(60));
+
+    // So would a rollback.
+    let db = member(json!({ "name": "db", "image": "pg" }), 1, &[]);
+    cluster.request(accepting("leaves-data", deploy(vec![db]))).unwrap();
+    while cluster.state().service(service).unwrap().rollout.is_some()
+        || last(&cluster).end.is_none()
+    {
+        cluster.request(change(VolumeChange::Deleted)).unwrap_err();
+        cluster.advance(secs(1));
+    }
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(600));
+    cluster.request(change(VolumeChange::Deleted)).unwrap();
+
+    let rollback = Command::RollbackService {
+        service,
+        rollout: None,
+        to: None,
+        back: Back::Immediate,
+        by: by(),
+        reason: String::new(),
+    };
+    let refused = cluster.request(rollback).unwrap_err().to_string();
+    assert!(refused.contains("the external volume data doesn't exist"), "{refused}");
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! The volumes of a release: whose they are, and which node gets the new ones.
 
 use crate::command::Rejection;
-use crate::id::{NodeId, Slot};
+use crate::id::{NodeId, RevisionNumber, ServiceId, Slot};
 use crate::objects::app::{Member, Release};
-use crate::objects::service::Actor;
+use crate::objects::service::{Actor, Service};
+use crate::objects::volume::Volume;
 use crate::scheduler::{eligible_nodes, linked};
 use crate::spec::{AppName, Mount, MountKind, ServiceName, VolumeName};
 use crate::state::{Now, State};
@@ -44,6 +45,60 @@ impl State {
         })
     }
 
+    /// Finds a volume that may be deleted.
+    ///
+    /// # Errors
+    /// Those of [`Self::unused_volume`], or an app marks it as external, and its next task would create it again.
+    pub fn deletable_volume(&self, name: &VolumeName) -> Result<&Arc<Volume>, Rejection> {
+        let volume = self.unused_volume(name)?;
+
+        for service in self.services().filter(|service| !service.deleting) {
+            // A rollout that fails goes back without asking anybody, even during its probation.
+            let fallback = service.rollout.as_ref().and_then(|rollout| rollout.from);
+            let fallback = fallback.and_then(|number| service.revisions.get(&number));
+            let needs_volume = service.spec.template.may_mount(name)
+                || fallback.is_some_and(|revision| revision.template.may_mount(name));
+
+            if needs_volume && self.is_external_to(service, name) {
+                return Err(Rejection::NotNow(format!(
+                    "{} needs the external volume {name}, and would create it again, empty. Remove it from the \
+                     compose file, deploy, and wait until that release has passed its probation",
+                    service.spec.name
+                )));
+            }
+        }
+        Ok(volume)
+    }
+
+    /// Refuses to go back to a revision whose external volumes have been deleted since.
+    pub(in crate::state) fn check_external_volumes_of(
+        &self,
+        id: ServiceId,
+        revision: RevisionNumber,
+    ) -> Result<(), Rejection> {
+        let service = self.service(id).ok_or(Rejection::NoService(id))?;
+        let Some(revision) = service.revisions.get(&revision) else { return Ok(()) };
+
+        for name in revision.template.volumes(Slot(1)) {
+            if self.volume(&name).is_none() && self.is_external_to(service, &name) {
+                return Err(missing_external(&name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the last release of the service's app that mounted a volume has marked it as external.
+    fn is_external_to(&self, service: &Service, name: &VolumeName) -> bool {
+        let Some(Ok(app)) = service.app.as_ref().map(|app| self.app(app)) else { return false };
+
+        for release in app.releases.iter().rev() {
+            if release.steps.iter().any(|step| step.member.spec.template.may_mount(name)) {
+                return release.is_external(name);
+            }
+        }
+        false
+    }
+
     /// The app that owns a new volume if a task of this service creates it.
     pub(in crate::state) fn owner_of_new_volume(
         &self,
@@ -68,10 +123,7 @@ impl State {
         }
 
         if let Some(name) = external.iter().find(|name| self.volume(name).is_none()) {
-            return Err(Rejection::NotNow(format!(
-                "the external volume {name} doesn't exist. Check its name against `warren volume ls`, or create an \
-                 empty one with `warren volume create {name} --node NODE`"
-            )));
+            return Err(missing_external(name));
         }
 
         for name in own.into_iter().filter(|name| self.claims(release, name)) {
@@ -195,4 +247,11 @@ impl State {
         let mut mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
         mounts.any(is_claim) && !release.is_external(name)
     }
+}
+
+fn missing_external(name: &VolumeName) -> Rejection {
+    Rejection::NotNow(format!(
+        "the external volume {name} doesn't exist. Check its name against `warren volume ls`, or create an empty one \
+         with `warren volume create {name} --node NODE`"
+    ))
 }

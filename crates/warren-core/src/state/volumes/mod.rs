@@ -321,8 +321,10 @@ impl State {
             VolumeChange::Tracked(tracked) => self.track_path(now, &name, &tracked, by)?,
             VolumeChange::Resolved(target) => self.record_link_target(&name, target),
             VolumeChange::Forgotten | VolumeChange::Deleted => {
-                self.unused_volume(&name)?;
-                if change == VolumeChange::Forgotten {
+                if change == VolumeChange::Deleted {
+                    self.deletable_volume(&name)?;
+                } else {
+                    self.unused_volume(&name)?;
                     self.check_copy_count(&name, COPIES_MAX)?;
                     self.retire_current(now, &name, CopyCause::Forgotten, Retention::Indefinite);
                 }
