@@ -72,19 +72,19 @@ mod tests {
     use std::collections::BTreeMap;
     use std::num::NonZeroUsize;
     use std::time::Duration;
-    use warren_core::traffic::TrafficView;
+    use warren_core::traffic::{Scope, ServiceTraffic, TrafficView};
 
     /// An A query for `example.`, with recursion desired.
     const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\0\0\x01\0\x01";
 
-    /// An open resolver could be abused for amplification attacks.
+    /// An open resolver could be abused for amplification attacks, and DNS tunnelling would open an internal network.
     #[tokio::test(start_paused = true)]
-    async fn external_clients_are_refused_recursion() {
+    async fn external_clients_and_internal_tasks_get_no_recursion() {
         // A running blocking task keeps Tokio from auto-advancing the clock, so the upstream can't time out.
         let (_running, finished) = std::sync::mpsc::channel::<()>();
         tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_secs(120)));
 
-        // An upstream that answers NXDOMAIN to everything.
+        // An upstream that has no records for any name.
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let upstream = socket.local_addr().unwrap();
         let mut loops = tokio::task::JoinSet::new();
@@ -92,7 +92,7 @@ mod tests {
             let mut packet = [0; 512];
             while let Ok((length, client)) = socket.recv_from(&mut packet).await {
                 packet[2] |= 0x80;
-                packet[3] = 3;
+                packet[3] = 0;
                 socket.send_to(&packet[..length], client).await.unwrap();
             }
         });
@@ -103,14 +103,21 @@ mod tests {
             foreign_answers_per_second: 1000,
             fast_path: true,
         };
-        let view = TrafficView { zone: "warren".to_owned(), ..TrafficView::default() };
+
+        let mut scope = Scope { addresses: vec![[10, 210, 7, 9].into()], ..Scope::default() };
+        scope.network.internal = true;
+        let db = ServiceTraffic { scope: Some(Arc::new(scope)), ..ServiceTraffic::default() };
+        let mut view = TrafficView { zone: "warren".to_owned(), ..TrafficView::default() };
+        view.services.insert("db".parse().unwrap(), Arc::new(db));
+
         let shared = Arc::new(Shared::new(options, &view, &BTreeMap::new()));
         shared.forward_except_to(&[]);
         for (client, code) in [
-            ("10.210.7.1", ResponseCode::NXDomain),
-            ("127.0.0.1", ResponseCode::NXDomain),
-            ("::ffff:10.210.7.1", ResponseCode::NXDomain),
-            ("2001:db8::1", ResponseCode::NXDomain),
+            ("10.210.7.1", ResponseCode::NoError),
+            ("127.0.0.1", ResponseCode::NoError),
+            ("::ffff:10.210.7.1", ResponseCode::NoError),
+            ("2001:db8::1", ResponseCode::NoError),
+            ("10.210.7.9", ResponseCode::NXDomain),
             ("10.211.0.1", ResponseCode::Refused),
             ("192.0.2.1", ResponseCode::Refused),
             ("2001:db9::1", ResponseCode::Refused),

@@ -83,6 +83,13 @@ impl Resolver {
         let may_forward = request.metadata.recursion_desired
             && self.shared.options.is_local(client)
             && !self.shared.no_forward_clients.load().contains(&client);
+
+        // Names could carry data out of an internal network (DNS tunnelling). After any code but NXDOMAIN, musl would
+        // stop trying its search domains.
+        if may_forward && self.shared.published.load().index.is_internal(client) {
+            return Reply::code(ResponseCode::NXDomain);
+        }
+
         match self.shared.forwarder.load_full() {
             Some(forwarder) if may_forward => forwarder.forward(query).await,
             _ => Reply::code(ResponseCode::Refused),

@@ -38,6 +38,11 @@ impl Aliases {
         all
     }
 
+    /// Whether the task at `caller` may not reach anything outside the cluster.
+    pub(super) fn is_internal(&self, caller: Ipv4Addr) -> bool {
+        self.callers.get(&caller).is_some_and(|scope| scope.network.internal)
+    }
+
     /// The service that `alias` stands for. One of the caller's own app wins. An alias with a dot only counts there, or
     /// a neighbour in a shared network could intercept the caller's traffic to any domain.
     pub(super) fn resolve(&self, caller: Ipv4Addr, alias: &[u8]) -> Option<&ServiceName> {

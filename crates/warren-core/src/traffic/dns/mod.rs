@@ -137,6 +137,13 @@ impl Index {
         name
     }
 
+    /// Whether `caller` is a task that may not reach anything outside the cluster.
+    #[must_use]
+    pub fn is_internal(&self, caller: IpAddr) -> bool {
+        let IpAddr::V4(caller) = caller.to_canonical() else { return false };
+        self.aliases.is_internal(caller)
+    }
+
     /// The traffic epoch of the view.
     #[must_use]
     pub fn epoch(&self) -> u64 {
