@@ -1,6 +1,7 @@
 //! `warren service diff`
 
 use super::inspect::version;
+use super::passwords::redact_passwords;
 use crate::client::{Client, ClientArgs, read_spec, request, service_error};
 use crate::commands::Run;
 use crate::error::Result;
@@ -76,12 +77,15 @@ fn lines(version: &v1::Version) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// The settings that differ between the manifests of two specs, each with all of its lines.
+/// The settings that differ between the manifests of two specs, each with all of its lines. Variables that look like
+/// passwords are redacted, because plans end up in CI logs.
 ///
 /// # Errors
 /// A spec cannot be written as YAML.
 pub fn changes(old: Option<&ServiceSpec>, new: &ServiceSpec) -> Result<Vec<DiffLine>> {
-    document_changes(old.map(readable).as_ref(), &readable(new))
+    let new = readable(&redact_passwords(new, old));
+    let old = old.map(|old| readable(&redact_passwords(old, None)));
+    document_changes(old.as_ref(), &new)
 }
 
 /// Like [`changes`], for any two documents.

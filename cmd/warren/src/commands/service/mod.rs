@@ -9,6 +9,7 @@ pub mod history;
 pub mod inspect;
 pub mod logs;
 pub mod ls;
+mod passwords;
 pub mod plan;
 pub mod ps;
 pub mod rollback;
