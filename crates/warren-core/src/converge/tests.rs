@@ -480,6 +480,26 @@ fn restarts_older_than_the_window_are_forgotten() {
 }
 
 #[test]
+fn only_a_finished_batch_resets_the_backoff() {
+    for (seconds, code, keeps_going) in [(30, 0, true), (2, 0, false), (30, 1, false)] {
+        let mut node = Node::new([1]);
+        node.settle();
+
+        let mut longest_wait = Duration::ZERO;
+        for _ in 0..=ATTEMPTS {
+            let exited_at = node.now.after(Duration::from_secs(seconds));
+            node.now = exited_at;
+            node.crash(1, code);
+            node.settle();
+            longest_wait = longest_wait.max(node.now.since(exited_at));
+        }
+
+        assert_eq!(node.is_running(1), keeps_going, "{seconds}s, exit code {code}");
+        assert_eq!(longest_wait == RestartPolicy::default().delay, keeps_going);
+    }
+}
+
+#[test]
 fn restart_condition_decides_whether_an_exit_is_final() {
     let after = |condition, code| {
         let mut node = Node::new([1]);

@@ -17,9 +17,6 @@ use std::time::Duration;
 /// The number of restarts in place after which a service is reported as crash-looping instead of starting.
 const CRASH_LOOP_RESTARTS: u32 = 2;
 
-/// A task that exits with 0 after this long has done some work. Docker resets its restart delay after the same time.
-const BATCH_MIN: Duration = Duration::from_secs(10);
-
 /// A crash loop is over once a task has stayed up this many times as long as it did between its crashes.
 const RECOVERY_FACTOR: u32 = 2;
 
@@ -242,13 +239,9 @@ fn last_recovery(service: &Service, tasks: &[TaskView<'_>]) -> Option<Recovery> 
     recoveries.max_by_key(|recovery| recovery.at)
 }
 
-/// Whether a task has restarted often enough for a crash loop. Some workers exit with 0 after each batch, to be
-/// restarted, and that isn't one.
+/// Whether a task has restarted often enough for a crash loop.
 fn keeps_restarting(task: &TaskView<'_>) -> bool {
-    task.status.is_some_and(|status| {
-        let works_in_batches = status.crashes == 0 && status.last_uptime >= BATCH_MIN;
-        status.restarts >= CRASH_LOOP_RESTARTS && !works_in_batches
-    })
+    task.restarts() >= CRASH_LOOP_RESTARTS
 }
 
 fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<ClusterTime> {

@@ -540,7 +540,8 @@ fn worker_that_exits_after_each_batch_is_not_crash_looping() {
         cluster.advance(secs(1));
         statuses.extend(cluster.report().services.values().map(|service| service.status));
     }
-    assert!(cluster.observed().tasks.values().any(|task| task.restarts >= 2));
+    let restarts: Vec<_> = cluster.observed().tasks.values().map(|task| task.restarts).collect();
+    assert_eq!(restarts, [1]);
     assert!(!statuses.contains(&ServiceStatus::CrashLooping));
 }
 

@@ -31,6 +31,8 @@ const RELIST_DELAY: Duration = Duration::from_millis(100);
 /// The number of retries after a conflict (an address or host port in use, or a foreign container with the task's
 /// name). With the backoff above they take 15 s, which is longer than the default stop timeout of a previous task.
 const CONFLICTS_MAX: u32 = 4;
+/// A task that exits with 0 after this long has done some work. Docker resets its restart delay after the same time.
+const BATCH_MIN: Duration = Duration::from_secs(10);
 
 /// What a node remembers about one task. It's empty for a new task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,6 +51,8 @@ pub struct TaskState {
     is_exit_pending: bool,
     /// The current run.
     run: Option<u64>,
+    /// When this agent first saw the current run.
+    running_since: Option<Tick>,
     /// The last exit that was counted, so that none counts twice.
     counted_exit: Option<u64>,
     /// The number of runs that ended in an OOM kill.
@@ -392,7 +396,7 @@ impl TaskState {
                 None
             }
             Some(ContainerState::Running(run)) => {
-                self.observe_running(*run);
+                self.observe_running(*run, now);
                 return;
             }
             Some(ContainerState::Exited(exit)) => {
@@ -446,14 +450,17 @@ impl TaskState {
         }
     }
 
-    fn observe_running(&mut self, run: u64) {
+    fn observe_running(&mut self, run: u64, now: Tick) {
         self.is_exit_pending = true;
         if self.run == Some(run) {
+            // An adopted run has started earlier, but the agent can't tell when on its own clock.
+            self.running_since.get_or_insert(now);
             return;
         }
 
         // A new run has to pass its checks again.
         self.run = Some(run);
+        self.running_since = Some(now);
         self.checks.clear();
         self.smoke = SmokeGate::default();
         self.unhealthy = false;
@@ -500,6 +507,7 @@ impl TaskState {
         self.was_unhealthy = self.unhealthy;
         self.unhealthy = false;
         self.forget_restarts(policy.window, now);
+        self.reset_backoff_after_batch(kind, now);
         let wants_restart = match policy.condition {
             RestartCondition::Any => true,
             RestartCondition::OnFailure => failed,
@@ -545,6 +553,14 @@ impl TaskState {
             phase,
             TaskEnd { code, out_of_memory, timed_out, message, ..TaskEnd::default() },
         );
+    }
+
+    /// Some workers exit with 0 after each batch, to be restarted. That's no crash loop, so it uses up no attempts.
+    fn reset_backoff_after_batch(&mut self, exit: ExitKind, now: Tick) {
+        let uptime = self.running_since.take().map(|since| now.since(since));
+        if exit == ExitKind::Finished && uptime.is_some_and(|uptime| uptime >= BATCH_MIN) {
+            self.restarts.clear();
+        }
     }
 
     /// Ends a task that was told to stop, now that nothing of it runs.
