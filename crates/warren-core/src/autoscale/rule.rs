@@ -139,6 +139,10 @@ impl Rule {
             self.last_replicas = replicas;
         }
 
+        if targets.memory.is_none() {
+            self.memory_high_since = None;
+        }
+
         self.samples.push_back(NeedSample {
             at: now,
             instant: load.instant.tasks,

@@ -308,6 +308,25 @@ fn memory_that_never_falls_gets_one_task_once() {
 }
 
 #[test]
+fn removed_memory_target_no_longer_asks_for_tasks() {
+    let mut model = Model::new(&json!({ "min": 3, "max": 3, "cpu": "70%", "memory": "75%" }));
+    model.memory = |_| 0.9;
+    model.run(300, 1.0);
+    assert!(model.waits.contains("autoscale.max is 3"), "{}", model.waits);
+
+    let update = Command::UpdateService {
+        service: model.service().id,
+        expect: model.service().generation,
+        spec: Box::new(web(&json!({ "min": 3, "max": 3, "cpu": "70%" }))),
+        by: by(),
+        cause: String::new(),
+    };
+    model.apply(update).unwrap();
+    model.run(120, 1.0);
+    assert!(!model.waits.contains("autoscale.max"), "{}", model.waits);
+}
+
+#[test]
 fn steady_load_writes_nothing_whoever_leads() {
     let mut model = Model::new(&json!({ "min": 1, "max": 30, "cpu": "70%", "requests": "70" }));
     model.run(1800, 5.0);
