@@ -1,9 +1,8 @@
 //! Detects traffic problems that an operator should know about: failing services, ejected tasks and overload. They're
 //! reported as node problems, which appear in `warren status`, `warren why` and the dashboard.
 
-use crate::threads::{NO_READY_TASK, OUTCOMES, Report};
+use crate::threads::{NO_READY_TASK, OUTCOMES, Overload, Report};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use warren_core::analysis::request_counts::RequestOutcome;
 use warren_core::id::TaskId;
@@ -48,8 +47,6 @@ pub(crate) struct Problems {
     recent: BTreeMap<ServiceName, VecDeque<Sample>>,
     /// The tasks of each service in the last report.
     tasks: BTreeMap<ServiceName, Vec<TaskId>>,
-    shed: u64,
-    overloaded: Option<Overload>,
 }
 
 /// A service's requests between two reports.
@@ -68,23 +65,12 @@ impl Sample {
     }
 }
 
-/// When the proxy last shed a connection, and which client it belonged to.
-#[derive(Clone, Copy)]
-struct Overload {
-    at: Instant,
-    client: IpAddr,
-}
-
 impl Problems {
     /// Adds a report and returns the current problems. Their texts avoid exact figures so that they rarely change.
     pub(crate) fn update(&mut self, report: &Report, now: Instant) -> Vec<NodeProblem> {
         self.count(report, now);
-        if report.shed > self.shed {
-            self.overloaded = report.shed_client.map(|client| Overload { at: now, client });
-        }
-        self.shed = report.shed;
 
-        let overload = self.overloaded.filter(|overload| now - overload.at < WINDOW);
+        let overload = report.last_shed.filter(|overload| now - overload.at < WINDOW);
         let overloaded = overload.map(|Overload { client, .. }| {
             let text = format!(
                 "the proxy is overloaded, and closes connections of its heaviest client, {client}"
@@ -354,9 +340,11 @@ mod tests {
 
     #[test]
     fn overload_names_the_client() {
-        let overloaded =
-            Report { shed: 1, shed_client: Some([192, 0, 2, 7].into()), ..Report::default() };
-        let found = Problems::default().update(&overloaded, Instant::now());
+        let overload = Overload { at: Instant::now(), client: [192, 0, 2, 7].into() };
+        let overloaded = Report { last_shed: Some(overload), ..Report::default() };
+        assert_eq!(Problems::default().update(&overloaded, overload.at + WINDOW), []);
+
+        let found = Problems::default().update(&overloaded, overload.at);
         assert_eq!(found[0].kind, NodeProblemKind::ProxyOverloaded);
         assert!(found[0].text.ends_with("192.0.2.7"), "{found:?}");
     }

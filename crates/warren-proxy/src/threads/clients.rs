@@ -5,6 +5,7 @@
 //! hoards requests only ever hurts itself.
 
 use super::idle_timer::IdleTimer;
+use super::report::Overload;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -40,7 +41,7 @@ struct CachedSearch {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Shed {
     pub(super) count: u64,
-    pub(super) last_client: Option<IpAddr>,
+    pub(super) last: Option<Overload>,
 }
 
 /// What one client address holds: its connections plus its requests.
@@ -123,7 +124,8 @@ impl Clients {
             heaviest.evict();
             self.heaviest.take();
             let count = self.shed.get().count + 1;
-            self.shed.set(Shed { count, last_client: Some(heaviest.source.address) });
+            let last = Overload { at: Instant::now().into_std(), client: heaviest.source.address };
+            self.shed.set(Shed { count, last: Some(last) });
         }
         is_hoarding
     }

@@ -39,7 +39,7 @@ mod worker;
 
 pub(crate) use self::endpoints::Endpoints;
 pub(crate) use self::report::{
-    Durations, Mirrored, OUTCOMES, Refusals, Report, RouteUsage, TaskReport, Usage,
+    Durations, Mirrored, OUTCOMES, Overload, Refusals, Report, RouteUsage, TaskReport, Usage,
 };
 
 use self::limits::Limits;

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use warren_core::analysis::request_counts::{Counts, Histogram, RequestOutcome};
 use warren_core::id::{RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
@@ -30,8 +30,15 @@ pub(crate) struct Report {
     pub(crate) refused: Refusals,
     /// The number of connections shed to make room for others.
     pub(crate) shed: u64,
-    /// The client whose connection was shed last, on the first thread that has ever shed one.
-    pub(crate) shed_client: Option<IpAddr>,
+    /// The last connection that was shed.
+    pub(crate) last_shed: Option<Overload>,
+}
+
+/// When the proxy shed a connection, and which client it belonged to. A later one is greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Overload {
+    pub(crate) at: Instant,
+    pub(crate) client: IpAddr,
 }
 
 /// Every request outcome, as the `outcome` label in the metrics and as reported to the leader. Successful HTTP
@@ -198,7 +205,7 @@ impl Report {
     pub(super) fn add(&mut self, other: Self) {
         self.connections += other.connections;
         self.shed += other.shed;
-        self.shed_client = self.shed_client.or(other.shed_client);
+        self.last_shed = self.last_shed.max(other.last_shed);
 
         for (service, addend) in other.mirrored {
             let total = self.mirrored.entry(service).or_default();
@@ -236,6 +243,21 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use warren_core::analysis::request_counts::BUCKETS;
+
+    #[test]
+    fn last_overload_of_any_thread_is_reported() {
+        let earlier = Overload { at: Instant::now(), client: [192, 0, 2, 9].into() };
+        let later =
+            Overload { at: earlier.at + Duration::from_secs(1), client: [192, 0, 2, 1].into() };
+
+        for threads in [[earlier, later], [later, earlier]] {
+            let mut total = Report::default();
+            for overload in threads {
+                total.add(Report { last_shed: Some(overload), ..Report::default() });
+            }
+            assert_eq!(total.last_shed, Some(later));
+        }
+    }
 
     #[test]
     fn outcome_index_maps_to_the_status_class_and_outcome() {

@@ -490,7 +490,7 @@ impl Worker {
             routes: self.usage_of_routes(),
             refused: self.refused.borrow().clone(),
             shed: shed.count,
-            shed_client: shed.last_client,
+            last_shed: shed.last,
         }
     }
 
