@@ -8,6 +8,7 @@ use crate::task_output::write_line;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use warren_core::safe_text::without_colours;
 use warren_wire::v1::{self, RunStatus};
 
 /// How often a run is polled.
@@ -254,7 +255,7 @@ async fn print_steps(
             last_printed = run.number;
             output::say(format_args!("{name}: running {}", run.cause));
             let print = |log: &v1::LogsResponse| {
-                output::say(format_args!("  | {}", String::from_utf8_lossy(&log.line)));
+                output::say(format_args!("  | {}", without_colours(&log.line)));
                 Ok(())
             };
             follow(client, run, print).await.ok()?;

@@ -3,9 +3,9 @@
 use crate::client::{Client, request};
 use crate::error::Result;
 use crate::output;
-use std::borrow::Cow;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
+use warren_core::safe_text::{Piece, split_colours, without_colours};
 use warren_wire::v1::{self, DesiredState, TaskPhase};
 
 /// How many lines are shown from the end of each task's output.
@@ -34,11 +34,8 @@ pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
             };
             let mut lines = client.tasks().logs(request).await?.into_inner();
             while let Some(log) = lines.message().await? {
-                let text = if log.problem.is_empty() {
-                    String::from_utf8_lossy(&log.line)
-                } else {
-                    log.problem.as_str().into()
-                };
+                let text =
+                    if log.problem.is_empty() { without_colours(&log.line) } else { log.problem };
                 output::say(format_args!("{} | {text}", log.task));
             }
         }
@@ -76,8 +73,13 @@ pub fn write_line(mut line: Vec<u8>, log: &v1::LogsResponse, raw: bool) -> Resul
     let on_terminal =
         if log.stderr { std::io::stderr().is_terminal() } else { std::io::stdout().is_terminal() };
     // Prefixed lines are for people, wherever they go. Without a prefix, a pipe gets every byte.
-    let is_escaped = !raw && (on_terminal || !line.is_empty());
-    line.extend_from_slice(&written(&log.line, is_escaped));
+    if raw || (!on_terminal && line.is_empty()) {
+        line.extend_from_slice(&log.line);
+    } else if on_terminal && output::wants_colours() {
+        line.extend_from_slice(coloured(&log.line).as_bytes());
+    } else {
+        line.extend_from_slice(plain(&log.line).as_bytes());
+    }
     line.push(b'\n');
 
     if log.stderr {
@@ -87,10 +89,49 @@ pub fn write_line(mut line: Vec<u8>, log: &v1::LogsResponse, raw: bool) -> Resul
     output::raw(line)
 }
 
-/// A line of a task's log. If `is_escaped`, it can't control a terminal or a CI runner.
-pub fn written(line: &[u8], is_escaped: bool) -> Cow<'_, [u8]> {
-    if !is_escaped {
-        return Cow::Borrowed(line);
+/// A line of a task's log that can't control a terminal or a CI runner.
+fn plain(line: &[u8]) -> String {
+    output::inert(&without_colours(line))
+}
+
+/// Like [`plain`], except that the line keeps its colours. They end with it, so that it can't hide the next one.
+fn coloured(line: &[u8]) -> String {
+    const RESET: &str = "\u{1b}[0m";
+
+    let mut shown = String::new();
+    let mut has_colours = false;
+    for piece in split_colours(&String::from_utf8_lossy(line)) {
+        match piece {
+            Piece::Text(text) => shown += &output::inert(text),
+            Piece::Colour(sequence) => {
+                shown += sequence;
+                has_colours = true;
+            }
+        }
     }
-    Cow::Owned(output::inert(&String::from_utf8_lossy(line)).into_bytes())
+
+    if has_colours {
+        shown += RESET;
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_are_kept_or_dropped_and_other_escapes_are_harmless() {
+        let line = b"\x1b[1;31merror\x1b[K\x1b[?4m:\t\x1b]0;title\x07 \xff";
+        let rest = "error:\t\\u{1b}]0;title\\u{7} \u{fffd}";
+        assert_eq!(plain(line), rest);
+        assert_eq!(coloured(line), format!("\x1b[1;31m{rest}\x1b[0m"));
+        assert_eq!(coloured(b"ready"), "ready");
+    }
+
+    #[test]
+    fn dropping_a_colour_assembles_no_command() {
+        assert_eq!(plain(b"\x1b\x1b[m[2J"), "\\u{1b}[2J");
+        assert_eq!(plain(b":\x1b[m:set-output::x"), ": :set-output::x");
+    }
 }

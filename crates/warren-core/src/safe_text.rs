@@ -70,6 +70,53 @@ pub fn json(json: &str) -> String {
     text
 }
 
+/// A part of a program's output.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Piece<'a> {
+    /// Text, which may still have invisible characters.
+    Text(&'a str),
+    /// A whole SGR sequence (ECMA-48), which only sets colours and the style of the font.
+    Colour(&'a str),
+}
+
+/// Splits a program's output at its colours. Other ordinary CSI sequences, such as those that move the cursor, are
+/// dropped.
+#[must_use]
+pub fn split_colours(text: &str) -> Vec<Piece<'_>> {
+    const CSI: &str = "\u{1b}[";
+
+    let mut pieces = Vec::new();
+    let mut text_start = 0;
+    for (start, _) in text.match_indices(CSI) {
+        let is_parameter = |c: char| c.is_ascii_digit() || ";:?".contains(c);
+        let last = text[start + CSI.len()..].trim_start_matches(is_parameter);
+        let Some(rest) = last.strip_prefix(|c: char| c.is_ascii_alphabetic()) else { continue };
+
+        pieces.push(Piece::Text(&text[text_start..start]));
+        text_start = text.len() - rest.len();
+
+        // With a `?`, it's a query, whose response the terminal would type into the shell.
+        let sequence = &text[start..text_start];
+        if sequence.ends_with('m') && !sequence.contains('?') {
+            pieces.push(Piece::Colour(sequence));
+        }
+    }
+    pieces.push(Piece::Text(&text[text_start..]));
+    pieces
+}
+
+/// Decodes a line of a program's output, and strips its colours. The result still has to be escaped.
+#[must_use]
+pub fn without_colours(line: &[u8]) -> String {
+    let mut plain = String::with_capacity(line.len());
+    for piece in split_colours(&String::from_utf8_lossy(line)) {
+        if let Piece::Text(text) = piece {
+            plain += text;
+        }
+    }
+    plain
+}
+
 fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&needs_escape) {
         return Cow::Borrowed(text);

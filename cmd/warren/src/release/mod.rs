@@ -15,6 +15,7 @@ use crate::{output, rollout, runs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use warren_core::safe_text::without_colours;
 use warren_view::format::images;
 use warren_wire::v1::{
     self, ReleaseStatus, ReleaseVerdict, RolloutPhase, ServiceStatus, StepProgress, TaskPhase,
@@ -438,7 +439,7 @@ async fn update_result(client: &Client, step: &v1::ReleaseStep) -> Option<StepLi
 }
 
 fn print_line(log: &v1::LogsResponse) -> Result {
-    output::say(format_args!("    | {}", String::from_utf8_lossy(&log.line)));
+    output::say(format_args!("    | {}", without_colours(&log.line)));
     Ok(())
 }
 

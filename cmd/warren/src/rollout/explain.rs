@@ -202,7 +202,7 @@ pub async fn last_output(
     let last_line = logs.iter().max_by_key(|log| (log.stderr, log.at_unix_ns))?;
     let mut text = format!("  Last output of {} (v{}):", last_line.task, last_line.version);
     for log in logs.iter().filter(|log| log.task_id == last_line.task_id) {
-        let line: String = String::from_utf8_lossy(&log.line).chars().take(LINE_MAX).collect();
+        let line: String = safe_text::without_colours(&log.line).chars().take(LINE_MAX).collect();
         text += &format!("\n    {}", safe_text::line(&line));
     }
     Some(text)

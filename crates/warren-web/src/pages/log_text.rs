@@ -4,23 +4,10 @@ use warren_wire::safe_text;
 
 /// Maximum characters shown per line, so that one long line doesn't crowd out the rest.
 const CHARS_MAX: usize = 2_000;
-/// The ANSI control sequence introducer (CSI).
-const CSI: &str = "\u{1b}[";
 
 /// Decodes a line and strips its colours. Other invisible characters are escaped, as in `\u{7}`.
 pub(super) fn plain(line: &[u8]) -> String {
-    let text = String::from_utf8_lossy(line);
-    let mut pieces = text.split(CSI);
-    let mut plain = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let is_parameter = |c: char| c.is_ascii_digit() || ";:?".contains(c);
-        let end = piece.trim_start_matches(is_parameter);
-        match end.strip_prefix(|c: char| c.is_ascii_alphabetic()) {
-            Some(rest) => plain.push_str(rest),
-            None => plain.extend([CSI, piece]),
-        }
-    }
-    safe_text::lines(&plain).into_owned()
+    safe_text::lines(&safe_text::without_colours(line)).into_owned()
 }
 
 /// Truncates long text, noting how much was dropped.

@@ -141,7 +141,6 @@ fn moment(unix_ns: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task_output::written;
     use clap::{Command, FromArgMatches};
 
     #[test]
@@ -164,12 +163,5 @@ mod tests {
         };
         assert_eq!(writer(&log("t7", 2)), "web.1 v2 t7");
         assert_ne!(writer(&log("t7", 2)), writer(&log("t9", 2)));
-    }
-
-    #[test]
-    fn control_characters_in_logs_are_escaped() {
-        let line = b"\x1b]0;title\x07\tready \xff";
-        assert_eq!(&*written(line, true), "\\u{1b}]0;title\\u{7}\tready \u{fffd}".as_bytes());
-        assert_eq!(&*written(line, false), line, "a program gets every byte");
     }
 }
