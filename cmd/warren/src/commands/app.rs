@@ -119,7 +119,7 @@ pub struct Logs {
     /// Number of lines to show from the end of each task's log
     #[arg(long, short = 'n', value_name = "LINES")]
     tail: Option<u32>,
-    /// Show only lines since this time, as in 10m or 2026-01-31T12:00:00Z, including those of removed tasks
+    /// Show only lines since this time, as in 10m, 14:30 or 2026-01-31, including those of removed tasks
     #[arg(long, value_name = "TIME", value_parser = super::service::logs::since)]
     since: Option<u64>,
 }

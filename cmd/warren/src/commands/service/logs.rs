@@ -8,8 +8,9 @@ use crate::flags::parse;
 use crate::output;
 use crate::task_output::write_line;
 use clap::Args;
+use jiff::civil::{DateTime, Time};
+use jiff::{Timestamp, Zoned};
 use std::time::{Duration, SystemTime};
-use warren_core::time::millis;
 use warren_wire::v1;
 
 /// Show the logs of a service
@@ -31,7 +32,7 @@ pub struct Logs {
     /// Number of lines to show from the end of each task's log
     #[arg(long, short = 'n', value_name = "LINES")]
     tail: Option<u32>,
-    /// Show only lines since this time, as in 10m or 2026-01-31T12:00:00Z
+    /// Show only lines since this time, as in 10m, 14:30, 2026-01-31 or 2026-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = since)]
     since: Option<u64>,
     /// Show only tasks on this node
@@ -50,13 +51,32 @@ pub struct Logs {
 
 /// Reads a duration or a time as milliseconds since the Unix epoch.
 pub fn since(text: &str) -> Result<u64, String> {
-    let moment = match parse::duration(text) {
-        Ok(length) => SystemTime::now() - length,
-        Err(_) => humantime::parse_rfc3339_weak(text)
-            .map_err(|_| format!("{text:?} is not a time: write 10m or 2026-01-31T12:00:00Z"))?,
+    let moment = parse_moment(text, &Zoned::now()).ok_or_else(|| {
+        format!("{text:?} is not a time: write 10m, 14:30, 2026-01-31 or 2026-01-31T12:00:00Z")
+    })?;
+    u64::try_from(moment.as_millisecond()).map_err(|_| format!("{text:?} is before 1970"))
+}
+
+/// As in `docker logs` and `journalctl`, a time without an offset is local, here in the zone of `now`.
+fn parse_moment(text: &str, now: &Zoned) -> Option<Timestamp> {
+    if let Ok(length) = parse::duration(text) {
+        return now.timestamp().checked_sub(length).ok();
+    }
+    if let Ok(moment) = text.parse::<Timestamp>() {
+        return Some(moment);
+    }
+
+    let local = match text.parse::<DateTime>() {
+        Ok(local) => local,
+        // ISO 8601 would take `10` for ten o'clock, but that's more likely a duration without its unit.
+        Err(_) if text.contains(':') => {
+            let time: Time = text.parse().ok()?;
+            let date = if time > now.time() { now.date().yesterday().ok()? } else { now.date() };
+            date.to_datetime(time)
+        }
+        Err(_) => return None,
     };
-    let since = moment.duration_since(SystemTime::UNIX_EPOCH).map_err(|e| e.to_string())?;
-    Ok(millis(since))
+    now.time_zone().to_timestamp(local).ok()
 }
 
 impl Run for Logs {
@@ -151,6 +171,23 @@ mod tests {
         let (service_id, node_id) = ("web".to_owned(), "worker-2".to_owned());
         let expected = v1::LogsRequest { service_id, node_id, version: 3, ..Default::default() };
         assert_eq!(asked, expected);
+    }
+
+    #[test]
+    fn since_takes_a_bare_date_or_time_as_local() {
+        let now: Zoned = "2026-01-31T09:00:00+01:00[Europe/Berlin]".parse().unwrap();
+        for (text, expected) in [
+            ("10m", "2026-01-31T07:50:00Z"),
+            ("08:30", "2026-01-31T07:30:00Z"),
+            ("23:15:20", "2026-01-30T22:15:20Z"),
+            ("2025-07-01", "2025-06-30T22:00:00Z"),
+            ("2026-01-30 12:00", "2026-01-30T11:00:00Z"),
+            ("2026-01-30T12:00:00Z", "2026-01-30T12:00:00Z"),
+            ("2026-01-30T12:00:00-05:00", "2026-01-30T17:00:00Z"),
+        ] {
+            assert_eq!(parse_moment(text, &now), expected.parse().ok(), "{text}");
+        }
+        assert_eq!([parse_moment("10", &now), parse_moment("25:00", &now)], [None; 2]);
     }
 
     #[test]
