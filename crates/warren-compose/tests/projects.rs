@@ -154,6 +154,19 @@ fn copies_of_a_variable_count_toward_the_size_limit() {
 }
 
 #[test]
+fn long_chain_of_extends_is_not_called_a_cycle() {
+    let mut yaml = "services:\n  s0: {image: web}\n".to_owned();
+    for index in 1..40 {
+        yaml += &format!("  s{index}: {{extends: s{}}}\n", index - 1);
+    }
+    let problems = plan(&yaml, "").err().unwrap();
+    assert!(problems.contains("more than 32 deep") && !problems.contains("cycle"), "{problems}");
+
+    let problems = plan("services: {a: {extends: b}, b: {extends: a}}", "").err().unwrap();
+    assert!(problems.contains("forms a cycle"), "{problems}");
+}
+
+#[test]
 fn small_files_cannot_expand_without_bound() {
     let laughs = (1..30).fold("x-0: &x0 [a, a]\n".to_owned(), |yaml, n| {
         yaml + &format!("x-{n}: &x{n} [*x{0}, *x{0}]\n", n - 1)

@@ -51,19 +51,16 @@ impl Run for Login {
             return over_ssh(client, &server, &self.name).await;
         }
 
+        // Check before asking for a token, which somebody with SSH doesn't need.
+        for manager in &self.managers {
+            check_address(manager).map_err(Error::usage)?;
+        }
+
         let token = match &self.token {
             Some(token) => token.clone(),
             None => read_token()?,
         };
         let token: AccessToken = token.parse().map_err(Error::usage)?;
-
-        for manager in &self.managers {
-            if !matches!(manager.parse(), Ok(Target::Tcp(_))) {
-                let why =
-                    format!("{manager:?} is not a manager's address: write it as in 10.0.0.1:7400");
-                return Err(Error::usage(why));
-            }
-        }
 
         let mut last_error = Error::new(Exit::Unreachable, "no manager was named");
         for manager in &self.managers {
@@ -81,6 +78,16 @@ impl Run for Login {
         }
         Err(last_error)
     }
+}
+
+fn check_address(manager: &str) -> Result<(), String> {
+    if matches!(manager.parse(), Ok(Target::Tcp(_))) {
+        return Ok(());
+    }
+    Err(format!(
+        "{manager:?} is not a manager's address. To log in over SSH, write USER@HOST, as in root@one.example. To use \
+         an access token, write HOST:PORT, as in 10.0.0.1:7400"
+    ))
 }
 
 /// Creates an administrator's token on a manager, and saves it as the current context, which tunnels through SSH.
@@ -168,4 +175,15 @@ fn read_token() -> Result<String> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_hostname_is_pointed_to_ssh() {
+        assert_eq!(check_address("one.example:7400"), Ok(()));
+        assert!(check_address("one.example").unwrap_err().contains("USER@HOST"));
+    }
 }

@@ -465,7 +465,7 @@ impl Loader<'_> {
         root
     }
 
-    /// Runs `work` unless `link` is already on the way here, which would be a cycle.
+    /// Runs `work` unless `link` is already on the way here, which would be a cycle, or the way is too long.
     fn with_cycle_check(
         &mut self,
         link: String,
@@ -473,10 +473,15 @@ impl Loader<'_> {
         key: &str,
         work: impl FnOnce(&mut Self) -> Node,
     ) -> Node {
-        if self.chain.contains(&link) || self.chain.len() == CHAIN_MAX {
+        if self.chain.contains(&link) {
             self.problems.push(
                 at.problem(key, format!("forms a cycle: {} -> {link}", self.chain.join(" -> "))),
             );
+            return Node::default();
+        }
+        if self.chain.len() == CHAIN_MAX {
+            let why = format!("is nested more than {CHAIN_MAX} deep: shorten the chain");
+            self.problems.push(at.problem(key, why));
             return Node::default();
         }
 

@@ -189,8 +189,10 @@ impl State {
                 && self.volume(name).is_none_or(|volume| volume.node.is_some())
             {
                 return refuse(format!(
-                    "volume {name} belongs to one node, and a global service runs on all of them: give each task a \
-                     volume of its own (--mount source={name},per-task,target=…)"
+                    "volume {name} belongs to one node, and a global service runs on all of them. Give each task \
+                     its own volume: in a compose file, leave the name out, as in `volumes: [{}]`. In a manifest, \
+                     write `volume_per_task`, and with --mount, add `per-task`",
+                    mount.target
                 ));
             }
 

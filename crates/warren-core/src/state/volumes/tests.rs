@@ -146,6 +146,16 @@ fn no_service_mounts_volumes_of_two_nodes() {
 }
 
 #[test]
+fn global_service_is_told_how_to_get_a_volume_for_each_task() {
+    let mut spec = service("agent", 1);
+    spec.mode = Mode::Global;
+    spec.template.mounts.push(Mount::new(MountKind::Volume(data()), "/state".to_owned()));
+
+    let advice = Feed::cluster().state.check_mounts(&spec).unwrap_err().to_string();
+    assert!(advice.contains("`volumes: [/state]`"), "{advice}");
+}
+
+#[test]
 fn the_size_of_a_volume_stays_known_until_its_data_is_given_up() {
     let mut feed = Feed::cluster();
     let (a, b) = (feed.node("a"), feed.node("b"));
