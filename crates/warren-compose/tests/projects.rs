@@ -209,6 +209,23 @@ fn ports_that_are_known_to_carry_http_are_published_as_http() {
     }
 }
 
+#[test]
+fn route_takes_over_port_80_but_not_a_private_one() {
+    let project = |ports: &str| {
+        let web = format!("{{image: web, ports: [{ports}], x-warren: {{routes: [a.example]}}}}");
+        plan(&format!("services: {{web: {web}}}"), "")
+    };
+
+    let plan = project("'80:8080', '2222:22'").unwrap();
+    let spec = &plan.members[0].spec;
+    let published: Vec<_> = spec.publish.iter().map(ToString::to_string).collect();
+    assert_eq!(published, ["2222:22/tcp"]);
+    assert_eq!(spec.routes[0].to_string(), "a.example,to=http-8080");
+    assert!(plan.notes.iter().any(|note| note.to_string().contains("leaves port 80")));
+
+    assert!(project("'127.0.0.1:80:8080'").is_err());
+}
+
 /// The spec of a project's only service, which has these keys besides its image.
 fn spec_with(keys: &str) -> ServiceSpec {
     let yaml =

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use warren_core::objects::app;
 use warren_core::spec::{
-    AppProtocol, Port, PortName, Protocol, PublishedPort, ServiceSpec, TargetPort, Template,
+    AppProtocol, HTTP_PORT, Port, PortName, Protocol, PublishedPort, ServiceSpec, TargetPort,
+    Template,
 };
 
 const RANDOM_PORT: &str =
     "opens no port, because a random one is useless in a cluster: write PUBLISHED:TARGET";
+const ROUTED_PORT: &str = "leaves port 80 to the routes, so this port only gets the requests of a route that points to it";
 
 /// One port in the long form. The loader splits a range into single ports, which have the same position.
 struct Mapping {
@@ -46,7 +48,7 @@ impl ServiceReader<'_, '_> {
         let exposed_ports = self.node.items("expose").iter().filter_map(Node::as_str);
         let mut http_candidates: BTreeSet<u16> =
             exposed_ports.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
-        let http_ports = http_ports(self.node);
+        let http_ports = self.http_ports();
 
         // Loading expanded each range into single ports. Group them by their position in the file to rebuild it.
         for entry in self.node.items("ports").chunk_by(|one, next| one.at == next.at) {
@@ -63,6 +65,12 @@ impl ServiceReader<'_, '_> {
                     self.note(node, "ports", RANDOM_PORT);
                     continue;
                 };
+
+                if self.yields_to_route(node) {
+                    http_candidates.insert(target);
+                    self.note(node, "ports", ROUTED_PORT);
+                    continue;
+                }
 
                 // A host port is open on all addresses, so one that names an address is published instead.
                 if node.str_at("mode") == Some("host") && address.is_none() {
@@ -90,6 +98,34 @@ impl ServiceReader<'_, '_> {
         }
 
         self.name_http_ports(&mut spec.template, http_candidates, &http_ports);
+    }
+
+    /// Whether an entry of `ports` asks for port 80, which all routes share. It's usually the web port that the
+    /// route is meant for.
+    fn yields_to_route(&self, port: &Node) -> bool {
+        let published = port.str_at("published").and_then(|number| number.parse().ok());
+        let is_tcp = port.str_at("protocol").is_none_or(|name| name.eq_ignore_ascii_case("tcp"));
+
+        // A route would make a private port public.
+        let own_address = port.str_at("host_ip").filter(|address| !address.is_empty());
+        let address = own_address.or_else(|| self.default_host_address());
+        let is_public = matches!(address, None | Some("" | "0.0.0.0" | "::"));
+
+        let is_plain = is_tcp && is_public && port.str_at("mode") != Some("host");
+        published == Some(HTTP_PORT) && is_plain && self.has_routes()
+    }
+
+    /// The ports that carry HTTP according to `app_protocol`, a route, or a URL in the health check. Other ports stay
+    /// TCP, because guessing wrong would break them.
+    fn http_ports(&self) -> BTreeSet<u16> {
+        let is_http = |port: &&Node| {
+            port.str_at("app_protocol") == Some("http") || self.yields_to_route(port)
+        };
+        let declared = self.node.items("ports").iter().filter(is_http);
+        let words = self.node.items("healthcheck.test").iter().filter_map(Node::as_str);
+        let urls = words.flat_map(|word| word.split("http://").skip(1));
+
+        declared.filter_map(target_of).chain(urls.filter_map(local_port)).collect()
     }
 
     fn mapping(&mut self, node: &Node) -> Option<Mapping> {
@@ -198,17 +234,6 @@ fn continues(range: &PublishedPort, next: &PublishedPort) -> bool {
 
 fn target_of(port: &Node) -> Option<u16> {
     u16::try_from(port.int_at("target")?).ok()
-}
-
-/// The ports that carry HTTP according to `app_protocol`, or to a URL in the health check. Other ports stay TCP,
-/// because guessing wrong would break them.
-fn http_ports(service: &Node) -> BTreeSet<u16> {
-    let declared =
-        service.items("ports").iter().filter(|port| port.str_at("app_protocol") == Some("http"));
-    let words = service.items("healthcheck.test").iter().filter_map(Node::as_str);
-    let urls = words.flat_map(|word| word.split("http://").skip(1));
-
-    declared.filter_map(target_of).chain(urls.filter_map(local_port)).collect()
 }
 
 /// The port of a URL without its scheme, if it points to the container itself.
