@@ -13,6 +13,7 @@ use crate::task_files::TaskFiles;
 use crate::task_runner::Progress;
 use crate::worker::{Work, Worker};
 use crate::{Options, StartError, metrics, usage};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -20,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+use warren_core::node_problem::NodeProblem;
 use warren_core::time::Tick;
 use warren_drivers::files::FileStore;
 use warren_wire::internal;
@@ -44,6 +46,7 @@ pub struct Agent {
 
 /// Everything that the agent reacts to.
 enum AgentEvent {
+    ProblemsChanged,
     Shutdown,
     Connection(ConnectionEvent),
     Progress(Progress),
@@ -143,6 +146,7 @@ impl Agent {
             connection,
             progress,
             probe_results,
+            problems: session.options().problems.clone(),
             acked: self.acked,
             counts: self.counts,
         };
@@ -189,6 +193,7 @@ struct Inbox {
     connection: mpsc::Receiver<ConnectionEvent>,
     progress: mpsc::Receiver<Progress>,
     probe_results: mpsc::Receiver<ProbeResult>,
+    problems: watch::Receiver<BTreeSet<NodeProblem>>,
     acked: Option<watch::Receiver<Acked>>,
     counts: Option<mpsc::Receiver<internal::RequestCounts>>,
 }
@@ -248,6 +253,7 @@ impl EventLoop {
             Some(progress) = inbox.progress.recv() => AgentEvent::Progress(progress),
             work = self.worker.next() => AgentEvent::Work(work),
             Some(event) = inbox.connection.recv() => AgentEvent::Connection(event),
+            Ok(()) = inbox.problems.changed() => AgentEvent::ProblemsChanged,
             () = changed(&mut inbox.acked) => AgentEvent::Acked,
             counts = next_counts(&mut inbox.counts, outbound) => AgentEvent::Counts(counts),
             () = timer => AgentEvent::Time,
@@ -263,6 +269,7 @@ impl EventLoop {
             AgentEvent::Progress(progress) => self.worker.handle_progress(progress),
             AgentEvent::ProbeResult(result) => self.worker.handle_probe_result(result),
             AgentEvent::Work(work) => self.worker.handle_work(work, now),
+            AgentEvent::ProblemsChanged => self.session.report_problems(now),
             AgentEvent::Counts(counts) => self.session.send_counts(counts),
         }
     }

@@ -151,6 +151,14 @@ impl LeaderSession {
         }
     }
 
+    /// Brings the next heartbeat forward, since it carries the node's problems. A task's status goes out at once, and a
+    /// command would otherwise see that it's ready before hearing that its port is closed.
+    pub(super) fn report_problems(&mut self, now: Tick) {
+        if let Some(link) = &mut self.link {
+            link.next_beat = now;
+        }
+    }
+
     /// When the next message to the leader is due, even if nothing happens.
     pub(super) fn wake_at(&self) -> Option<Tick> {
         let link = self.link.as_ref()?;

@@ -394,6 +394,28 @@ async fn a_node_with_thousands_of_problems_keeps_its_session() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_problem_does_not_wait_for_the_next_heartbeat() {
+    let machine = Machine::new();
+    let mut manager = machine.manager().await;
+    let (report, problems) = watch::channel(BTreeSet::new());
+    let options = Options { problems, ..options(&machine.data(), machine.socket()) };
+    let _agent = machine.agent_of(options, |agent| agent);
+    let mut session = manager.welcome().await;
+    session.until("a heartbeat arrives", |s| s.beat.is_some()).await;
+
+    // Several in a row would take seconds, wherever they fall between two heartbeats.
+    let began = tokio::time::Instant::now();
+    for count in 1..=5 {
+        let problem = NodeProblem::new(NodeProblemKind::PortUnavailable, format!("port {count}"));
+        report.send_modify(|problems| problems.extend([problem]));
+        let is_reported =
+            |s: &Session| s.beat.as_ref().is_some_and(|beat| beat.problems.len() == count);
+        session.until("it is reported", is_reported).await;
+    }
+    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn request_counts_only_go_to_the_leader_that_asked() {
     let machine = Machine::new();
     let mut manager = machine.manager().await;

@@ -2,9 +2,8 @@
 //!
 //! Docker's own published ports bypass ufw, so people who come from Compose have never had to open one.
 
-use super::OpenSockets;
-use super::sockets::{is_virtual, wanted_ports_changed};
-use super::wanted::{Wanted, wanted};
+use super::sockets::is_virtual;
+use super::wanted::{Wanted, expected};
 use crate::status::conditions::{self, Problems};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,23 +24,26 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports the published and route ports that the host's firewall blocks. Never returns.
+///
+/// That includes the ports of services without a task. Reading the firewall can take longer than a task needs to become
+/// ready, and the command that started it would report success meanwhile.
 pub(super) async fn follow(
     own: NodeId,
     mut traffic: watch::Receiver<Arc<TrafficView>>,
-    mut sockets: watch::Receiver<Arc<OpenSockets>>,
+    mut entry_addresses: watch::Receiver<BTreeSet<IpAddr>>,
     problems: watch::Sender<Problems>,
 ) {
     let mut reported = Problems::new();
     loop {
-        let addresses = external_addresses(&sockets.borrow_and_update());
+        let addresses = external_addresses(&entry_addresses.borrow_and_update());
         let view = Arc::clone(&traffic.borrow_and_update());
-        let wanted_sockets = wanted(&view, own, &addresses);
+        let expected_sockets = expected(&view, own, &addresses);
 
         let mut current_problems = Problems::new();
         if !addresses.is_empty()
             && let Some(firewall) = HostFirewall::read().await
         {
-            let mut needed = wanted_sockets.clone();
+            let mut needed = expected_sockets.clone();
             needed.retain(|socket, port_use| !is_also_routed(&view, socket, port_use));
             current_problems = blocked_port_problems(&firewall, &needed);
         }
@@ -50,19 +52,19 @@ pub(super) async fn follow(
         }
 
         let pause = if reported.is_empty() { CHECK_INTERVAL } else { RECHECK_INTERVAL };
+        let has_other_ports =
+            |view: &Arc<TrafficView>| expected(view, own, &addresses) != expected_sockets;
         tokio::select! {
             () = sleep(pause) => {}
-            Ok(()) = sockets.changed() => {}
-            // A socket stays open for a while after its last task, so the next task may not change it. The command
-            // that has started that task is about to judge whether it can be reached.
-            () = wanted_ports_changed(&mut traffic, own, &addresses, &wanted_sockets) => {}
+            Ok(()) = entry_addresses.changed() => {}
+            true = async { traffic.wait_for(has_other_ports).await.is_ok() } => {}
         }
     }
 }
 
 /// The addresses at which the node expects clients from other machines.
-fn external_addresses(open: &OpenSockets) -> BTreeSet<IpAddr> {
-    let addresses = open.keys().filter(|name| !name.is_dns()).map(|name| name.address.ip());
+fn external_addresses(all: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+    let addresses = all.iter().copied();
     addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
 }
 

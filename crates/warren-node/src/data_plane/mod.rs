@@ -189,6 +189,7 @@ impl DataPlane {
     ) {
         let (local_view_tx, local_view_rx) = watch::channel(Arc::default());
         let open_sockets = self.sockets.subscribe();
+        let entry_addresses = self.sockets.subscribe_to_addresses();
         let updates = Updates {
             readiness: agent.readiness.clone(),
             own_dns: agent.own_dns.clone(),
@@ -232,7 +233,7 @@ impl DataPlane {
         loops.spawn(firewalled::follow(
             own,
             leader_view.clone(),
-            open_sockets.clone(),
+            entry_addresses,
             problems.clone(),
         ));
 

@@ -16,6 +16,27 @@ pub(super) type Wanted = BTreeMap<SocketName, PortUse>;
 /// The sockets that the node `own` needs for `view`. `addresses` are those for published ports and routes. There are
 /// none if the node is not an entry point.
 pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAddr>) -> Wanted {
+    sockets(view, own, addresses, IdlePorts::Closed)
+}
+
+/// Like [`wanted`], plus the sockets that the node will need as soon as their services have a task.
+pub(super) fn expected(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAddr>) -> Wanted {
+    sockets(view, own, addresses, IdlePorts::Included)
+}
+
+/// What to do about a published port that only opens once its service has a task.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IdlePorts {
+    Closed,
+    Included,
+}
+
+fn sockets(
+    view: &TrafficView,
+    own: NodeId,
+    addresses: &BTreeSet<IpAddr>,
+    idle: IdlePorts,
+) -> Wanted {
     let Some(me) = view.hosts.values().find(|host| host.node == own) else { return Wanted::new() };
     let reachable_nodes: BTreeSet<NodeId> =
         view.hosts.values().filter(|host| route::reaches(me, host)).map(|host| host.node).collect();
@@ -40,7 +61,7 @@ pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAdd
                 {
                     add_sockets(local_address.into(), &PortUse::Virtual(name.clone()));
                 }
-            } else if is_served(published, service, &reachable_nodes) {
+            } else if is_served(published, service, &reachable_nodes, idle) {
                 let port_use = PortUse::Published(name.clone());
                 for &ip in addresses {
                     if port.address.is_none_or(|only| only == ip) {
@@ -72,11 +93,12 @@ fn is_served(
     port: &PublishedTraffic,
     service: &ServiceTraffic,
     reached: &BTreeSet<NodeId>,
+    idle: IdlePorts,
 ) -> bool {
     let mut nodes = port.nodes(service).peekable();
     match nodes.peek() {
         Some(_) => nodes.any(|node| reached.contains(&node)),
-        None => port.app.has_requests() || service.is_held,
+        None => port.app.has_requests() || service.is_held || idle == IdlePorts::Included,
     }
 }
 
@@ -200,6 +222,9 @@ mod tests {
         let ports = ["8080:80/http", "8081:80/http2", "8082:80/tcp", "53:53/udp"];
         let view = changed(&view(&ports, OWN), |service| service.endpoints.clear());
         assert_eq!(names(&view, &["192.0.2.1"]), ["192.0.2.1:8080/tcp", "192.0.2.1:8081/tcp"]);
+
+        let addresses = [IpAddr::from([192, 0, 2, 1])].into();
+        assert_eq!(expected(&view, OWN, &addresses).len(), ports.len());
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub(super) struct Sockets {
     dns: Vec<SocketAddr>,
     /// The copy of `open` for subscribers.
     current: watch::Sender<Arc<OpenSockets>>,
+    /// The addresses for published ports and routes, whether or not a socket is open there.
+    entry_addresses: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 impl Sockets {
@@ -98,6 +100,7 @@ impl Sockets {
             reasons: BTreeMap::new(),
             dns: Vec::new(),
             current: watch::channel(Arc::default()).0,
+            entry_addresses: watch::Sender::default(),
         };
 
         for address in dns {
@@ -144,6 +147,11 @@ impl Sockets {
         self.current.subscribe()
     }
 
+    /// The addresses for published ports and routes, also after each change. Empty if this is no entry point.
+    pub(super) fn subscribe_to_addresses(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
+        self.entry_addresses.subscribe()
+    }
+
     fn notify(&self) {
         self.current.send_if_modified(|current| {
             let is_new = !current.keys().eq(self.open.keys());
@@ -176,6 +184,10 @@ impl Sockets {
             }
 
             let addresses = self.addresses();
+            if *self.entry_addresses.borrow() != addresses {
+                self.entry_addresses.send_replace(addresses.clone());
+            }
+
             let view = Arc::clone(&traffic.borrow_and_update());
             let wanted = wanted(&view, self.settings.node, &addresses);
             // Before the node knows any traffic, it leaves the ports of an earlier run open.
@@ -338,7 +350,7 @@ fn bind_dns(address: SocketAddr, workers: NonZeroUsize) -> Result<warren_dns::So
 }
 
 /// Waits until the node needs other ports than `before`.
-pub(super) async fn wanted_ports_changed(
+async fn wanted_ports_changed(
     traffic: &mut watch::Receiver<Arc<TrafficView>>,
     own: NodeId,
     addresses: &BTreeSet<IpAddr>,
