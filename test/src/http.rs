@@ -114,13 +114,20 @@ where
 pub struct Client {
     site: Site,
     open: Option<SendRequest<Body>>,
+    timeout: Duration,
 }
 
 impl Client {
     /// A client that connects lazily.
     #[must_use]
     pub fn new(site: impl Into<Site>) -> Self {
-        Self { site: site.into(), open: None }
+        Self { site: site.into(), open: None, timeout: RESPONSE_TIME_MAX }
+    }
+
+    /// Allows each response to take `hold` longer, for a service whose requests Warren may hold.
+    #[must_use]
+    pub fn allowing_hold(self, hold: Duration) -> Self {
+        Self { timeout: RESPONSE_TIME_MAX + hold, ..self }
     }
 
     /// Sends a `GET`. Returns the status and the body.
@@ -136,7 +143,7 @@ impl Client {
     /// # Errors
     /// The request times out.
     pub async fn send(&mut self, request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
-        self.send_within(request, RESPONSE_TIME_MAX).await
+        self.send_within(request, self.timeout).await
     }
 
     /// Like [`Self::send`], for a response that may take up to `limit`.

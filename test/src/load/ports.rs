@@ -49,6 +49,8 @@ pub struct Clients<'c> {
     pub calls: &'c [SocketAddr],
     /// How long a task of the service keeps its connections after it has lost its traffic.
     pub drain: Duration,
+    /// How long Warren may hold a request. Zero for a service without downtime.
+    pub hold: Duration,
     /// The clients' network, or `None` for the test's own.
     pub network: Option<&'c Namespace>,
 }
@@ -76,6 +78,8 @@ struct Seen {
     closed: Vec<(String, Instant)>,
     /// The tasks that don't drain their streams.
     stopping_first: BTreeSet<String>,
+    /// See [`Clients::hold`].
+    hold: Duration,
 }
 
 impl PortLoad {
@@ -93,7 +97,9 @@ impl PortLoad {
     ) -> anyhow::Result<Self> {
         let sites: Vec<Site> = sites.iter().cloned().map(Into::into).collect();
         let (asking, pause, calls, network) = (CLIENTS, PACE, &[][..], None);
-        let clients = Clients { sites: &sites, asking, pause, sockets, calls, drain, network };
+        let hold = Duration::ZERO;
+        let clients =
+            Clients { sites: &sites, asking, pause, sockets, calls, drain, hold, network };
         Self::start_all(name, &clients).await
     }
 
@@ -102,8 +108,8 @@ impl PortLoad {
     /// # Errors
     /// The same as for [`Self::start`].
     pub async fn start_all(name: &str, clients: &Clients<'_>) -> anyhow::Result<Self> {
-        let Clients { sites, asking, pause, sockets, calls, drain, network } = *clients;
-        let seen = Arc::<Mutex<Seen>>::default();
+        let Clients { sites, asking, pause, sockets, calls, drain, hold, network } = *clients;
+        let seen = Arc::new(Mutex::new(Seen { hold, ..Seen::default() }));
         let mut turns = sites.iter().cloned().cycle();
         let mut next = || turns.next().context("no address");
         let mut clients = vec![
@@ -225,7 +231,7 @@ impl Seen {
 
 /// Sends short requests on one connection.
 async fn ask(site: Site, path: &str, pause: Duration, seen: Arc<Mutex<Seen>>) {
-    let mut client = Client::new(site);
+    let mut client = Client::new(site).allowing_hold(lock(&seen).hold);
     loop {
         sleep(pause).await;
         let began = Instant::now();
@@ -257,7 +263,7 @@ async fn with_status(
 
 /// Uploads slowly, in a loop.
 async fn upload(site: Site, seen: Arc<Mutex<Seen>>) {
-    let mut client = Client::new(site);
+    let mut client = Client::new(site).allowing_hold(lock(&seen).hold);
     loop {
         sleep(PACE).await;
         let began = Instant::now();
@@ -297,7 +303,7 @@ enum Stream {
 
 impl Stream {
     /// Opens the stream. Returns the response head and what follows it.
-    async fn open(&self) -> anyhow::Result<Response<Incoming>> {
+    async fn open(&self, hold: Duration) -> anyhow::Result<Response<Incoming>> {
         let (site, request, status) = match self {
             Self::Events(site) => (site, Request::get("/events"), 200),
             Self::Socket(site) => {
@@ -308,7 +314,8 @@ impl Stream {
             }
             Self::Call(address) => return call(*address).await,
         };
-        let response = Client::new(site.clone()).send(request.body(http::no_body())?).await?;
+        let mut client = Client::new(site.clone()).allowing_hold(hold);
+        let response = client.send(request.body(http::no_body())?).await?;
         with_status(response, status).await
     }
 }
@@ -332,7 +339,8 @@ async fn follow(stream: Stream, seen: Arc<Mutex<Seen>>) {
 /// Opens a stream, and uses it until it is closed.
 async fn open(stream: &Stream, seen: &Mutex<Seen>) -> anyhow::Result<()> {
     let began = Instant::now();
-    let response = stream.open().await?;
+    let hold = lock(seen).hold;
+    let response = stream.open(hold).await?;
     let task = header(&response, "x-task");
     {
         let mut seen = lock(seen);

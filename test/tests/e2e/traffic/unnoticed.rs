@@ -47,6 +47,8 @@ const RETURNING: usize = 10;
 const OPEN_FILES: u64 = 2_000;
 /// How long a task keeps its streams after it has lost its traffic. The small uploads take a second.
 const DRAIN: Duration = Duration::from_secs(6);
+/// How long the proxy holds a request while a service is stopped (ADR-057).
+const HOLD_MAX: Duration = Duration::from_secs(30);
 /// The port of the service that receives the long upload.
 const UPLOAD_PORT: u16 = 18_085;
 /// The drain time of that service, which is longer than this test.
@@ -277,6 +279,7 @@ impl Story {
             sockets,
             calls: &calls,
             drain: DRAIN,
+            hold: if is_down { HOLD_MAX } else { Duration::ZERO },
             network,
         };
         let load = PortLoad::start_all(name, &clients).await?;
