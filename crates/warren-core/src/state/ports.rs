@@ -3,7 +3,6 @@
 
 use super::State;
 use crate::command::{Applied, Rejection};
-use crate::id::{RevisionNumber, ServiceId};
 use crate::objects::service::Service;
 use crate::smoke::port_list;
 use crate::spec::url_path::is_below;
@@ -123,18 +122,12 @@ impl State {
         Ok(())
     }
 
-    /// The same for a service that returns to an earlier revision. Its published ports stay as they are.
-    pub(super) fn check_ports_of(
+    /// Refuses the node ports that another service holds. The template may be an earlier one than the spec's.
+    pub(super) fn check_free(
         &self,
-        id: ServiceId,
-        revision: RevisionNumber,
+        spec: &ServiceSpec,
+        template: &Template,
     ) -> Result<(), Rejection> {
-        let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        let Some(revision) = service.revisions.get(&revision) else { return Ok(()) };
-        self.check_free(&service.spec, &revision.template)
-    }
-
-    fn check_free(&self, spec: &ServiceSpec, template: &Template) -> Result<(), Rejection> {
         let wanted: Vec<_> = NodePorts::of(spec, template).collect();
         if wanted.is_empty() {
             return Ok(());
@@ -273,6 +266,7 @@ fn routes_of(service: &Service) -> impl Iterator<Item = &IngressRoute> {
 mod tests {
     use super::*;
     use crate::command::{Applied, Command, Guard};
+    use crate::id::{RevisionNumber, ServiceId};
     use crate::objects::service::Actor;
     use crate::observed::Observed;
     use crate::rollout::{Back, Transition};

@@ -12,6 +12,19 @@ use crate::scheduler::wanted_tasks;
 use crate::spec::{Analysis, Strategy};
 
 impl State {
+    /// Checks that an earlier revision could still run: its ports are free, and its external volumes exist.
+    pub(super) fn check_return_to(
+        &self,
+        id: ServiceId,
+        revision: RevisionNumber,
+    ) -> Result<(), Rejection> {
+        let service = self.service(id).ok_or(Rejection::NoService(id))?;
+        let Some(revision) = service.revisions.get(&revision) else { return Ok(()) };
+
+        self.check_free(&service.spec, &revision.template)?;
+        self.check_external_volumes_of(service, &revision.template)
+    }
+
     pub(super) fn rollback_service(
         &mut self,
         now: Now,
@@ -96,8 +109,7 @@ impl State {
             }
             // A third revision needs a rollout of its own.
             Some(to) => {
-                self.check_ports_of(id, to)?;
-                self.check_external_volumes_of(id, to)?;
+                self.check_return_to(id, to)?;
                 let begin = without_steps(self.writable(id, None)?, to, by.clone(), reason);
                 touch(self.service_mut(id)?, now, &by);
                 self.begin_rollout(now, id, begin);
@@ -168,8 +180,7 @@ impl State {
         if to == stable {
             return Err(Rejection::NothingBefore(format!("{to} is already the stable version")));
         }
-        self.check_ports_of(id, to)?;
-        self.check_external_volumes_of(id, to)?;
+        self.check_return_to(id, to)?;
 
         let service = self.service_mut(id)?;
         let begin = without_steps(service, to, by.clone(), reason);

@@ -110,8 +110,7 @@ impl State {
             let why = format!("an update by {} starts now, rollout {}", queued.by, queued.id);
             return Err(Rejection::NotNow(why));
         }
-        self.check_ports_of(id, failed_rollout.to)?;
-        self.check_external_volumes_of(id, failed_rollout.to)?;
+        self.check_return_to(id, failed_rollout.to)?;
 
         let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
         let service = self.service_mut(id)?;

@@ -1,12 +1,12 @@
 //! The volumes of a release: whose they are, and which node gets the new ones.
 
 use crate::command::Rejection;
-use crate::id::{NodeId, RevisionNumber, ServiceId, Slot};
+use crate::id::{NodeId, Slot};
 use crate::objects::app::{Member, Release};
 use crate::objects::service::{Actor, Service};
 use crate::objects::volume::Volume;
 use crate::scheduler::{eligible_nodes, linked};
-use crate::spec::{AppName, Mount, MountKind, ServiceName, VolumeName};
+use crate::spec::{AppName, Mount, MountKind, ServiceName, Template, VolumeName};
 use crate::state::{Now, State};
 use std::sync::Arc;
 
@@ -73,13 +73,10 @@ impl State {
     /// Refuses to go back to a revision whose external volumes have been deleted since.
     pub(in crate::state) fn check_external_volumes_of(
         &self,
-        id: ServiceId,
-        revision: RevisionNumber,
+        service: &Service,
+        template: &Template,
     ) -> Result<(), Rejection> {
-        let service = self.service(id).ok_or(Rejection::NoService(id))?;
-        let Some(revision) = service.revisions.get(&revision) else { return Ok(()) };
-
-        for name in revision.template.volumes(Slot(1)) {
+        for name in template.volumes(Slot(1)) {
             if self.volume(&name).is_none() && self.is_external_to(service, &name) {
                 return Err(missing_external(&name));
             }
