@@ -410,7 +410,7 @@ async fn second_database_on_the_same_directory_needs_consent() {
         let project = Project::new(&fleet, &[("one/compose.yaml", IN_PLACE)])?;
         project.expect(0, "cd one && warren deploy --in-place").await?;
 
-        // A second path through a symlink is refused outright. Its advice leads to the first of the cases below.
+        // A second path through a symlink is refused outright. The first case below follows its advice.
         let linked = "mkdir linked && cd linked && cp ../one/compose.yaml . && ln -s ../one/data && warren deploy --in-place";
         project.says(1, linked, "A symlink makes them the same").await?;
 

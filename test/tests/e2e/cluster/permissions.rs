@@ -38,8 +38,8 @@ Which call may be made by whom. A test makes every call as every one of them ove
 writes down what came of it (`UPDATE_EXPECT=1` writes this page again). Root on a manager's machine
 may make every call by its socket; what managers say to each other is theirs alone.
 
-The role `host` adds no call. Creating, changing and entering services needs it when they have access to their nodes:
-[Security](../guides/security.md#what-a-deployer-can-do-to-a-node) lists the fields.
+The role `host` adds one call, `Apps/MoveApp`. Creating, changing and entering services also needs it when they have
+access to their nodes: [Security](../guides/security.md#what-a-deployer-can-do-to-a-node) lists the fields.
 
 | call | nobody known | worker | viewer | operator | deployer | approver | admin |
 |---|---|---|---|---|---|---|---|
