@@ -158,37 +158,59 @@ pub fn version_uses(
     found
 }
 
-/// The mounts of a template whose volume gives access to its node, although the template doesn't show that.
+/// The mounts of a template whose volume needs the permission `host`, although the template doesn't show that.
 #[must_use]
 pub fn node_mounts(state: &State, template: &Template) -> Vec<HostUse> {
     let mut uses = Vec::new();
     for (i, mount) in template.mounts.iter().enumerate() {
-        let found = match &mount.kind {
-            MountKind::Volume(name) => is_node_mount(state, name).then_some(name),
+        let names = match &mount.kind {
+            MountKind::Volume(name) => vec![name],
             // Every slot counts, because scaling doesn't need the permission.
-            MountKind::VolumePerTask(_) => state
-                .volumes()
-                .filter(|volume| volume.current == Storage::AdoptedMount)
-                .map(|volume| &volume.name)
-                .find(|name| mount.kind.may_be(name)),
-            MountKind::Bind(_) | MountKind::Tmpfs { .. } => None,
+            MountKind::VolumePerTask(_) => {
+                let existing = state.volumes().filter(|volume| {
+                    volume.is_protected || volume.current == Storage::AdoptedMount
+                });
+                let names = existing.map(|volume| &volume.name).chain(protected_restores(state));
+                names.filter(|name| mount.kind.may_be(name)).collect()
+            }
+            MountKind::Bind(_) | MountKind::Tmpfs { .. } => continue,
         };
-        let Some(name) = found else { continue };
 
-        uses.push(HostUse {
-            field: format!("mounts[{i}].volume"),
-            does: format!("mounts volume {name}, which is a bind or another mount of its node"),
-            instead: "use another volume",
-        });
+        for name in names {
+            let Some(reason) = protection(state, name) else { continue };
+            uses.push(HostUse {
+                field: format!("mounts[{i}].volume"),
+                does: format!("mounts volume {name}, which {reason}"),
+                instead: "use another volume",
+            });
+        }
     }
     uses
 }
 
-/// Whether a volume stands for a path of its node, or was adopted with a driver or options, so that it may be any.
+/// Why a volume needs the permission `host`, whichever service mounts it. The text follows the volume's name.
 #[must_use]
-pub fn is_node_mount(state: &State, name: &VolumeName) -> bool {
-    state.path_of(name).is_some()
-        || state.volume(name).is_some_and(|volume| volume.current == Storage::AdoptedMount)
+pub fn protection(state: &State, name: &VolumeName) -> Option<&'static str> {
+    let volume = state.volume(name);
+
+    // One that was adopted with a driver or options may be any path.
+    if state.path_of(name).is_some()
+        || volume.is_some_and(|volume| volume.current == Storage::AdoptedMount)
+    {
+        return Some("is a bind or another mount of its node");
+    }
+    if volume.is_some_and(|volume| volume.is_protected)
+        || protected_restores(state).any(|restored| restored == name)
+    {
+        return Some("was restored from a service with access to its node");
+    }
+    None
+}
+
+/// The protected volumes that transfers are filling. A restore only creates its volume at the end.
+fn protected_restores(state: &State) -> impl Iterator<Item = &VolumeName> {
+    let items = state.active_transfers().flat_map(|transfer| &transfer.items);
+    items.filter(|item| item.owner.is_protected).map(|item| &item.volume)
 }
 
 /// Finds a port that belongs to the node. It may be free only for a moment, for example while sshd restarts.
@@ -426,10 +448,10 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
     };
     let added =
         mounts.filter(|(_, mount)| !existing.iter().any(|existing| allows(existing, mount)));
-    let added = added.filter_map(|(i, mount)| Some((i, volume_name(&mount.kind)?)));
 
-    let uses = added.filter_map(|(i, name)| {
-        if has_protected_remains(state, name) {
+    let uses = added.filter_map(|(i, mount)| {
+        let name = volume_name(&mount.kind)?;
+        if let Some(name) = name_with_protected_remains(state, &mount.kind) {
             return Some(HostUse {
                 field: format!("mounts[{i}].volume"),
                 does: format!("takes the name of volume {name}, whose copies are from a service with access to its node"),
@@ -455,6 +477,14 @@ pub fn has_protected_remains(state: &State, name: &VolumeName) -> bool {
     let copies = state.copies_of(name).iter().map(|copy| &copy.owner);
     let mut owners = copies.chain(state.backups_of(name).iter().map(|backup| &backup.owner));
     state.volume(name).is_none() && owners.any(|owner| owner.has_host_access)
+}
+
+/// Such a name among those that a mount stands for. A volume per task has one for every slot.
+fn name_with_protected_remains<'s>(state: &'s State, kind: &MountKind) -> Option<&'s VolumeName> {
+    let mut names = BTreeSet::new();
+    names.extend(state.copies().map(|copy| &copy.location.volume));
+    names.extend(state.backups().map(|(name, _)| name));
+    names.into_iter().find(|name| kind.may_be(name) && has_protected_remains(state, name))
 }
 
 /// A service with access to its node that mounts `volume`, in any kept version.

@@ -35,6 +35,9 @@ pub struct Volume {
     /// has since marked it as external.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<AppName>,
+    /// Whether it began as a copy of another volume that needed the permission `host`, and so needs it too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_protected: bool,
     /// When it was created, by the leader's wall clock.
     pub created: WallTime,
     /// When a task that mounts it last started. Absent if none has. From the first start on, the volume has data, and

@@ -158,6 +158,9 @@ pub struct DataOwner {
     pub app: Option<AppName>,
     /// Whether a service with access to its node mounted it, or it gave such access itself.
     pub has_host_access: bool,
+    /// Whether the volume was [protected](super::volume::Volume::is_protected).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_protected: bool,
 }
 
 /// The last release that has succeeded on some data, and so has run its migrations there. Rollbacks run none, and don't

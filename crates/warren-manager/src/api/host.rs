@@ -143,8 +143,8 @@ impl Api {
             return Ok(());
         }
 
-        let reason = if host_access::is_node_mount(state, name) {
-            format!("volume {name} is a bind or another mount of its node")
+        let reason = if let Some(protection) = host_access::protection(state, name) {
+            format!("volume {name} {protection}")
         } else if host_access::has_protected_remains(state, name) {
             format!("volume {name} has copies from a service with access to its node")
         } else if let Some(owner) = host_access::owner(state, name) {

@@ -215,7 +215,7 @@ mod tests {
             taken: WallTime(u64::from(minute) * 60_000),
             size: Bytes(bytes),
             pause: None,
-            owner: DataOwner { app: Some(app.parse().unwrap()), has_host_access: false },
+            owner: DataOwner { app: Some(app.parse().unwrap()), ..DataOwner::default() },
             release: None,
         };
         let upload = Upload {

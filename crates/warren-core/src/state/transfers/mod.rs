@@ -324,6 +324,7 @@ impl State {
                 let volume =
                     self.add_volume(now, name, Some(transfer.to), None, transfer.by.clone());
                 volume.app.clone_from(&item.owner.app);
+                volume.is_protected = item.owner.is_protected;
             }
             // Its old data is no longer at its path, and has been recorded as displaced.
             Some(old) if item.path.is_some() && old.node == Some(transfer.to) => {}
@@ -416,6 +417,7 @@ impl State {
             let absent = Storage::Copy(self.new_copy_id(now));
             let volume = self.add_volume(now, &item.volume, Some(node), None, transfer.by.clone());
             volume.app.clone_from(&item.owner.app);
+            volume.is_protected = item.owner.is_protected;
             volume.current = absent;
             volume.used = Some(now.wall);
         }

@@ -162,10 +162,20 @@ impl State {
         if self.volume(&new_name).is_some() {
             return Err(Rejection::VolumeTaken(new_name));
         }
+        if item.owner.has_host_access
+            && let Some(service) = self.service_awaiting(&new_name)
+        {
+            return Err(Rejection::NotNow(format!(
+                "that copy is from a service with access to its node, and a version of {service} already mounts \
+                 {new_name}: choose another name, and mount the volume once it's restored"
+            )));
+        }
 
         item.volume = new_name;
         // Like any volume that a user has created, it isn't deleted with an app.
         item.owner.app = None;
+        // No service mounts it yet, so nothing else would keep deployers from its data.
+        item.owner.is_protected = item.owner.has_host_access;
         item.release = None;
         Ok(())
     }

@@ -2,13 +2,16 @@
 
 use super::*;
 use crate::command::{Command, Placing, TaskEdge};
+use crate::host_access::{node_mounts, volumes};
 use crate::id::{Generation, NodeId, RevisionNumber, ServiceId};
 use crate::leader::transfers::advance;
 use crate::objects::credentials::TokenScope;
+use crate::objects::service::Revision;
 use crate::objects::task::TaskPhase;
 use crate::objects::transfer::{CopyReport, TransferRequest};
 use crate::objects::volume::VolumeChange;
 use crate::objects::volume_copy::CopyChange;
+use crate::spec::tests::service;
 use crate::spec::{Mount, MountKind};
 use crate::state::tests::Feed;
 use crate::time::WallTime;
@@ -243,4 +246,78 @@ fn recovery_takes_the_copy_that_a_move_has_left() {
 
     let groups = site.feed.state.plan_recovery(&[data()].into(), &[], None, site.feed.wall);
     assert_eq!(groups[0].volumes[0].copy, Some(site.first_copy().id));
+}
+
+/// Forgets the volume, and starts to restore it as `new_name`.
+fn restore_as(site: &mut Site, new_name: &str) -> Result<CopyId, Rejection> {
+    site.change(VolumeChange::Forgotten).unwrap();
+    site.start(TransferRequest::Restore {
+        copies: [(data(), site.first_copy().id)].into(),
+        new_name: Some(new_name.parse().unwrap()),
+        to: None,
+        accepts_loss: false,
+    })
+}
+
+fn finish_restore(site: &mut Site, id: CopyId) {
+    site.step(id, TransferStep::Copied(CopyReport::default()));
+    assert_eq!(site.step(id, TransferStep::Stopped), TransferPhase::Succeeded);
+}
+
+/// A kept version is enough to protect a volume, so the spec stays as it is.
+fn make_privileged(site: &mut Site) {
+    let db = site.feed.state.service_mut(site.db).unwrap();
+    let mut revision = Revision::clone(&db.revisions[&RevisionNumber(1)]);
+    revision.template.container.privileged = true;
+    db.revisions.insert(RevisionNumber(1), revision.into());
+}
+
+#[test]
+fn copy_under_a_new_name_is_as_protected_as_its_origin() {
+    for is_privileged in [false, true] {
+        let mut site = Site::new();
+        if is_privileged {
+            make_privileged(&mut site);
+        }
+        let assert_protection = |state: &State| {
+            let shared = MountKind::Volume("peek-1".parse().unwrap());
+            for kind in [shared, MountKind::VolumePerTask("peek".parse().unwrap())] {
+                let mut template = service("thief", 1).template;
+                template.mounts.push(Mount::new(kind, "/loot"));
+                assert_eq!(!node_mounts(state, &template).is_empty(), is_privileged);
+            }
+        };
+
+        let id = restore_as(&mut site, "peek-1").unwrap();
+        assert_protection(&site.feed.state);
+        finish_restore(&mut site, id);
+        assert_protection(&site.feed.state);
+
+        // It stays so if it's forgotten, and restored under its own name.
+        let name: VolumeName = "peek-1".parse().unwrap();
+        let change = VolumeChange::Forgotten;
+        site.feed.apply(Command::ChangeVolume { name: name.clone(), change, by: by() }).unwrap();
+        let mut thief = service("thief", 0);
+        let per_task = MountKind::VolumePerTask("peek".parse().unwrap());
+        thief.template.mounts.push(Mount::new(per_task, "/loot"));
+        assert_eq!(!volumes(&site.feed.state, None, &thief).is_empty(), is_privileged);
+
+        let copy = site.feed.state.copies_of(&name)[0].id;
+        let copies = [(name, copy)].into();
+        let again =
+            TransferRequest::Restore { copies, new_name: None, to: None, accepts_loss: false };
+        let id = site.start(again).unwrap();
+        finish_restore(&mut site, id);
+        assert_protection(&site.feed.state);
+    }
+}
+
+#[test]
+fn protected_copy_cannot_take_a_name_that_a_service_waits_for() {
+    let mut site = Site::new();
+    make_privileged(&mut site);
+    site.feed.create_with(MountKind::Volume("peek".parse().unwrap()), "thief", 0);
+
+    let refusal = restore_as(&mut site, "peek").unwrap_err().to_string();
+    assert!(refusal.contains("thief already mounts peek"), "{refusal}");
 }

@@ -257,7 +257,8 @@ impl State {
         DataOwner {
             app: self.volume(name).and_then(|volume| volume.app.clone()),
             has_host_access: host_access::owner(self, name).is_some()
-                || host_access::is_node_mount(self, name),
+                || host_access::protection(self, name).is_some(),
+            is_protected: self.volume(name).is_some_and(|volume| volume.is_protected),
         }
     }
 

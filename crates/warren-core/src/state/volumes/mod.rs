@@ -317,7 +317,9 @@ impl State {
             }
             VolumeChange::AdoptedMount(node) => {
                 self.check_creation(&name, Some(node))?;
-                self.check_not_awaited(&name)?;
+                if let Some(service) = self.service_awaiting(&name) {
+                    return Err(awaited(&name, service));
+                }
                 self.adopt_volume(now, &name, node, Storage::AdoptedMount, by)?;
             }
             VolumeChange::Tracked(tracked) => self.track_path(now, &name, &tracked, by)?,
@@ -374,19 +376,19 @@ impl State {
         Ok(())
     }
 
-    /// Refuses to give access to a node to a service that named the volume beforehand. Anybody may have written that
-    /// service, and scaling it up or rolling it back doesn't need the permission `host`.
-    fn check_not_awaited(&self, name: &VolumeName) -> Result<(), Rejection> {
+    /// A service that already mounts a name which is about to need the permission `host`. Anybody may have written that
+    /// service, and scaling it up or rolling it back doesn't need the permission.
+    pub(super) fn service_awaiting(&self, name: &VolumeName) -> Option<&ServiceName> {
         // Its services have needed the permission all along.
-        if host_access::is_node_mount(self, name) {
-            return Ok(());
+        if host_access::protection(self, name).is_some() {
+            return None;
         }
 
         let mut specs = Vec::new();
         for service in self.services() {
             let mut kept = service.revisions.values();
             if kept.any(|revision| revision.template.may_mount(name)) {
-                return Err(awaited(name, &service.spec.name));
+                return Some(&service.spec.name);
             }
             specs.extend(service.queued.as_ref().map(|queued| &queued.spec));
         }
@@ -394,10 +396,7 @@ impl State {
             specs.extend(release.steps.iter().map(|step| &step.member.spec));
         }
 
-        match specs.into_iter().find(|spec| spec.template.may_mount(name)) {
-            Some(spec) => Err(awaited(name, &spec.name)),
-            None => Ok(()),
-        }
+        specs.into_iter().find(|spec| spec.template.may_mount(name)).map(|spec| &spec.name)
     }
 
     fn create_volume(
@@ -445,10 +444,12 @@ impl State {
         // After a switch, the data under the volume's own name is stale. The user means the current copy then.
         let switched = self.volume(name).and_then(|known| known.current.id());
         let current = switched.map_or(storage, Storage::Copy);
+        let was_protected = self.copies_of(name).iter().any(|copy| copy.owner.is_protected);
         self.reclaim(name, Some(node), &current)?;
 
         self.forget_missing(name);
         let volume = self.add_volume(now, name, Some(node), None, by);
+        volume.is_protected |= was_protected;
         volume.current = current;
         volume.used = Some(now.wall);
         volume.app = None;
@@ -502,6 +503,7 @@ impl State {
             node,
             service,
             app,
+            is_protected: self.volume(&name).is_some_and(|known| known.is_protected),
             created: now.wall,
             used,
             size: None,
