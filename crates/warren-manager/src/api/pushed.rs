@@ -5,13 +5,14 @@ use super::images::{config_summary, platforms};
 use super::resolve::Lookup;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RESOLVE_CALL_TIMEOUT, RpcResult, scoped};
+use crate::access::Principal;
 use crate::blobs::missing;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::OnceLock;
 use tonic::{Request, Streaming};
 use v1::images_server::Images;
 use warren_core::command::{Command, Rejection};
-use warren_core::objects::image::{Digest, LAYERS_MAX, PUSHED, PushedImage};
+use warren_core::objects::image::{Blob, Digest, LAYERS_MAX, PUSHED, PushedImage};
 use warren_core::spec::{AppName, Image, PinnedImage, Template};
 use warren_core::time::WallTime;
 use warren_wire::convert::text;
@@ -24,12 +25,13 @@ impl Images for Api {
         &self,
         request: Request<v1::FindBlobsRequest>,
     ) -> RpcResult<v1::FindBlobsResponse> {
+        let caller = principal(&request);
         let work = Box::pin(async move {
             let digests = request.into_inner().digests;
             let mut missing = Vec::new();
             Rejection::limit("digests", digests.len(), LAYERS_MAX + 1)?;
             for digest in digests {
-                let found = self.manager.blobs.find(&text("digests", &digest)?).await;
+                let found = self.find_blob(&caller, &text("digests", &digest)?).await;
                 if found.is_none() {
                     missing.push(digest);
                 }
@@ -45,12 +47,14 @@ impl Images for Api {
         &self,
         request: Request<Streaming<v1::UploadBlobRequest>>,
     ) -> RpcResult<v1::UploadBlobResponse> {
+        let caller = principal(&request);
         let work = Box::pin(async move {
             let mut parts = request.into_inner();
             let first = parts.message().await?.unwrap_or_default();
             let rest = parts.map_ok(|part| part.data).map_err(ApiError::from);
             let digest = text("digest", &first.digest)?;
             self.manager.blobs.store(&digest, stream::iter([Ok(first.data)]).chain(rest)).await?;
+            self.manager.blobs.record_upload(caller.actor().name, digest);
             Ok(v1::UploadBlobResponse {})
         });
         self.call("UploadBlob", super::UPLOAD_TIMEOUT, work).await
@@ -203,6 +207,21 @@ impl Api {
         Ok(text("name", &format!("{repository}:{tag}"))?)
     }
 
+    /// A blob that the caller may put in an image. A digest is no secret, so a scoped token only finds the blobs of its
+    /// own images, and those that it has uploaded itself.
+    async fn find_blob(&self, caller: &Principal, digest: &Digest) -> Option<Blob> {
+        if let Some(scope) = caller.scope() {
+            let state = self.state();
+            let own_images = state.images().filter(|image| scope.has_image(&image.name));
+            let is_own =
+                own_images.flat_map(|image| image.blobs()).any(|blob| blob.digest == *digest);
+            if !is_own && !self.manager.blobs.was_uploaded(caller.actor().name, digest) {
+                return None;
+            }
+        }
+        self.manager.blobs.find(digest).await
+    }
+
     /// Reads an image's config, and checks that this manager has its layers and that a node can run it.
     async fn describe(
         &self,
@@ -210,8 +229,9 @@ impl Api {
         id: &Digest,
         author: &Author,
     ) -> Result<PushedImage, ApiError> {
-        let blobs = &self.manager.blobs;
-        let json = blobs.read_json(id).await?;
+        let caller = &author.principal;
+        let config = self.find_blob(caller, id).await.ok_or_else(|| missing(id))?;
+        let json = self.manager.blobs.read_json(id).await?;
 
         let field = |key: &str| json[key].as_str().unwrap_or_default();
         let platform = format!("{:.32}/{:.32}", field("os"), field("architecture"));
@@ -228,10 +248,9 @@ impl Api {
         let mut layers = Vec::new();
         for digest in digests {
             let digest = text("config.rootfs.diff_ids", digest.as_str().unwrap_or_default())?;
-            layers.push(blobs.find(&digest).await.ok_or_else(|| missing(&digest))?);
+            layers.push(self.find_blob(caller, &digest).await.ok_or_else(|| missing(&digest))?);
         }
 
-        let config = blobs.find(id).await.ok_or_else(|| missing(id))?;
         Ok(PushedImage { name, config, layers, platform, by: author.by.clone(), at: WallTime(0) })
     }
 }

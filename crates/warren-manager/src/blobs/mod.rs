@@ -39,6 +39,15 @@ pub struct Blobs {
     space: Bytes,
     dialer: Dialer,
     known: Arc<Mutex<BTreeMap<PathBuf, Known>>>,
+    /// When each recent upload ended. An entry lasts as long as an unused file.
+    uploads: Arc<Mutex<BTreeMap<Upload, Instant>>>,
+}
+
+/// Proof that a caller has a blob's content, and not just its digest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Upload {
+    by: String,
+    digest: Digest,
 }
 
 #[derive(Clone, Copy)]
@@ -60,7 +69,13 @@ impl Blobs {
     /// Keeps up to `space` in `directory`, which is created with the first blob. `dialer` reaches the other managers.
     #[must_use]
     pub fn new(directory: PathBuf, space: Bytes, dialer: Dialer) -> Self {
-        Self { directory: directory.into(), space, dialer, known: Arc::default() }
+        Self {
+            directory: directory.into(),
+            space,
+            dialer,
+            known: Arc::default(),
+            uploads: Arc::default(),
+        }
     }
 
     /// Their directory, which is in the node's data directory.
@@ -168,6 +183,16 @@ impl Blobs {
         Ok(())
     }
 
+    /// Remembers that the caller with this name has sent a blob's content.
+    pub(crate) fn record_upload(&self, by: String, digest: Digest) {
+        self.uploads().insert(Upload { by, digest }, Instant::now());
+    }
+
+    /// Whether that has happened within the last hour, on this manager.
+    pub(crate) fn was_uploaded(&self, by: String, digest: &Digest) -> bool {
+        self.uploads().contains_key(&Upload { by, digest: digest.clone() })
+    }
+
     /// How many more bytes may be stored, if that's at least `needed`.
     fn room(&self, needed: u64) -> Result<u64, ApiError> {
         let files = self.directory.read_dir().map_err(store_error)?.flatten();
@@ -203,6 +228,8 @@ impl Blobs {
 
     /// Deletes the files that have been unused for long enough.
     fn sweep(&self, used: &BTreeSet<Digest>, now: Instant) {
+        self.uploads().retain(|_, ended| now < *ended + UNUSED_KEPT);
+
         let used: BTreeSet<_> =
             used.iter().map(|digest| self.directory.join(digest.hex())).collect();
         let files = self.directory.read_dir().into_iter().flatten().flatten();
@@ -226,6 +253,10 @@ impl Blobs {
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn uploads(&self) -> MutexGuard<'_, BTreeMap<Upload, Instant>> {
+        self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

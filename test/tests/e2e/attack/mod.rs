@@ -2,6 +2,7 @@
 //! manager's data. Each test performs the attack and checks that the cluster is unaffected.
 
 mod deployers;
+mod layers;
 mod limits;
 mod managers;
 mod problems;
