@@ -1,12 +1,12 @@
 //! Apps that are tied to one node, and how they get to another.
 
 use crate::command::{Applied, Rejection};
-use crate::id::NodeId;
+use crate::id::{NodeId, Slot};
 use crate::objects::app::App;
 use crate::objects::task::StopReason;
 use crate::objects::transfer::ITEMS_MAX;
 use crate::objects::volume::{Place, Volume};
-use crate::spec::{AppName, Constraint, HostName, Placement, VolumeName};
+use crate::spec::{AppName, Constraint, HostName, MountKind, Placement, VolumeName};
 use crate::state::{Now, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +26,7 @@ impl State {
                 continue;
             }
             unvisited.extend(self.linked_volumes(&volume.name));
+            unvisited.extend(self.per_task_volumes_with(volume));
             for app in self.tied_apps_with(&[&volume.name]) {
                 unvisited.extend(self.volumes_of_app(app, volume.node));
             }
@@ -34,6 +35,43 @@ impl State {
         // The other node mounts the same files, so these just follow their app.
         moving.retain(|other, volume| *other == name || volume.place != Some(Place::Network));
         moving.into_values().collect()
+    }
+
+    /// The per-task volumes on its node of the services whose tasks all mount `shared`. Those of slots that are scaled
+    /// away count too, because such a task could never start with its volumes on two nodes.
+    fn per_task_volumes_with(&self, shared: &Volume) -> Vec<&Volume> {
+        let mut found: Vec<&Volume> = Vec::new();
+        for service in self.services() {
+            let mounts = &service.spec.template.mounts;
+            if !mounts.iter().any(|mount| mount.shared_volume() == Some(&shared.name)) {
+                continue;
+            }
+
+            for mount in mounts {
+                let MountKind::VolumePerTask(base) = &mount.kind else { continue };
+
+                // A name such as `db-2024` may be anybody's, so beyond the replicas only take the service's own.
+                let slots = (1..=service.spec.mode.replicas().unwrap_or(1)).map(Slot);
+                let current: BTreeSet<_> = slots.map(|slot| base.of_slot(slot)).collect();
+                for volume in self.volumes_of_slots(base) {
+                    let is_own = volume.service.as_ref() == Some(&service.spec.name);
+                    if is_own || current.contains(&volume.name) {
+                        found.push(volume);
+                    }
+                }
+            }
+        }
+        found.retain(|volume| volume.node == shared.node);
+        found
+    }
+
+    /// The volumes that are named `base-SLOT`.
+    fn volumes_of_slots(&self, base: &VolumeName) -> Vec<&Volume> {
+        // Names sort as text, so those with a prefix follow the prefix itself.
+        let from_base = self.stored.volumes.range(base.clone()..).map(|(_, volume)| &**volume);
+        let with_prefix =
+            from_base.take_while(|volume| volume.name.as_str().starts_with(base.as_str()));
+        with_prefix.filter(|volume| volume.name.is_of_slot(base)).collect()
     }
 
     /// The apps that are tied to a hostname which no node that's up has, with that hostname.

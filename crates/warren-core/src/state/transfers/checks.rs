@@ -242,7 +242,9 @@ impl State {
 
             let slots: BTreeSet<_> =
                 volumes.iter().flat_map(|name| slots_with(spec, name)).collect();
-            arriving.extend(std::iter::repeat_n(&**service, slots.len()));
+            // Slots that are scaled away need no room, but one task has to fit even then.
+            let replicas = spec.mode.replicas().unwrap_or(1).max(1) as usize;
+            arriving.extend(std::iter::repeat_n(&**service, slots.len().min(replicas)));
         }
 
         let Some((service, obstacle)) = first_misfit(&after, node, &arriving) else {

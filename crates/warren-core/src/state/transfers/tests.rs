@@ -149,6 +149,29 @@ fn move_takes_the_other_volumes_of_its_tasks_along() {
 }
 
 #[test]
+fn move_of_a_shared_volume_takes_every_per_task_volume_along() {
+    let mut site = Site::new();
+    for name in ["cache-1", "cache-3", "cache-12", "cache-2024", "cache-old", "caches-2"] {
+        let change = VolumeChange::Created(Some(site.old));
+        let name = name.parse().unwrap();
+        site.feed.apply(Command::ChangeVolume { name, change, by: by() }).unwrap();
+    }
+    let cache = MountKind::VolumePerTask("cache".parse().unwrap());
+    let db = site.feed.state.service_mut(site.db).unwrap();
+    db.spec.template.mounts.push(Mount::new(cache, "/cache"));
+    db.set_replicas(3);
+
+    // The service has once had more replicas.
+    let scaled_away: VolumeName = "cache-12".parse().unwrap();
+    let volume = site.feed.state.stored.volumes.get_mut(&scaled_away).unwrap();
+    Arc::make_mut(volume).service = Some("db".parse().unwrap());
+
+    let linked = site.feed.state.volumes_moving_with(&data());
+    let names: Vec<_> = linked.iter().map(|volume| volume.name.as_str()).collect();
+    assert_eq!(names, ["cache-1", "cache-12", "cache-3", "data"]);
+}
+
+#[test]
 fn restore_of_a_dead_nodes_volume_needs_consent_and_protects_its_source() {
     let mut site = Site::new();
     let id = site.start_move();
