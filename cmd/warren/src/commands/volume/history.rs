@@ -138,6 +138,8 @@ pub(super) async fn remove(client: &Client, name: &str, id: &str, yes: bool) -> 
 /// Says so if a deleted volume's data lives on in copies.
 pub(super) async fn mention_copies(client: &Client, name: &str) {
     if list(client, name).await.is_ok_and(|copies| !copies.is_empty()) {
-        output::say(format_args!("the copies of {name} stay: see `warren volume history {name}`"));
+        output::say(format_args!(
+            "the copies of {name} stay; `warren volume history {name}` shows for how long"
+        ));
     }
 }

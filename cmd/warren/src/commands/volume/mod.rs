@@ -182,8 +182,8 @@ impl Run for Inspect {
 /// Delete a volume and its data, or one of its copies
 ///
 /// Warren refuses to delete a volume while a task uses it, or an app needs it as an external one. Its snapshots and
-/// other copies stay, and so do the files of a bind mount. If the node of the volume is permanently lost, use
-/// `warren volume forget`.
+/// other copies stay (those from before a release for a week), and so do the files of a bind mount. If the node
+/// of the volume is permanently lost, use `warren volume forget`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume rm db-data", "warren volume rm db-data@5f3a91c2"))]
 pub struct Rm {

@@ -344,3 +344,21 @@ fn protected_copy_cannot_take_a_name_that_a_service_waits_for() {
     let refusal = restore_as(&mut site, "peek").unwrap_err().to_string();
     assert!(refusal.contains("thief already mounts peek"), "{refusal}");
 }
+
+#[test]
+fn only_release_snapshots_expire_after_their_volume_is_deleted() {
+    for cause in [CopyCause::Release, CopyCause::Snapshot, CopyCause::Replaced] {
+        let mut site = Site::new();
+        let id = site.start_move();
+        site.finish_move(id);
+        for copy in site.feed.state.copies_mut(&data()) {
+            copy.cause = cause;
+            copy.retention = Retention::Indefinite;
+        }
+
+        site.change(VolumeChange::Deleted).unwrap();
+        let next_day = site.feed.wall.after(Duration::from_hours(24));
+        assert!(!site.feed.state.has_expired(site.first_copy(), next_day));
+        assert_eq!(site.would_expire(), cause == CopyCause::Release, "{cause:?}");
+    }
+}

@@ -12,9 +12,12 @@ use crate::split_mix::{SplitMix, mix};
 use crate::state::{Now, State};
 use crate::time::WallTime;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// Copies outlive their volumes, so the limit for those doesn't bound them.
 const VOLUMES_WITH_COPIES_MAX: usize = 10_000;
+/// How long the snapshots from before releases outlast their volume, in case its deletion was a mistake.
+const KEPT_AFTER_DELETION: Duration = Duration::from_hours(7 * 24);
 
 impl State {
     /// All copies, including those that are being deleted, by volume and then oldest first.
@@ -282,6 +285,23 @@ impl State {
         self.active_transfers()
             .flat_map(|transfer| &transfer.items)
             .any(|item| item.source == source)
+    }
+
+    /// Sets an expiry date on the snapshots that Warren took by itself, because their volume is about to be deleted.
+    /// Only later releases would replace them.
+    pub(super) fn schedule_expiry_of_release_snapshots(&mut self, now: Now, name: &VolumeName) {
+        // The user only gives up the data that's there now. Snapshots of lost data may be all that's left of it.
+        let Some(volume) = self.volume(name) else { return };
+        if self.is_missing(volume) {
+            return;
+        }
+
+        let created = volume.created;
+        for copy in self.copies_mut(name).filter(|copy| copy.taken >= created) {
+            if copy.cause == CopyCause::Release && copy.retention == Retention::Indefinite {
+                copy.retention = Retention::Until(now.wall.after(KEPT_AFTER_DELETION));
+            }
+        }
     }
 
     fn cancel_expiries(&mut self, volume: &VolumeName) {

@@ -327,6 +327,7 @@ impl State {
             VolumeChange::Forgotten | VolumeChange::Deleted => {
                 if change == VolumeChange::Deleted {
                     self.deletable_volume(&name)?;
+                    self.schedule_expiry_of_release_snapshots(now, &name);
                 } else {
                     self.unused_volume(&name)?;
                     self.check_copy_count(&name, COPIES_MAX)?;
