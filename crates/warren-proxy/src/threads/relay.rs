@@ -3,7 +3,7 @@
 use super::idle_timer::IdleTimer;
 use super::limits::Limits;
 use super::tap::{Activity, Side};
-use super::task::Attempt;
+use super::task::{Attempt, Length};
 use std::cell::Cell;
 use std::io;
 use std::rc::Rc;
@@ -62,7 +62,7 @@ pub(super) async fn relay(
 
     tokio::select! {
         () = copy(client, task, &timer, limits.half_closed, on_read) => {}
-        () = attempt.end_of_stream(Rc::clone(&timer), limits.idle) => {}
+        () = attempt.end_of_stream(Rc::clone(&timer), limits.idle, Length::Unknown) => {}
         () = gives_way => {}
     }
 }

@@ -187,6 +187,13 @@ pub(super) enum Wait {
     Held,
 }
 
+/// Whether a stream has announced how long it is.
+#[derive(Clone, Copy)]
+pub(super) enum Length {
+    Known,
+    Unknown,
+}
+
 /// Which counters an attempt changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
@@ -455,10 +462,15 @@ impl Attempt {
         &self,
         timer: Rc<IdleTimer>,
         idle: Duration,
+        length: Length,
     ) -> impl Future<Output = ()> + use<> {
         let mut departure = self.task.departure.subscribe();
         let can_move = self.can_move;
-        let random = self.random;
+        // A response of known length ends by itself, so it gets the whole drain.
+        let random = match length {
+            Length::Known => u64::MAX,
+            Length::Unknown => self.random,
+        };
         async move {
             tokio::select! {
                 () = timer.expired(idle) => {}

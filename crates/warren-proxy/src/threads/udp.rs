@@ -4,7 +4,7 @@
 use super::connect::bind_transparent;
 use super::idle_timer::IdleTimer;
 use super::port::Port;
-use super::task::{Attempt, Task};
+use super::task::{Attempt, Length, Task};
 use super::worker::Worker;
 use socket2::{Domain, SockRef, Socket, Type};
 use std::cell::{Cell, RefCell};
@@ -181,7 +181,11 @@ async fn run_session(
     client: SocketAddr,
     mut attempt: Attempt,
 ) -> SocketAddr {
-    let end = attempt.end_of_stream(Rc::clone(&session.timer), worker.limits.udp_silence);
+    let end = attempt.end_of_stream(
+        Rc::clone(&session.timer),
+        worker.limits.udp_silence,
+        Length::Unknown,
+    );
     tokio::select! {
         () = end => {}
         () = session.lost(worker.limits.udp_reply) => {}

@@ -7,6 +7,7 @@ use super::pool::Connection;
 use super::upstream::TaskBody;
 use crate::threads::idle_timer::IdleTimer;
 use crate::threads::reason::Reason;
+use crate::threads::task::Length;
 use hyper::HeaderMap;
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use hyper::header::HeaderValue;
@@ -108,7 +109,9 @@ impl Download {
 
         let cutoff = self.cutoff.get_or_insert_with(|| {
             let idle_timer = Rc::new(IdleTimer::new());
-            let end = attempt.end_of_stream(Rc::clone(&idle_timer), limits.idle);
+            let has_length = self.body.size_hint().exact().is_some();
+            let length = if has_length { Length::Known } else { Length::Unknown };
+            let end = attempt.end_of_stream(Rc::clone(&idle_timer), limits.idle, length);
             let blocks_others = attempt.blocks_others();
             let is_endless = self.is_event_stream;
             let reached = Box::pin(async move {

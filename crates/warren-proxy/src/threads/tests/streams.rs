@@ -97,6 +97,25 @@ async fn streams_end_late_in_the_drain_of_their_task_and_never_otherwise() {
 }
 
 #[tokio::test]
+async fn response_of_known_length_gets_the_whole_drain() {
+    let engine = Engine::start("http", &patient_limits());
+    let at = task(|mut stream| async move {
+        read_until(&mut stream, "\r\n\r\n").await;
+        let start = b"HTTP/1.1 200 OK\r\ncontent-length: 1000\r\n\r\ndata: 1\n\n";
+        stream.write_all(start).await.unwrap();
+        rest(&mut stream).await;
+    });
+    engine.route_to(&[(1, at.await)], &[]);
+    let mut client = subscribe(&engine).await;
+
+    let begun = std::time::Instant::now();
+    engine.route_to(&[], &[]);
+    engine.threads.sync().await;
+    rest(&mut client).await;
+    assert!(begun.elapsed() >= engine.drain, "{:?}", begun.elapsed());
+}
+
+#[tokio::test]
 async fn without_a_drain_time_a_stream_lasts_as_long_as_its_task() {
     for settings in ["http", "tcp"] {
         let mut engine = Engine::start(settings, &patient_limits());
