@@ -98,6 +98,13 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
     if options.network_mode.is_none() {
         // Put Warren's server first. It refuses foreign names to a task with its own servers, so Docker tries those.
         servers = [texts(&spec.dns.servers), servers].concat();
+
+        // Docker only passes the host's search domains on if it's given none, so add them to Warren's.
+        if search.is_empty() && !spec.dns.search.is_empty() {
+            let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+            search = search_domains(&resolv_conf);
+        }
+        search.retain(|domain| !spec.dns.search.contains(domain));
         search = [spec.dns.search.clone(), search].concat();
 
         // Set one option to its default, just so that the host's options aren't inherited. If they included `ndots`,
@@ -122,6 +129,20 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
     host.dns_search = Some(search);
     host.dns_options = Some(resolver_options);
     host.extra_hosts = Some(hosts);
+}
+
+/// The search list in the contents of a `resolv.conf`. The last `search` or `domain` line wins, as in resolv.conf(5).
+fn search_domains(resolv_conf: &str) -> Vec<String> {
+    let mut domains = Vec::new();
+    for line in resolv_conf.lines() {
+        let mut words = line.split_ascii_whitespace();
+        if matches!(words.next(), Some("search" | "domain")) {
+            // systemd-resolved writes `search .` if there are none.
+            let listed = words.take_while(|word| !word.starts_with(['#', ';']));
+            domains = listed.filter(|word| *word != ".").map(str::to_owned).collect();
+        }
+    }
+    domains
 }
 
 fn set_capabilities(options: &ContainerOptions, host: &mut HostConfig) {
@@ -194,4 +215,16 @@ fn gpu_request(gpus: Gpus) -> DeviceRequest {
 
 fn texts(values: &[impl ToString]) -> Vec<String> {
     values.iter().map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_search_line_of_the_host_counts() {
+        let resolv_conf = "domain old.test\nsearch corp.test\tlan # office\n# search no.test\n";
+        assert_eq!(search_domains(resolv_conf), ["corp.test", "lan"]);
+        assert!(search_domains("nameserver 127.0.0.53\nsearch .\n").is_empty());
+    }
 }

@@ -319,7 +319,8 @@ async fn limits_log_options_and_resolvers_are_applied() {
         assert_eq!((host.memory, host.memory_swap), (Some(32 << 20), Some(32 << 20)));
         assert_eq!((host.nano_cpus, host.pids_limit), (Some(250_000_000), Some(40)));
         assert_eq!(host.dns, Some(vec![engine.network.gateway.to_string()]));
-        assert_eq!(host.dns_search, Some(vec!["warren".to_owned()]));
+        // The host's own search domains follow.
+        assert_eq!(host.dns_search.unwrap()[0], "warren");
         assert_eq!(host.init, Some(true));
         let log = host.log_config.unwrap();
         assert_eq!(log.typ.as_deref(), Some("json-file"));
