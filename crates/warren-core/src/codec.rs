@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 /// The format of data directories and state backups. A build refuses any other, before it reads or writes anything.
 ///
 /// Until the first release, raise it whenever existing data would no longer decode, or replay to the same state.
-pub const FORMAT: u16 = 3;
+pub const FORMAT: u16 = 4;
 
 /// The maximum nesting of maps and arrays. Stored types need less than half of it, and it fits any thread's stack.
 const DEPTH_MAX: usize = 64;

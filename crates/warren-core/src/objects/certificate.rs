@@ -15,6 +15,8 @@ pub const HOSTS_MAX: usize = 1_000;
 pub const CHAIN_BYTES_MAX: usize = 32 * 1024;
 /// The backoff after a failed order. Let's Encrypt allows five failures an hour for each hostname.
 pub const BACK_OFF: Duration = Duration::from_secs(3_600);
+/// The same if the ACME server was unreachable or failing, which counts against no limit.
+const OUTAGE_BACK_OFF: Duration = Duration::from_secs(300);
 
 /// A certificate that an ACME server has issued.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,13 +67,23 @@ pub struct OrderFailure {
     pub at: ClusterTime,
     /// Why.
     pub why: String,
+    /// Whether the ACME server was unreachable or failing, rather than refusing the order.
+    pub is_transient: bool,
+}
+
+impl OrderFailure {
+    /// How long the next automatic order waits.
+    #[must_use]
+    pub const fn backoff(&self) -> Duration {
+        if self.is_transient { OUTAGE_BACK_OFF } else { BACK_OFF }
+    }
 }
 
 impl HostCertificate {
     /// Whether to order a certificate now. After a failure, Warren backs off, unless a user requests a new certificate.
     #[must_use]
     pub fn is_due(&self, now: ClusterTime, wall: WallTime) -> bool {
-        let is_recent = |failure: &OrderFailure| now.since(failure.at) < BACK_OFF;
+        let is_recent = |failure: &OrderFailure| now.since(failure.at) < failure.backoff();
         let is_old = |issued: &IssuedCertificate| issued.renewal() <= wall;
         self.requested
             || (self.issued.as_ref().is_none_or(is_old)
@@ -103,6 +115,8 @@ pub enum CertificateChange {
         host: RouteHost,
         /// Why.
         why: String,
+        /// See [`OrderFailure::is_transient`].
+        is_transient: bool,
     },
     /// The private key of a certificate was sealed again, with the current seal key of the cluster.
     Resealed {
@@ -164,7 +178,8 @@ mod tests {
     #[test]
     fn failed_order_backs_off_for_an_hour_unless_requested() {
         let at = ClusterTime::from_ms(5_000);
-        let failure = Some(OrderFailure { at, why: "rate limited".to_owned() });
+        let failure =
+            Some(OrderFailure { at, why: "rate limited".to_owned(), is_transient: false });
         for known in [HostCertificate::default(), issued()] {
             let failed = HostCertificate { failure: failure.clone(), ..known };
             let due = |after| failed.is_due(at.after(after), WallTime(80 * DAY_MS));
@@ -174,5 +189,15 @@ mod tests {
             let requested = HostCertificate { requested: true, ..failed };
             assert!(requested.is_due(at, WallTime(0)));
         }
+    }
+
+    #[test]
+    fn order_that_met_an_outage_is_repeated_within_minutes() {
+        let at = ClusterTime::START;
+        let failure = Some(OrderFailure { at, why: "timed out".to_owned(), is_transient: true });
+        let failed = HostCertificate { failure, ..HostCertificate::default() };
+
+        assert!(!failed.is_due(at, WallTime(0)));
+        assert!(failed.is_due(at.after(Duration::from_secs(300)), WallTime(0)));
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use warren_core::State;
 use warren_core::id::ServiceId;
-use warren_core::objects::certificate::{BACK_OFF, HttpsHost};
+use warren_core::objects::certificate::HttpsHost;
 use warren_core::problems::CertificateFacts;
 use warren_core::spec::{RouteHost, RouteTls};
 use warren_core::time::{WallTime, millis};
@@ -133,7 +133,7 @@ fn render(
         Some(failure) => format!(
             "{}. The next order follows within {} minutes, or now with `warren certificate renew {host}`",
             failure.why,
-            BACK_OFF.as_secs() / 60
+            failure.backoff().as_secs() / 60
         ),
         None => {
             expires.and_then(|expires| expiry_advice(expires, now, &secret)).unwrap_or_default()

@@ -106,16 +106,21 @@ impl Order {
             return Err(Postponed { why: error.to_string(), pause, was_requested });
         }
 
-        let written = match result.map_err(|error| error.to_string()) {
+        let written = match result {
             Ok(certificate) => {
                 metrics::warren_certificate_orders_total("issued").increment(1);
                 tracing::info!(%host, "certificate issued");
                 write(&self.raft, || self.issued_change(&certificate)).await
             }
-            Err(why) => {
+            Err(error) => {
+                let why = error.to_string();
                 metrics::warren_certificate_orders_total("failed").increment(1);
                 tracing::warn!(%host, why, "no certificate issued, the next order waits");
-                let failed = CertificateChange::Failed { host: host.clone(), why };
+                let failed = CertificateChange::Failed {
+                    host: host.clone(),
+                    why,
+                    is_transient: is_transient(&error),
+                };
                 write(&self.raft, || Ok(failed.clone())).await
             }
         };

@@ -139,9 +139,9 @@ impl State {
                 let new = HostCertificate { issued: Some(issued), ..HostCertificate::default() };
                 self.set_certificate(now, host, new, CertificateEvent::Issued)
             }
-            CertificateChange::Failed { host, why } => {
+            CertificateChange::Failed { host, why, is_transient } => {
                 let old = self.known_certificate(&host);
-                let failure = Some(OrderFailure { at: now.at, why: why.clone() });
+                let failure = Some(OrderFailure { at: now.at, why: why.clone(), is_transient });
                 let new = HostCertificate { requested: false, failure, ..old };
                 self.set_certificate(now, host, new, CertificateEvent::Failed(why))
             }

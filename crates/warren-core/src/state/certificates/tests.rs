@@ -69,7 +69,11 @@ fn failed_order_keeps_the_certificate_and_success_clears_the_failure() {
     create(&mut feed, "shop", &["shop.example,tls=auto", "own.example,tls=own"]);
     let name = host("shop.example");
     issue(&mut feed, "shop.example", 1).unwrap();
-    let failed = CertificateChange::Failed { host: name.clone(), why: "refused".to_owned() };
+    let failed = CertificateChange::Failed {
+        host: name.clone(),
+        why: "refused".to_owned(),
+        is_transient: false,
+    };
     feed.apply(Command::ChangeCertificate(failed)).unwrap();
     let now = feed.state.time();
     let known = feed.state.host_certificate(&name).unwrap();
