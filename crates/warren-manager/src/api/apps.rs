@@ -16,7 +16,7 @@ use warren_core::objects::app::{App, AppChange, MEMBERS_MAX, Progress, Step};
 use warren_core::objects::data_step::DataProgress;
 use warren_core::objects::service::Actor;
 use warren_core::rollout::later_gates_warning;
-use warren_core::spec::{Advance, AppName, ProxyProtocol, ServiceName, ServiceSpec};
+use warren_core::spec::{Advance, AppName, Protocol, ProxyProtocol, ServiceName, ServiceSpec};
 use warren_wire::convert::{hazard, spec, text};
 use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
@@ -325,14 +325,22 @@ fn client_address_warning(step: &Step, nodes: usize) -> Option<String> {
         is_new && is_plain && port.address.is_none_or(|address| !address.is_loopback())
     })?;
 
-    let warning =
-        format!("{} sees a private address for clients of port {} that", spec.name, port.port);
-    if nodes > 1 {
-        return Some(format!(
-            "{warning} connect to another node or over IPv6. If it trusts such addresses, publish the port with \
-             `mode: host`"
-        ));
-    }
     let accepts_ipv6 = port.address.is_none_or(|address| address.is_ipv6());
-    accepts_ipv6.then(|| format!("{warning} use IPv6, as under Compose"))
+    let is_tcp = port.app_in(&spec.template).transport() == Protocol::Tcp;
+    let clients = match (nodes > 1, accepts_ipv6) {
+        (true, true) if is_tcp => {
+            "connect to another node or over IPv6. If it trusts such addresses, add `proxy-protocol=send` in \
+             `x-warren.publish`; `mode: host` only helps over IPv4"
+        }
+        (true, true) => "connect to another node or over IPv6; `mode: host` only helps over IPv4",
+        (true, false) => {
+            "connect to another node. If it trusts such addresses, publish the port with `mode: host`"
+        }
+        (false, true) => "use IPv6, as under Compose",
+        (false, false) => return None,
+    };
+    Some(format!(
+        "{} sees a private address for clients of port {} that {clients}",
+        spec.name, port.port
+    ))
 }
