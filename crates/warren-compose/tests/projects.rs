@@ -305,6 +305,14 @@ fn traefik_labels_are_accepted() {
     assert_eq!(spec_with(&format!("labels: [{}]", labels.join(","))).template.labels.len(), 100);
 }
 
+#[test]
+fn mounting_the_docker_socket_gets_a_note() {
+    let plan =
+        plan(&mounting("/var/run/docker.sock:/var/run/docker.sock:ro", "/srv:/srv"), "").unwrap();
+    let notes = plan.notes.iter().filter(|note| note.to_string().contains("reaches Docker"));
+    assert_eq!(notes.count(), 1, "{:?}", plan.notes);
+}
+
 /// A project whose services `a` and `b` have one mount each.
 fn mounting(a: &str, b: &str) -> String {
     format!("services: {{a: {{image: a, volumes: ['{a}']}}, b: {{image: b, volumes: ['{b}']}}}}\n")

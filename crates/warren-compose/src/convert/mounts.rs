@@ -16,6 +16,9 @@ use warren_core::units::Bytes;
 
 /// The maximum number of entries in `volumes_from`. Each converts another service's mounts again.
 const LENDERS_MAX: usize = 16;
+/// Backup tools stop a database through the socket, and would then copy its files while it runs again.
+const DOCKER_SOCKET: &str = "reaches Docker, but Warren restarts a container that's stopped there within seconds, and \
+                             containers aren't named after their `container_name`, which breaks backup tools";
 
 impl Converter<'_> {
     /// The names of the project's external volumes. One that nothing mounts any more still needs its protection.
@@ -186,6 +189,9 @@ impl<'a> ServiceReader<'_, 'a> {
                 self.converter.driver_opts(node.str_at("source").unwrap_or_default());
         }
         let MountKind::Bind(source) = &mount.kind else { return mount };
+        if source.ends_with("/docker.sock") {
+            self.note(node, "volumes", DOCKER_SOCKET);
+        }
 
         let may_create =
             node.find("bind.create_host_path").is_none() || node.is_true("bind.create_host_path");
