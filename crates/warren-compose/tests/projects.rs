@@ -7,6 +7,9 @@ use warren_compose::{Deployed, Facts, Options, PathKind, Plan, Source, convert, 
 use warren_core::objects::app::Condition;
 use warren_core::spec::{MountKind, ServiceSpec};
 
+/// An `.env` that stands for a client with SSH access to the servers.
+const OVER_SSH: &str = "OVER_SSH=1";
+
 /// Converts a project in `/srv/My_Shop`, or lists its problems.
 fn plan(yaml: &str, env: &str) -> Result<Plan, String> {
     plan_after(&Deployed::default(), yaml, env)
@@ -33,7 +36,7 @@ fn plan_after(deployed: &Deployed, yaml: &str, env: &str) -> Result<Plan, String
         routes: &[],
         ignored: &["oom_score_adj".to_owned()],
         in_place: false,
-        seeds_volumes: false,
+        seeds_volumes: env == OVER_SSH,
         deployed,
     };
     let options = Options { directory: "/srv/My_Shop".into(), ..Options::default() };
@@ -370,6 +373,23 @@ fn path_stays_a_volume_or_in_place() {
     assert_eq!(source_at(&second, 0, "/up"), source_at(&first, 0, "/up"));
     assert_eq!(source_at(&second, 1, "/db"), MountKind::Bind("/srv/My_Shop/pgdata".to_owned()));
     assert!(second.left_behind.is_empty());
+}
+
+#[test]
+fn tracked_directory_can_seed_a_volume_once() {
+    let yaml = mounting("./uploads:/up", "./other:/other");
+    let read_only = plan(&yaml, OVER_SSH).unwrap();
+    let advice = "x-warren: {paths: {./uploads: seed}}";
+    assert!(read_only.notes.iter().any(|note| note.to_string().contains(advice)));
+
+    let yaml = format!("{yaml}{advice}");
+    assert!(plan(&yaml, "").unwrap_err().contains("over SSH"));
+    let first = plan_after(&released(&read_only), &yaml, OVER_SSH).unwrap();
+    assert!(first.seeds.values().eq([Path::new("/srv/My_Shop/uploads")]));
+
+    let second = plan_after(&released(&first), &yaml, "").unwrap();
+    assert!(second.seeds.is_empty());
+    assert_eq!(source_at(&second, 0, "/up"), source_at(&first, 0, "/up"));
 }
 
 #[test]

@@ -136,8 +136,7 @@ impl<'a> Converter<'a> {
             return Ok(self.volume(usage, kind));
         }
         if self.facts.seeds_volumes {
-            self.plan.seeds.insert(usage.name.clone(), usage.path.to_owned());
-            return Ok(Storage::Volume(usage.name.clone()));
+            return self.seeded_volume(usage);
         }
         Err(format!(
             "has files that aren't in Git, and may be a live database. To use them where they are, {IN_PLACE}. \
@@ -158,10 +157,11 @@ impl<'a> Converter<'a> {
     fn chosen_storage(&mut self, usage: &Usage<'_>, choice: &str) -> Result<Storage, String> {
         match choice {
             "volume" => Ok(self.volume(usage, (self.facts.path)(usage.path))),
+            "seed" => self.seeded_volume(usage),
             "files" => Ok(self.read_only_copy(usage, (self.facts.path)(usage.path))),
             _ if choice.starts_with('/') => Ok(Storage::Bind(choice.into())),
             _ => Err(format!(
-                "is {choice:.80?} in x-warren.paths: write volume, files, an absolute path or its `backup` settings"
+                "is {choice:.80?} in x-warren.paths: write volume, seed, files, an absolute path or its `backup` settings"
             )),
         }
     }
@@ -195,14 +195,39 @@ impl<'a> Converter<'a> {
         Storage::Volume(name.clone())
     }
 
+    /// A volume that starts with the directory's files. Later deploys leave its data alone.
+    fn seeded_volume(&mut self, usage: &Usage<'_>) -> Result<Storage, String> {
+        if self.facts.deployed.volumes.contains(&usage.name) {
+            return Ok(Storage::Volume(usage.name.clone()));
+        }
+
+        if !matches!((self.facts.path)(usage.path), PathKind::Directory { .. }) {
+            return Err("isn't a directory with files, so it can't seed a volume".to_owned());
+        }
+        if !self.facts.seeds_volumes {
+            return Err(format!(
+                "can only seed a volume over SSH: deploy from the machine that ran `warren node add`, or remove `seed` \
+                 and {IN_PLACE}"
+            ));
+        }
+
+        self.plan.seeds.insert(usage.name.clone(), usage.path.to_owned());
+        Ok(Storage::Volume(usage.name.clone()))
+    }
+
     fn read_only_copy(&mut self, usage: &Usage<'_>, kind: PathKind) -> Storage {
         let Usage { path, shown, .. } = usage;
         if usage.is_written() {
-            self.note(
-                usage.mount,
-                &usage.key,
-                format!("{shown} is uploaded, so it's read-only. To write to it, {IN_PLACE}"),
-            );
+            let remedy = if self.facts.seeds_volumes && matches!(kind, PathKind::Directory { .. }) {
+                format!(
+                    "For a volume that gets its files once, and no later changes, add {}",
+                    usage.choosing("seed")
+                )
+            } else {
+                format!("To write to it, {IN_PLACE}")
+            };
+            let note = format!("{shown} is uploaded, so it's read-only. {remedy}");
+            self.note(usage.mount, &usage.key, note);
         } else if kind == PathKind::Missing {
             self.note(
                 usage.mount,
