@@ -226,14 +226,19 @@ impl State {
         let node = self.node(id).ok_or(Rejection::NoNode(id))?;
         let hostname = node.facts.hostname.clone();
         let key = node.key.clone();
+        let is_up = node.up;
         if node.role == Role::Manager {
-            return Err(Rejection::NotNow(format!(
-                "{hostname} is a manager: run `warren node demote {hostname}` first"
-            )));
+            // One that runs has to hear of its demotion, so that it deletes its log and the cluster's keys.
+            if is_up || !force {
+                return Err(Rejection::NotNow(format!(
+                    "{hostname} is a manager: run `warren node demote {hostname}` first"
+                )));
+            }
+            self.set_role(now, id, Role::Worker)?;
         }
 
         let task_count = self.tasks_on(id).filter(|task| task.is_live()).count();
-        if !force && (node.up || task_count > 0) {
+        if !force && (is_up || task_count > 0) {
             let why = match task_count {
                 0 => "it is up".to_owned(),
                 1 => "it runs a task".to_owned(),
@@ -520,5 +525,22 @@ mod tests {
         assert!(feed.state.node_with_key("first").is_none(), "its key is no longer accepted");
         assert_eq!(feed.state.node_with_key("second").map(|node| node.id), Some(id));
         assert_eq!(feed.apply(remove(first, false)), Err(Rejection::NoNode(first)));
+    }
+
+    #[test]
+    fn dead_manager_is_removed_in_one_step() {
+        let mut feed = trusted();
+        feed.apply(token(Role::Manager, u64::MAX)).unwrap();
+        let by = || Actor::named("root".to_owned());
+        let first = feed.state.nodes().next().unwrap().id;
+        feed.apply(Command::SetRole { node: first, role: Role::Manager, by: by() }).unwrap();
+        join(&mut feed, Role::Manager, "second").unwrap();
+
+        let remove = |force| Command::RemoveNode { node: first, force, by: by() };
+        assert!(feed.apply(remove(true)).is_err(), "it's up");
+        feed.apply(Command::SetNodeUp { node: first, up: false }).unwrap();
+        assert!(feed.apply(remove(false)).is_err(), "it may return");
+        feed.apply(remove(true)).unwrap();
+        assert!(feed.state.node(first).is_none());
     }
 }

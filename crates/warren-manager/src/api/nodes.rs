@@ -140,10 +140,22 @@ impl Nodes for Api {
         let is_forced = request.get_ref().force;
         let departure = &OnceLock::new();
         let apply = |request: v1::RemoveNodeRequest, author: Author| async move {
-            let node = lookup::node(&self.linearizable_read().await?.state, &request.node_id)?.id;
+            let state = self.linearizable_read().await?.state;
+            let found = lookup::node(&state, &request.node_id)?;
+            let node = found.id;
+
+            // Forcing a manager out demotes it, which needs a quorum check. One that's up gets none, so it mustn't be
+            // forced even if it goes down before the commit.
+            let is_manager = found.role == Role::Manager;
+            let force = request.force && !(is_manager && found.up);
+            if is_manager && force {
+                check_leave(&self.manager.raft, &state, node)?;
+                raft_membership::transfer_leadership_first(&self.manager.raft, node).await?;
+            }
+
             let _ = departure.set(Departure { node, was_voter: self.is_voter(node) });
             let by = author.by.clone();
-            let command = Command::RemoveNode { node, force: request.force, by };
+            let command = Command::RemoveNode { node, force, by };
             let consent = author.principal.consent(&request.accept)?;
             let written = self.commit_as(&author, command.accepting(consent)).await?;
             self.await_departure(node).await;

@@ -360,7 +360,9 @@ impl NodeCa {
         if request.done {
             // The first step has checked for copies, and the node has stopped since.
             let consent = Consent::to(state.lost_copies(node.id).as_slice());
-            let removal = Command::RemoveNode { node: node.id, force: true, by };
+            // A manager has to be demoted by the first step, which checks the quorum.
+            let force = node.role == Role::Worker;
+            let removal = Command::RemoveNode { node: node.id, force, by };
             self.commit(removal.accepting(consent)).await?;
         } else {
             if !request.force {

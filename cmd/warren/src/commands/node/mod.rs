@@ -100,7 +100,7 @@ impl Run for Demote {
 /// Remove a node from the cluster
 ///
 /// Drain the node and stop Warren there first. Its certificate becomes invalid. If the machine is permanently lost, use
-/// `warren node replace`, or --force to abandon its tasks and data.
+/// `warren node replace`, or --force to abandon its tasks and data. That also demotes a manager that's down.
 ///
 /// Without --force, a node that has volumes stays in the cluster. Save their data first.
 #[derive(Args, Debug)]
