@@ -138,7 +138,7 @@ class Cluster:
 
     def save_state(self):
         """Logs what helps to understand a finding."""
-        for command in ("status", "app ls", "node ls", "volume ls", "backup ls", "events"):
+        for command in ("status", "app ls", "node ls", "volume ls", "backup ls", "events --verbose"):
             self.attempt(*command.split(), seconds=60)
         for name in self.apps:
             self.attempt("app", "logs", name, "--tail=50", seconds=60)

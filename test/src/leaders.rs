@@ -101,7 +101,7 @@ pub async fn ended_well(webs: &[Web], load: &Load, asked: &Node) -> anyhow::Resu
         let what = format!("{} runs revision {revision} only", web.name);
         wait::until(&what, SETTLE_TIME_MAX, async || web.runs_only(revision).await).await?;
         if let Err(failed) = load.all_succeeded(&web.name, "with a leader killed in each phase") {
-            let events = asked.ok(&["events", &web.name]).await?;
+            let events = asked.ok(&["events", "--verbose", &web.name]).await?;
             let tasks = asked.ok(&["service", "ps", &web.name, "--all"]).await?;
             bail!("{failed:#}\n{events}\n{tasks}");
         }

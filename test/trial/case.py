@@ -263,7 +263,7 @@ class Case:
                 finally:
                     self.warren("status")
                     self.warren("app", "ls")
-                    self.warren("events")
+                    self.warren("events", "--verbose")
                     self.server.save_logs(self.logs)
         except Exception as error:
             self.log("harness", traceback.format_exc())

@@ -8,6 +8,8 @@ use clap::Args;
 use warren_wire::v1;
 
 /// Show cluster events
+///
+/// With --verbose, this includes every step of starting and stopping a task.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren events web", "warren events --follow"))]
 pub struct Events {
@@ -62,19 +64,40 @@ async fn follow(client: &Client, request: v1::WatchEventsRequest, format: Format
 
 fn print(batch: &v1::WatchEventsResponse, format: Format) -> Result {
     match format {
-        Format::Table => output::page(&batch.events.iter().map(line).collect::<String>()),
+        Format::Table => output::page(&lines(&batch.events, output::is_verbose())),
         // One object per line, because a reader cannot wait for the end of an endless stream.
         Format::Json => output::line(output::json_line(batch)?),
         Format::Yaml => output::raw(format!("---\n{}", output::yaml(batch)?)),
     }
 }
 
-fn line(event: &v1::Event) -> String {
-    let at = output::moment(event.at_unix_ms);
-    let subject = match (event.subject.as_str(), event.service.as_str()) {
-        (subject, "") => format!("{subject} {}", event.subject_id),
-        ("service", service) => format!("service {service}"),
-        (subject, service) => format!("{subject} {service}/{}", event.subject_id),
-    };
-    format!("{at}  {subject:<24}  {:<10}  {}\n", event.action, event.text)
+/// An event's text names its subject and what happened, so it needs no other column.
+fn lines(events: &[v1::Event], is_verbose: bool) -> String {
+    let line =
+        |event: &v1::Event| format!("{}  {}\n", output::moment(event.at_unix_ms), event.text);
+    events.iter().filter(|event| is_verbose || !event.routine).map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_fact_appears_once_and_routine_steps_on_request() {
+        let event = |action: &str, routine| v1::Event {
+            subject: "task".to_owned(),
+            action: action.to_owned(),
+            service: "web".to_owned(),
+            text: format!("task web.1 {action} on vm"),
+            routine,
+            ..Default::default()
+        };
+        let events = [event("placed", true), event("running", false)];
+
+        let brief = lines(&events, false);
+        for (word, count) in [("web", 1), ("running", 1), ("placed", 0)] {
+            assert_eq!(brief.matches(word).count(), count, "{brief}");
+        }
+        assert_eq!(lines(&events, true).lines().count(), 2);
+    }
 }

@@ -43,7 +43,7 @@ async fn tasks_start_stop_and_are_removed() {
     session.until_ready(3).await;
     let stopped = session.until_status(1, "a task stops", |status| status.end.is_some()).await;
     assert_eq!((stopped.phase.as_str(), stopped.ready), ("stopped", false));
-    assert_eq!(stopped.end.unwrap().message, "stopped: killed by signal 15");
+    assert_eq!(stopped.end.unwrap().message, "killed by signal 15");
     assert_eq!(machine.sim.running(), BTreeSet::from([2, 3]));
 
     session.change(6, &next, &next[1..]).await;

@@ -711,7 +711,7 @@ fn stopped_tasks_keep_their_container_until_the_assignment_goes() {
     node.settle();
     node.edit(1, |assignment| assignment.want = Want::Stop);
     node.settle();
-    assert_eq!(node.status(1).end.unwrap().message, "stopped: killed by signal 15");
+    assert_eq!(node.status(1).end.unwrap().message, "killed by signal 15");
     node.edit(1, |assignment| assignment.want = Want::Keep);
     node.settle();
     assert_eq!(node.containers.len(), 1);

@@ -465,6 +465,18 @@ impl EventKind {
         fmt::from_fn(|f| self.write(f, &host)).to_string()
     }
 
+    /// Whether it's only a step on a task's way to running or stopping, each of which has an event of its own.
+    #[must_use]
+    pub fn is_routine(&self) -> bool {
+        let Self::Task { change, .. } = self else { return false };
+        match change {
+            TaskChange::Placed | TaskChange::Draining(_) => true,
+            TaskChange::Reached(phase, _) => *phase < TaskPhase::Running,
+            // Only `Stopping` says why a task has stopped.
+            TaskChange::Stopping(_) | TaskChange::Incident(_) => false,
+        }
+    }
+
     /// The service that the event is about, directly or through one of its tasks.
     #[must_use]
     pub const fn service(&self) -> Option<ServiceId> {

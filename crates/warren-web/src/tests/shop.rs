@@ -492,6 +492,7 @@ impl Shop {
             action: "created".to_owned(),
             text: self.text(text),
             service: if subject == "node" { String::new() } else { self.text("web") },
+            routine: false,
         };
         let events = vec![event(0, "service", "ann created web"), event(1, "node", "n3 is down")];
         vec![v1::WatchEventsResponse { index: 7, events }.encode_to_vec()]

@@ -62,6 +62,7 @@ pub fn render(event: &Event, host: impl Fn(NodeId) -> String) -> v1::Event {
         action,
         text: event.kind.text(host),
         service: service_name(&event.kind),
+        routine: event.kind.is_routine(),
     }
 }
 

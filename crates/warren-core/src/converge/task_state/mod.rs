@@ -577,7 +577,7 @@ impl TaskState {
 
         let message = match (exit.map(|exit| exit.code), new_exit) {
             (Some(Some(SIGKILL_CODE)), _) => stop_timeout_message(&assignment.template),
-            (Some(Some(code)), _) => format!("stopped: {}", code_message(code)),
+            (Some(Some(code)), _) => code_message(code),
             (Some(None), _) => "stopped".to_owned(),
             (None, Some(cause)) => cause.message,
             // Don't claim that an attached run never started: its client may have started it since the last listing.

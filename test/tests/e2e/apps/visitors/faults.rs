@@ -15,7 +15,7 @@ const PHASES: [&str; 5] = ["out of traffic", "stopped on", "placed on", "rolls b
 /// The events so far, as the first machine that responds has them.
 async fn events(site: &Site) -> anyhow::Result<String> {
     for node in site.fleet.nodes() {
-        if let Ok(events) = node.ok(&["events"]).await {
+        if let Ok(events) = node.ok(&["events", "--verbose"]).await {
             return Ok(events);
         }
     }
