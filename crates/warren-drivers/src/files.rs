@@ -18,8 +18,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use warren_core::id::TaskId;
 use zeroize::Zeroizing;
 
-/// The size of the tmpfs that a node's tasks share: four times what 1,000 tasks with the largest secret need.
+/// The size of the tmpfs that a node's tasks share.
 const MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Every task can count on one of this many shares of it. A node has fewer than 256 addresses, so its tasks' shares fit
+/// in one half, which tasks that need more must leave free.
+const SHARES: u64 = 512;
 
 /// The subdirectory for tasks with secrets.
 const MEMORY: &str = "memory";
@@ -130,16 +133,21 @@ impl FileStore {
 
         new_tasks.insert(task);
         let staging = subdir.join(format!(".new-{task}"));
-        let written = write_all(&staging, owner, files).and_then(|()| {
+        let written = if secret {
+            write_within_share(&subdir, || write_all(&staging, owner, files))
+        } else {
+            write_all(&staging, owner, files)
+        };
+        let written = written.and_then(|()| {
             remove_tree(&path)?;
             std::fs::rename(&staging, &path)
         });
-        drop(new_tasks);
 
         match written {
             Ok(()) => Ok(path),
             Err(source) => {
-                // An incomplete set is useless. If this fails, a sweep deletes it.
+                // An incomplete set is useless, and the next task needs its space, so delete it while holding the lock.
+                // If this fails, a sweep deletes it.
                 let _ = remove_tree(&staging);
                 Err(FileError::Write { task, path, source })
             }
@@ -215,6 +223,32 @@ fn ensure_tmpfs(path: &Path, mode: u32) -> Result<(), Errno> {
     let mount_with =
         |options: &str| mount(Some("warren"), path, Some("tmpfs"), flags, Some(options));
     mount_with(&unswappable).or_else(|_| mount_with(&options))
+}
+
+/// Runs `write`, and fails if that has taken more than a task's share of the tmpfs from the reserved half. A small
+/// archive can unpack to a lot, so the size is only known afterwards. The caller must keep other writers out.
+fn write_within_share(tmpfs: &Path, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let before = rustix::fs::statvfs(tmpfs)?;
+    write()?;
+    let after = rustix::fs::statvfs(tmpfs)?;
+
+    // Empty files take no blocks, but they do take inodes.
+    if exceeds_share(after.f_blocks, before.f_bavail, after.f_bavail)
+        || exceeds_share(after.f_files, before.f_ffree, after.f_ffree)
+    {
+        let why = format!(
+            "a task with a secret keeps all its files in memory, and this node has no room for another with over {} \
+             KiB or with that many files: put them in the image",
+            (MEMORY_BYTES_MAX / SHARES) >> 10
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    Ok(())
+}
+
+/// Whether a task has taken more than its share of `total` blocks or inodes, and left less than half of them.
+const fn exceeds_share(total: u64, free_before: u64, free_after: u64) -> bool {
+    free_before.saturating_sub(free_after) > total / SHARES && free_after < total / 2
 }
 
 fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) -> io::Result<()> {
@@ -336,6 +370,28 @@ mod tests {
             }
             store.close().expect("nothing else is mounted there");
             assert!(!dir.path().join("files").exists());
+        }
+
+        #[test]
+        fn large_tasks_leave_small_ones_their_share() {
+            let dir = tempfile::tempdir().unwrap();
+            let store = FileStore::new(dir.path().join("files"), 0o711);
+            let write = |task, bytes| {
+                store.write(TaskId(task), true, None, &[file("/data", &vec![0; bytes], 0o400)])
+            };
+            if matches!(write(0, 1), Err(FileError::NoMemory { .. })) {
+                // This user may not mount anything.
+                return;
+            }
+
+            // The attacker takes all that it can, in ever smaller pieces.
+            for task in 1..=60 {
+                let _ = write(task, if task <= 10 { 32 << 20 } else { 1 << 20 });
+            }
+            let served = (100..300).filter(|task| write(*task, 500 << 10).is_ok()).count();
+
+            store.close().unwrap();
+            assert_eq!(served, 200);
         }
     }
 
