@@ -424,6 +424,24 @@ mod tests {
     use crate::plan::tests::{Op, World, perform};
     use crate::spec::tests::service;
     use crate::spec::{Mode, RestartCondition};
+    use crate::units::Bytes;
+
+    #[test]
+    fn new_global_services_share_a_nodes_room() {
+        let mut world = World::with_nodes(&["a"]);
+        let memory = world.feed.state.nodes().next().unwrap().facts.memory;
+        for name in ["logs", "metrics"] {
+            let mut spec = service(name, 1);
+            spec.mode = Mode::Global;
+            spec.template.resources.reserve_memory = Some(Bytes(memory.0 / 5 * 3));
+            world.apply(Command::CreateService { spec: Box::new(spec), by: Actor::named("test") });
+        }
+
+        for _ in 0..10 {
+            world.round();
+        }
+        assert_eq!(world.feed.state.tasks().count(), 1);
+    }
 
     #[test]
     fn completed_work_is_not_repeated_when_its_node_is_back() {

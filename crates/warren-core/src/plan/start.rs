@@ -272,16 +272,19 @@ impl<'a> SlotPlanner<'_, 'a> {
         for slot in slots {
             let node = NodeId(u64::from(slot.0));
             let volumes = self.volumes(group.template, slot);
-            let nodes = self.planner.nodes();
-            let obstacle = match volumes.iter().find(|volume| volume.node != node) {
-                Some(elsewhere) => Some(Obstacle::Volume(elsewhere.name.clone())),
-                None => scheduler::obstacle_on(group, node, nodes, presence),
+            let elsewhere = volumes.iter().find(|volume| volume.node != node);
+            let fits = match (elsewhere, self.planner.node(node)) {
+                (Some(other), _) => Err(Obstacle::Volume(other.name.clone())),
+                (None, None) => Err(Obstacle::Removed),
+                (None, Some(own)) => {
+                    scheduler::place_on(group, own, self.planner.nodes(), presence)
+                }
             };
 
-            match obstacle {
-                None => choices.push(Choice { slot, node }),
-                Some(obstacle @ Obstacle::Volume(_)) => self.report_obstacle(slot, obstacle),
-                Some(obstacle) => {
+            match fits {
+                Ok(()) => choices.push(Choice { slot, node }),
+                Err(obstacle @ Obstacle::Volume(_)) => self.report_obstacle(slot, obstacle),
+                Err(obstacle) => {
                     self.preempt(group, &[slot], Some(node), presence);
                     self.report_obstacle(slot, obstacle);
                 }

@@ -193,17 +193,6 @@ pub(crate) fn place_on<'a>(
     Ok(())
 }
 
-/// Why a task of `group` does not fit on one node. `None` if it fits.
-pub(crate) fn obstacle_on(
-    group: &Group<'_>,
-    node: NodeId,
-    nodes: &NodeSet<'_>,
-    presence: &Presence<'_>,
-) -> Option<Obstacle> {
-    let index = nodes.index_of(node)?;
-    filter::obstacle(group, nodes.at(index), presence)
-}
-
 /// The number of tasks of `group` that `max_per_node` still allows, on those of `nodes` that can run one.
 pub(crate) fn room_per_limit(
     group: &Group<'_>,
