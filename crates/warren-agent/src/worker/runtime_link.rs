@@ -74,8 +74,16 @@ impl Worker {
 
     fn list_containers(&mut self, runtime: Arc<dyn ContainerRuntime>) {
         let pauses = self.pauses.clone();
+        let network = self.network.clone();
         self.work.spawn(async move {
-            let listed = with_timeout("listing containers", LIST_TIMEOUT, runtime.list()).await;
+            let listing = async {
+                // `docker system prune` deletes the network whenever no task is running.
+                if let Some(network) = &network {
+                    runtime.prepare_network(network).await?;
+                }
+                runtime.list().await
+            };
+            let listed = with_timeout("listing containers", LIST_TIMEOUT, listing).await;
             if listed.is_ok() {
                 pauses.resume_leftovers(&*runtime).await;
             }

@@ -116,6 +116,14 @@ impl Client {
     /// A working engine can be unable ever to start one again, as when a forced shutdown has left its containerd task
     /// behind. That counts as a conflict, so the task is replaced after a few retries. An outage is retried for ever.
     pub(super) fn translate_start(&self, what: &str, error: &Error) -> RuntimeError {
+        // A stopped container refers to its network by ID, so it can never start again once that's been pruned.
+        if let Error::DockerResponseServerError { status_code: 404, message } = error
+            && message.contains("network ")
+            && message.contains("not found")
+        {
+            return RuntimeError::Conflict { what: what.to_owned(), why: message.clone() };
+        }
+
         let has_responded =
             matches!(error, Error::DockerResponseServerError { status_code: 500, .. });
         match self.translate(what, error) {

@@ -62,7 +62,7 @@ pub(super) async fn id(client: &Client, scope: &Scope, name: &str) -> Result<Str
     let network = find(client, scope, name).await?;
     network.and_then(|network| network.id).ok_or_else(|| RuntimeError::Conflict {
         what: format!("network {name}"),
-        why: "it no longer exists: restart Warren to create it again".to_owned(),
+        why: "it was deleted, and Warren is creating it again".to_owned(),
     })
 }
 

@@ -1,6 +1,6 @@
 //! A Docker that stays down, or comes back damaged.
 
-use super::{DEPLOY, IMAGE, project};
+use super::{DEPLOY, IMAGE, containers_connect, no_problems, project};
 use crate::apps::{docker, fleet_with};
 use crate::node::SOON;
 use anyhow::ensure;
@@ -64,4 +64,28 @@ async fn damaged() -> anyhow::Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn pruned_network_is_created_again() {
+    let test = concat!(module_path!(), "::pruned_network_is_created_again");
+    testbed::or_skip(test, Box::pin(pruned()).await);
+}
+
+async fn pruned() -> anyhow::Result<()> {
+    let fleet = fleet_with(2, &[IMAGE]).await?;
+    for machine in 0..2 {
+        wait::until("the network is pruned", SOON, async || {
+            let deleted = docker(&fleet, machine, &["network", "prune", "--force"])?;
+            ensure!(deleted.contains("warren-"), "{deleted}");
+            Ok(())
+        })
+        .await?;
+    }
+
+    let project = project(&fleet)?;
+    project.expect(0, DEPLOY).await?;
+    containers_connect(&fleet).await?;
+    project.says(0, "warren service exec shop-web -- timeout 20 fetch web 80", "open for").await?;
+    no_problems(&fleet).await
 }
