@@ -114,6 +114,15 @@ impl NodeNetwork for Kernel {
     }
 }
 
+/// The IPv4 addresses with a local route of their own. That includes those that no interface has, as after
+/// `ip route add local ADDRESS dev eth0`, which pass-through load balancers need.
+///
+/// # Errors
+/// The kernel doesn't return its routes.
+pub async fn locally_routed_addresses() -> Result<Vec<Ipv4Addr>, NetworkError> {
+    with_timeout("reading the local routes", netlink::read_local_routes()).await
+}
+
 /// Asks the kernel for the source of packets to an address that no network has (RFC 5737). Nothing is sent.
 fn outbound_address() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;

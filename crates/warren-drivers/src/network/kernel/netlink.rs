@@ -139,6 +139,30 @@ pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), Netw
     .await
 }
 
+/// Reads the single IPv4 addresses that the `local` routing table delivers to this machine.
+pub(super) async fn read_local_routes() -> Result<Vec<Ipv4Addr>, NetworkError> {
+    with_kernel("reading the local routes", NetworkError::no_vxlan, async |kernel| {
+        let all_routes = RouteMessageBuilder::<Ipv4Addr>::new().build();
+        let mut addresses = Vec::new();
+        for message in collect(kernel.route().get(all_routes).execute()).await? {
+            let is_single_local = message.header.kind == RouteType::Local
+                && u32::from(message.header.table) == LOCAL_TABLE
+                && message.header.destination_prefix_length == 32;
+            if !is_single_local {
+                continue;
+            }
+
+            for attribute in &message.attributes {
+                if let RouteAttribute::Destination(RouteAddress::Inet(address)) = attribute {
+                    addresses.push(*address);
+                }
+            }
+        }
+        Ok(addresses)
+    })
+    .await
+}
+
 async fn read_addresses(
     kernel: &Handle,
     devices: &BTreeMap<u32, Device>,

@@ -183,7 +183,7 @@ impl Sockets {
                 current_problems.extend(self.serve_dns(Some((gateway, CONTAINER_PORT).into())));
             }
 
-            let addresses = self.addresses();
+            let addresses = self.addresses().await;
             if *self.entry_addresses.borrow() != addresses {
                 self.entry_addresses.send_replace(addresses.clone());
             }
@@ -226,14 +226,14 @@ impl Sockets {
     }
 
     /// The addresses for published ports and routes.
-    fn addresses(&self) -> BTreeSet<IpAddr> {
+    async fn addresses(&self) -> BTreeSet<IpAddr> {
         if !self.settings.ingress {
             return BTreeSet::new();
         }
         if !self.settings.publish_addresses.is_empty() {
             return self.settings.publish_addresses.clone();
         }
-        addresses::of_machine(self.settings.pool).unwrap_or_else(|error| {
+        addresses::of_machine(self.settings.pool).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the addresses of this machine");
             let open = self.open.keys().filter(|name| !name.is_dns()).map(|name| name.address.ip());
             open.filter(|ip| !is_virtual(*ip)).collect()

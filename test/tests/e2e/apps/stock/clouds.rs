@@ -2,11 +2,13 @@
 
 use super::{DEPLOY, IMAGE, containers_connect, no_problems, problem, project, provider};
 use crate::apps::{fleet_with, load_images};
+use crate::node::SOON;
 use anyhow::ensure;
+use std::net::Ipv4Addr;
 use warren_test::fleet::Fleet;
-use warren_test::http;
 use warren_test::images::Image;
 use warren_test::testbed::{self, Engines};
+use warren_test::{http, wait};
 
 #[tokio::test]
 async fn subnet_may_drop_container_addresses() {
@@ -39,6 +41,28 @@ async fn behind_nat() -> anyhow::Result<()> {
 
     project(&fleet)?.expect(0, DEPLOY).await?;
     containers_connect(&fleet).await
+}
+
+#[tokio::test]
+async fn address_of_a_load_balancer_is_served() {
+    let test = concat!(module_path!(), "::address_of_a_load_balancer_is_served");
+    testbed::or_skip(test, Box::pin(load_balancer()).await);
+}
+
+async fn load_balancer() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &[IMAGE]).await?;
+    project(&fleet)?.expect(0, DEPLOY).await?;
+
+    let machine = fleet.bed().machine(0);
+    let shared = Ipv4Addr::new(203, 0, 113, 7);
+    machine.namespace.ip(&["route", "add", "local", &shared.to_string(), "dev", "lo"])?;
+    testbed::run("ip", &["-batch", "-"], &format!("route add {shared} via {}", machine.address))?;
+
+    wait::until("the site responds at that address", SOON, async || {
+        ensure!(http::get((shared, 8000).into(), "/").await?.0 == 200);
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test]
