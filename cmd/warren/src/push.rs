@@ -79,6 +79,12 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
     output::say(format_args!(
         "{name}: sent {sent_count} of {layer_count} layers ({bytes}B), stored on {managers}"
     ));
+
+    let evicted: u32 = sent_blobs.iter().map(|blob| blob.evicted_images).sum();
+    if evicted > 0 {
+        let versions = warren_core::units::counted(evicted, "old version");
+        output::say(format_args!("{name}: deleted {versions} to make room"));
+    }
     Ok(())
 }
 
@@ -127,6 +133,8 @@ struct SavedImage {
 struct SentBlob {
     digest: String,
     compressed_bytes: u64,
+    /// How many old versions have made room for it.
+    evicted_images: u32,
 }
 
 impl SavedImage {
@@ -183,7 +191,7 @@ impl SavedImage {
 
         for (digest, extent) in &self.blobs {
             if response.missing.contains(digest) {
-                sent.push(self.upload(client, digest, *extent).await?);
+                sent.push(self.upload(client, name, digest, *extent).await?);
             }
         }
         commit(client, name, &self.id).await
@@ -192,14 +200,19 @@ impl SavedImage {
     async fn upload(
         &self,
         client: &Client,
+        name: &str,
         digest: &str,
         extent: Extent,
     ) -> Result<SentBlob, tonic::Status> {
         let mut gzip = self.gzip(extent)?;
         let (counter, total) = tokio::sync::watch::channel(0_u64);
 
-        // Only the first part carries the digest.
-        let mut unsent_digest = digest.to_owned();
+        // Only the first part carries the digest and the name.
+        let mut header = v1::UploadBlobRequest {
+            digest: digest.to_owned(),
+            image: name.to_owned(),
+            data: Vec::new(),
+        };
         let parts = std::iter::from_fn(move || {
             // If the archive can't be read, the upload ends early, and the leader refuses it.
             let mut data = Vec::new();
@@ -208,12 +221,13 @@ impl SavedImage {
                 return None;
             }
             counter.send_modify(|total| *total += bytes as u64);
-            Some(v1::UploadBlobRequest { digest: std::mem::take(&mut unsent_digest), data })
+            Some(v1::UploadBlobRequest { data, ..std::mem::take(&mut header) })
         });
-        client.images().upload_blob(stream::iter(parts)).await?;
+        let response = client.images().upload_blob(stream::iter(parts)).await?;
+        let evicted_images = response.into_inner().evicted_images;
 
         let compressed_bytes = *total.borrow();
-        Ok(SentBlob { digest: digest.to_owned(), compressed_bytes })
+        Ok(SentBlob { digest: digest.to_owned(), compressed_bytes, evicted_images })
     }
 
     /// A blob as gzip. The containerd store saves pulled layers like that already.

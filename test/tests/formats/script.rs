@@ -282,7 +282,7 @@ impl Log {
             image: warren_core::spec::PinnedImage("pg@sha256:17".to_owned()),
             platforms: ["linux/amd64".to_owned()].into(),
         });
-        self.ok(RemoveImage { name: parse("warren.internal/web:v1"), by: ann() });
+        self.ok(RemoveImage { name: parse("warren.internal/web:v1"), version: None, by: ann() });
     }
 
     fn release_an_app(&mut self) {

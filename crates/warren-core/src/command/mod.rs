@@ -28,7 +28,7 @@ use crate::objects::backup::BackupChange;
 use crate::objects::baseline::BaselineChange;
 use crate::objects::certificate::CertificateChange;
 use crate::objects::credentials::{AccessToken, JoinToken, Trust};
-use crate::objects::image::PushedImage;
+use crate::objects::image::{Digest, PushedImage};
 use crate::objects::node::{Availability, NodeFacts, Role};
 use crate::objects::notification::NotificationChange;
 use crate::objects::registry::{LoginChange, RegistryPrefix};
@@ -573,10 +573,13 @@ pub enum Command {
         /// Its platforms, such as `linux/amd64`.
         platforms: BTreeSet<String>,
     },
-    /// Forgets a pushed image that nothing uses.
+    /// Forgets a pushed image that nothing needs.
     RemoveImage {
         /// Its name.
         name: Image,
+        /// The digest of the config of one version. Absent: all versions that have had this name.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        version: Option<Digest>,
         /// Who sent the command.
         by: Actor,
     },

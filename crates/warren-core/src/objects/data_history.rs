@@ -3,6 +3,7 @@
 use crate::rollout::ResolvedImage;
 use crate::spec::{Image, ServiceName, Template};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The number of writers that a history keeps of each service. That's beyond the revisions and releases that can be
 /// rolled back to.
@@ -77,6 +78,12 @@ impl DataHistory {
     /// The services that have used the data, with repetitions.
     pub(crate) fn services(&self) -> impl Iterator<Item = &ServiceName> {
         self.writers.iter().map(|writer| &writer.service)
+    }
+
+    /// The last image that each service has written with.
+    pub(crate) fn last_writers(&self) -> BTreeMap<&ServiceName, &ResolvedImage> {
+        let writers = self.writers.iter().filter(|writer| writer.has_written);
+        writers.map(|writer| (&writer.service, &writer.image)).collect()
     }
 
     /// Whether any service has written with the image of `template`.

@@ -81,6 +81,12 @@ impl Image {
         self.as_str().starts_with(PUSHED)
     }
 
+    /// Whether two pushed images have the same first path component: their app, or without one their repository.
+    pub(crate) fn has_owner_of(&self, other: &Self) -> bool {
+        self.repository_and_tag().0.split('/').nth(1)
+            == other.repository_and_tag().0.split('/').nth(1)
+    }
+
     /// Whether both are the same reference, however they're spelled: `redis` is `library/redis:latest`.
     #[must_use]
     pub fn is_same_reference(&self, other: &Self) -> bool {

@@ -118,7 +118,7 @@ impl State {
             ChangePolicy(change) => self.change_policy(now, *change),
             ChangeSource { name, change, by } => self.change_source(now, &name, *change, by),
             PushImage(image) => self.push_image(now, *image),
-            RemoveImage { name, by: _ } => self.remove_image(&name),
+            RemoveImage { name, version, by: _ } => self.remove_image(&name, version.as_ref()),
             UpdateCluster { name, proxies, by: _ } => Ok(self.update_cluster(name, proxies)),
             ChangeLogin { prefix, change, by } => self.change_login(now, prefix, change, by),
             ChangeCertificate(change) => self.change_certificate(now, change),

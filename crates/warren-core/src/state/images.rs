@@ -2,10 +2,12 @@
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
-use crate::objects::image::{IMAGES_MAX, PushedImage};
+use crate::objects::app::Release;
+use crate::objects::image::{Digest, IMAGES_MAX, PushedImage};
+use crate::objects::service::Service;
 use crate::spec::{Image, PinnedImage, RunSpec, ServiceName, Template};
 use crate::time::millis;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,9 +51,122 @@ impl State {
         of_services.chain(of_apps)
     }
 
-    /// The images that a rollout or a rollback may still need, each with a service that uses it.
+    /// The images of all kept versions, each with a service that uses it.
     #[must_use]
     pub fn used_images(&self) -> BTreeSet<(PinnedImage, &ServiceName)> {
+        self.pushed_images_of(self.kept_templates())
+    }
+
+    /// The old versions that may make room for a push of `name`, oldest first. They belong to the same app, or without
+    /// one to the same repository.
+    #[must_use]
+    pub fn evictable_images(&self, name: &Image) -> Vec<&Arc<PushedImage>> {
+        let needed = self.needed_images();
+
+        // The newest version of a repository may have been pushed for a deploy that hasn't started yet.
+        let mut repositories = BTreeSet::new();
+        let mut evictable = Vec::new();
+        for image in self.images().rev() {
+            let is_newest = repositories.insert(image.name.repository_and_tag().0);
+            if !is_newest && image.name.has_owner_of(name) && !needed.contains_key(&image.pinned())
+            {
+                evictable.push(image);
+            }
+        }
+
+        evictable.reverse();
+        evictable
+    }
+
+    /// Refuses to return to a template whose pushed image has been deleted.
+    pub(super) fn check_image_is_kept(&self, template: &Template) -> Result<(), Rejection> {
+        let steps: Vec<_> = template.pre_start.iter().filter_map(RunSpec::image_template).collect();
+        for needed in steps.iter().chain([template]) {
+            if needed.image.is_pushed() && self.image_of(needed).is_none() {
+                return Err(Rejection::NotNow(format!(
+                    "that version of {} was deleted, by `warren image rm` or to make room for a newer one: choose a \
+                     later version, or build and deploy the old code again",
+                    needed.image
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The images that can't be deleted, each with a service that needs it: those that run or are about to, those of
+    /// the previous version, and those that fit the data of a kept snapshot.
+    fn needed_images(&self) -> BTreeMap<PinnedImage, &ServiceName> {
+        let mut templates = Vec::new();
+        for service in self.services() {
+            for template in self.needed_templates(service) {
+                templates.push((template, &service.spec.name));
+            }
+        }
+        for step in self.needed_releases().into_iter().flat_map(|release| &release.steps) {
+            templates.push((&step.member.spec.template, &step.member.spec.name));
+        }
+        for release in self.apps().filter_map(|app| app.active_release()) {
+            for before in release.steps.iter().filter_map(|step| step.before.as_ref()) {
+                templates.push((&before.template, &before.name));
+            }
+        }
+        let mut needed: BTreeMap<_, _> =
+            self.pushed_images_of(templates.into_iter()).into_iter().collect();
+
+        for copy in self.copies().filter(|copy| copy.exists()) {
+            for (service, image) in copy.history.last_writers() {
+                if let Some(pinned) = &image.pinned {
+                    needed.insert(pinned.clone(), service);
+                }
+            }
+        }
+        needed
+    }
+
+    fn needed_templates<'s>(&'s self, service: &'s Service) -> Vec<&'s Template> {
+        let mut numbers = BTreeSet::from([service.current]);
+        // The stable revision, and the one before it.
+        numbers.extend(service.accepted.iter().rev().take(2));
+        if let Some(rollout) = &service.rollout {
+            numbers.extend(rollout.from);
+            numbers.insert(rollout.to);
+        }
+        let live_tasks = self.all_tasks_of(service.id).filter(|task| task.is_live());
+        numbers.extend(live_tasks.map(|task| task.revision));
+
+        let revisions = numbers.iter().filter_map(|number| service.revisions.get(number));
+        let mut templates: Vec<_> = revisions.map(|revision| &revision.template).collect();
+        templates.extend(service.queued.iter().map(|queued| &queued.spec.template));
+        templates
+    }
+
+    fn needed_releases(&self) -> Vec<&Arc<Release>> {
+        let snapshots = self.copies().filter(|copy| copy.exists());
+        let of_snapshots: Vec<_> = snapshots.filter_map(|copy| copy.release).collect();
+
+        let mut needed = Vec::new();
+        for app in self.apps() {
+            needed.extend(app.releases.last());
+            needed.extend(app.succeeded().next());
+            needed.extend(app.previous(None));
+
+            for release in &app.releases {
+                let has_snapshot = of_snapshots
+                    .iter()
+                    .any(|data| data.number == release.number && data.started == release.started);
+                if has_snapshot {
+                    needed.push(release);
+                }
+            }
+        }
+        needed
+    }
+
+    /// The pushed images of these templates, of their `pre_start` steps, and of all runs in progress.
+    fn pushed_images_of<'s>(
+        &'s self,
+        templates: impl Iterator<Item = (&'s Template, &'s ServiceName)>,
+    ) -> BTreeSet<(PinnedImage, &'s ServiceName)> {
         let mut used = BTreeSet::new();
         let mut add = |template: &Template, service| {
             let pinned =
@@ -63,7 +178,7 @@ impl State {
             }
         };
 
-        for (template, service) in self.kept_templates() {
+        for (template, service) in templates {
             add(template, service);
             for image in template.pre_start.iter().filter_map(RunSpec::image_template) {
                 add(&image, service);
@@ -100,24 +215,35 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Forgets every version of an image.
-    pub(super) fn remove_image(&mut self, name: &Image) -> Result<Applied, Rejection> {
-        let name = self.image_named(name).ok_or_else(|| Rejection::NoImage(name.clone()))?;
-        let name = name.name.clone();
-
-        // An image that's in use may lose this name, as long as it has another.
-        let is_last_name = |pinned: &PinnedImage| {
-            let mut names = self.images().filter(|image| image.pinned() == *pinned).peekable();
-            names.peek().is_some() && names.all(|image| image.name == name)
-        };
-        let used = self.used_images();
-        if let Some((_, service)) = used.iter().find(|(pinned, _)| is_last_name(pinned)) {
-            return Err(Rejection::NotNow(format!(
-                "a kept version of {service} runs {name}, so a rollback may need it"
-            )));
+    /// Forgets one version of an image, or all of them.
+    pub(super) fn remove_image(
+        &mut self,
+        name: &Image,
+        version: Option<&Digest>,
+    ) -> Result<Applied, Rejection> {
+        let current = self.image_named(name).ok_or_else(|| Rejection::NoImage(name.clone()))?;
+        let name = current.name.clone();
+        let has_older_versions = self.images().filter(|image| image.name == name).count() > 1;
+        if version == Some(&current.config.digest) && has_older_versions {
+            return Err(Rejection::NotNow(format!("{name} would refer to an older version")));
         }
 
-        self.stored.images.retain(|image| image.name != name);
+        let is_removed = |image: &PushedImage| {
+            image.name == name && version.is_none_or(|version| *version == image.config.digest)
+        };
+
+        // An image that's needed may lose this name, as long as it has another.
+        for (pinned, service) in self.needed_images() {
+            let mut records = self.images().filter(|image| image.pinned() == pinned).peekable();
+            if records.peek().is_some() && records.all(|image| is_removed(image)) {
+                return Err(Rejection::NotNow(format!(
+                    "{service} runs {name}, or a rollback may need it: it's that of the previous version, or of a \
+                     snapshot"
+                )));
+            }
+        }
+
+        self.stored.images.retain(|image| !is_removed(image));
         Ok(Applied::Done)
     }
 }

@@ -12,7 +12,7 @@ use crate::scheduler::wanted_tasks;
 use crate::spec::{Analysis, Strategy};
 
 impl State {
-    /// Checks that an earlier revision could still run: its ports are free, and its external volumes exist.
+    /// Checks that an earlier revision could still run: its ports are free, and its image and external volumes exist.
     pub(super) fn check_return_to(
         &self,
         id: ServiceId,
@@ -21,6 +21,7 @@ impl State {
         let service = self.service(id).ok_or(Rejection::NoService(id))?;
         let Some(revision) = service.revisions.get(&revision) else { return Ok(()) };
 
+        self.check_image_is_kept(&revision.template)?;
         self.check_free(&service.spec, &revision.template)?;
         self.check_external_volumes_of(service, &revision.template)
     }

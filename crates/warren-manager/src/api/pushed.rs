@@ -9,12 +9,14 @@ use crate::access::Principal;
 use crate::blobs::missing;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
 use tonic::{Request, Streaming};
 use v1::images_server::Images;
 use warren_core::command::{Command, Rejection};
 use warren_core::objects::image::{Blob, Digest, LAYERS_MAX, PUSHED, PushedImage};
 use warren_core::spec::{AppName, Image, PinnedImage, Template};
 use warren_core::time::WallTime;
+use warren_core::units::counted;
 use warren_wire::convert::text;
 use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
@@ -53,9 +55,22 @@ impl Images for Api {
             let first = parts.message().await?.unwrap_or_default();
             let rest = parts.map_ok(|part| part.data).map_err(ApiError::from);
             let digest = text("digest", &first.digest)?;
-            self.manager.blobs.store(&digest, stream::iter([Ok(first.data)]).chain(rest)).await?;
+            let content = stream::iter([Ok(first.data)]).chain(rest);
+
+            let evicted = AtomicU32::new(0);
+            let make_room = || self.make_room(&caller, &first.image, &evicted);
+            let stored = self.manager.blobs.store(&digest, content, make_room).await;
+            let evicted_images = evicted.load(Ordering::Relaxed);
+            if let Err(mut error) = stored {
+                if evicted_images > 0 {
+                    let versions = counted(evicted_images, "old version");
+                    error.message += &format!(", even after deleting {versions}");
+                }
+                return Err(error);
+            }
+
             self.manager.blobs.record_upload(caller.actor().name, digest);
-            Ok(v1::UploadBlobResponse {})
+            Ok(v1::UploadBlobResponse { evicted_images })
         });
         self.call("UploadBlob", super::UPLOAD_TIMEOUT, work).await
     }
@@ -66,13 +81,20 @@ impl Images for Api {
     ) -> RpcResult<v1::PushImageResponse> {
         let copies = &OnceLock::new();
         let apply = |request: v1::PushImageRequest, author: Author| async move {
-            let name = self.writable_name(&author, &request.name).await?;
+            let name = self.writable_name(&author.principal, &request.name).await?;
             let image = self.describe(name, &text("config", &request.config)?, &author).await?;
 
             let digests: Vec<_> = image.blobs().map(|blob| blob.digest.to_string()).collect();
             let managers = self.manager.blobs.replicate(&self.manager.raft, &digests).await?;
             copies.get_or_init(|| u32::try_from(managers).unwrap_or(u32::MAX));
-            self.commit_as(&author, Command::PushImage(Box::new(image))).await
+            let written =
+                self.commit_as(&author, Command::PushImage(Box::new(image.clone()))).await?;
+
+            // Until now, another push could delete a layer that only an old version had. Clients then send it again.
+            if let Some(lost) = image.blobs().find(|blob| !self.manager.blobs.has(&blob.digest)) {
+                return Err(missing(&lost.digest));
+            }
+            Ok(written)
         };
 
         let respond = |written: &Written| {
@@ -114,9 +136,9 @@ impl Images for Api {
         request: Request<v1::DeleteImageRequest>,
     ) -> RpcResult<v1::DeleteImageResponse> {
         let apply = |request: v1::DeleteImageRequest, author: Author| async move {
-            let name = self.writable_name(&author, &request.name).await?;
+            let name = self.writable_name(&author.principal, &request.name).await?;
             let by = author.by.clone();
-            self.commit_as(&author, Command::RemoveImage { name, by }).await
+            self.commit_as(&author, Command::RemoveImage { name, version: None, by }).await
         };
         let respond = |_: &Written| Ok(v1::DeleteImageResponse {});
         self.write("DeleteImage", CALL_TIMEOUT, request, apply, respond).await
@@ -183,7 +205,7 @@ impl Api {
     }
 
     /// Parses the name of a pushed image that the caller may change, and gives it its tag.
-    async fn writable_name(&self, author: &Author, name: &str) -> Result<Image, ApiError> {
+    async fn writable_name(&self, caller: &Principal, name: &str) -> Result<Image, ApiError> {
         let name: Image = text("name", name)?;
         if !name.is_pushed() || name.as_str().contains('@') {
             return Err(ApiError::field(
@@ -191,7 +213,7 @@ impl Api {
                 format!("write {PUSHED}NAME, with an optional tag"),
             ));
         }
-        if let Some(scope) = author.principal.scope() {
+        if let Some(scope) = caller.scope() {
             scoped::check_image(&scope, &name)?;
         }
 
@@ -201,10 +223,35 @@ impl Api {
         for service in self.state().services() {
             let mut images = scoped::images_of(&service.spec.template);
             if images.any(|image| image.repository_and_tag().0 == repository) {
-                self.may_change(&author.principal, service)?;
+                self.may_change(caller, service)?;
             }
         }
         Ok(text("name", &format!("{repository}:{tag}"))?)
+    }
+
+    /// Frees some space for an upload of the image `name`, and counts the versions that this deletes in `evicted`.
+    /// Returns `false` if there's nothing left to free.
+    async fn make_room(&self, caller: &Principal, name: &str, evicted: &AtomicU32) -> bool {
+        let state = self.state();
+        if self.manager.blobs.delete_released(&state) {
+            return true;
+        }
+
+        let Ok(name) = self.writable_name(caller, name).await else { return false };
+        for image in state.evictable_images(&name) {
+            if self.writable_name(caller, image.name.as_str()).await.is_err() {
+                continue;
+            }
+
+            let name = image.name.clone();
+            let version = Some(image.config.digest.clone());
+            let by = caller.actor();
+            if self.commit(Command::RemoveImage { name, version, by }).await.is_ok() {
+                evicted.fetch_add(1, Ordering::Relaxed);
+                return true;
+            }
+        }
+        false
     }
 
     /// A blob that the caller may put in an image. A digest is no secret, so a scoped token only finds the blobs of its

@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_util::io::ReaderStream;
+use warren_core::State;
 use warren_core::objects::image::{Blob, Digest};
 use warren_core::units::Bytes;
 use warren_wire::channel::Dialer;
@@ -54,6 +55,8 @@ struct Upload {
 struct Known {
     verified: Option<Verified>,
     used: Instant,
+    /// Whether an image has had it. Otherwise, it was uploaded for a push that may still be in progress.
+    was_in_image: bool,
 }
 
 /// A file whose digest was checked.
@@ -137,14 +140,15 @@ impl Blobs {
         serde_json::from_reader(content).map_err(|_| invalid())
     }
 
-    /// Stores a blob durably, or nothing.
+    /// Stores a blob durably, or nothing. While it doesn't fit, this calls `make_room`, until that returns `false`.
     ///
     /// # Errors
     /// The stream breaks, has another digest, or doesn't fit.
-    pub(crate) async fn store(
+    pub(crate) async fn store<F: Future<Output = bool>>(
         &self,
         digest: &Digest,
         mut parts: impl Stream<Item = Result<Vec<u8>, ApiError>> + Unpin,
+        mut make_room: impl FnMut() -> F,
     ) -> Result<(), ApiError> {
         let mut builder = tokio::fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.directory).await.map_err(store_error)?;
@@ -158,7 +162,12 @@ impl Blobs {
             // Measuring the free space lists the directory, so do it only when the budget runs out.
             if budget_bytes < part.len() as u64 {
                 file.flush().await.map_err(store_error)?;
-                budget_bytes = self.room(part.len() as u64)?.min(RECHECK_BYTES);
+                let mut room = self.room(part.len() as u64);
+                let is_full = |error: &ApiError| error.code == Code::ResourceExhausted;
+                while room.as_ref().is_err_and(is_full) && make_room().await {
+                    room = self.room(part.len() as u64);
+                }
+                budget_bytes = room?.min(RECHECK_BYTES);
             }
             budget_bytes = budget_bytes.saturating_sub(part.len() as u64);
             file.write_all(&part).await.map_err(store_error)?;
@@ -183,6 +192,22 @@ impl Blobs {
         Ok(())
     }
 
+    /// Deletes the files of removed images now, rather than in an hour. Returns whether there were any.
+    pub(crate) fn delete_released(&self, state: &State) -> bool {
+        let blobs = state.images().flat_map(|image| image.blobs());
+        let used: BTreeSet<_> = blobs.map(|blob| self.directory.join(blob.digest.hex())).collect();
+
+        let mut has_deleted = false;
+        self.known().retain(|path, known| {
+            let is_released = known.was_in_image && !used.contains(path);
+            if is_released {
+                has_deleted |= std::fs::remove_file(path).is_ok();
+            }
+            !is_released
+        });
+        has_deleted
+    }
+
     /// Remembers that the caller with this name has sent a blob's content.
     pub(crate) fn record_upload(&self, by: String, digest: Digest) {
         self.uploads().insert(Upload { by, digest }, Instant::now());
@@ -202,14 +227,19 @@ impl Blobs {
         let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_MIN);
         let room = self.space.0.saturating_sub(used);
 
-        let why = match (room < needed, free < needed) {
-            (false, false) => return Ok(room.min(free)),
-            (true, _) => {
-                format!("pushed images already take a manager's image_space of {}", self.space)
-            }
-            (_, true) => "a manager's disk has less than 2 GiB left".to_owned(),
-        };
-        Err(ApiError::new(Code::ResourceExhausted, why).hint("delete some with `warren image rm`"))
+        if room < needed {
+            let why =
+                format!("pushed images already take a manager's image_space of {}", self.space);
+            let hint =
+                "delete unused ones with `warren image rm`, or raise `image_space` on the managers";
+            return Err(ApiError::new(Code::ResourceExhausted, why).hint(hint));
+        }
+        if free < needed {
+            let why = "a manager's disk has less than 2 GiB left";
+            let hint = "free some space there, as with `docker builder prune`";
+            return Err(ApiError::new(Code::ResourceExhausted, why).hint(hint));
+        }
+        Ok(room.min(free))
     }
 
     /// Checks a file's digest, and returns its uncompressed size.
@@ -237,9 +267,11 @@ impl Blobs {
 
         let mut before = std::mem::take(&mut *self.known());
         for path in files {
-            let mut known = before.remove(&path).unwrap_or(Known { verified: None, used: now });
+            let unseen = Known { verified: None, used: now, was_in_image: false };
+            let mut known = before.remove(&path).unwrap_or(unseen);
             if used.contains(&path) {
                 known.used = now;
+                known.was_in_image = true;
             }
             if now < known.used + UNUSED_KEPT || std::fs::remove_file(&path).is_err() {
                 self.known().entry(path).or_insert(known);
@@ -248,7 +280,9 @@ impl Blobs {
     }
 
     fn mark_verified(&self, path: PathBuf, verified: Verified) {
-        self.known().insert(path, Known { verified: Some(verified), used: Instant::now() });
+        let mut known = self.known();
+        let was_in_image = known.get(&path).is_some_and(|old| old.was_in_image);
+        known.insert(path, Known { verified: Some(verified), used: Instant::now(), was_in_image });
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Known>> {
@@ -288,6 +322,7 @@ fn store_error(error: io::Error) -> ApiError {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use std::future::ready;
     use std::io::Write as _;
 
     /// A store for tests that push nothing.
@@ -300,7 +335,7 @@ pub(crate) mod tests {
         gzip.write_all(content).unwrap();
         let digest = Digest::of(Sha256::digest(named).into());
         let part = gzip.finish().unwrap();
-        let stored = blobs.store(&digest, futures::stream::iter([Ok(part)])).await;
+        let stored = blobs.store(&digest, futures::stream::iter([Ok(part)]), || ready(false)).await;
         stored.map(|()| digest).map_err(|error| error.message)
     }
 
@@ -332,7 +367,8 @@ pub(crate) mod tests {
             ([header, &empty_block.repeat(1000), rest].concat(), false),
             ([header, &empty_block, rest].concat(), true),
         ] {
-            let result = blobs.store(&digest, futures::stream::iter([Ok(upload)])).await;
+            let result =
+                blobs.store(&digest, futures::stream::iter([Ok(upload)]), || ready(false)).await;
             assert_eq!(result.is_ok(), is_accepted);
             assert_eq!(stored(), original);
         }

@@ -60,7 +60,11 @@ impl Blobs {
                 continue;
             };
             let parts = parts.into_inner().map_ok(|part| part.data).map_err(ApiError::from);
-            match self.store(digest, parts).await {
+            let make_room = || {
+                let state = Arc::clone(&raft.state().borrow());
+                std::future::ready(self.delete_released(&state))
+            };
+            match self.store(digest, parts, make_room).await {
                 Ok(()) => return Ok(()),
                 Err(error) => last_error = error,
             }

@@ -74,6 +74,37 @@ async fn run() -> anyhow::Result<()> {
     client.says(1, "warren image rm musl:v0", "a rollback may need it").await
 }
 
+#[tokio::test]
+async fn oldest_versions_make_room() {
+    let test = concat!(module_path!(), "::oldest_versions_make_room");
+    testbed::or_skip(test, Box::pin(fill()).await);
+}
+
+async fn fill() -> anyhow::Result<()> {
+    Image::build("musl:v1").await?;
+    let plan = Plan { engines: Engines::Plain, ..Plan::machines(1) };
+    let fleet = Fleet::build(plan, 1, &["--image-space", "20Mi"]).await?;
+    super::load_images(&fleet, &["musl:v1"]).await?;
+    let compose = "services: {web: {build: ., init: true, command: sleep 600}}";
+    let files = [("compose.yaml", compose), ("Dockerfile", "FROM musl:v1\nCOPY noise /noise\n")];
+    let project = Project::new(&fleet, &files)?;
+
+    let deploy = "head -c 4000000 /dev/urandom >noise; warren deploy --app shop";
+    for _ in 0..5 {
+        project.expect(0, deploy).await?;
+    }
+    project.says(0, deploy, "deleted 1 old version to make room").await?;
+
+    project.says(1, "warren app rollback shop --to 1", "was deleted").await?;
+    project.says(1, "warren service rollback shop-web --to 1", "was deleted").await?;
+
+    // An image that can't fit leaves the previous release alone.
+    let too_large = "head -c 30000000 /dev/urandom >noise; warren deploy --app shop";
+    project.says(1, too_large, "even after deleting").await?;
+    project.expect(0, "warren app rollback shop").await?;
+    Ok(())
+}
+
 mod nightly {
     use super::*;
     use crate::node::tasks;

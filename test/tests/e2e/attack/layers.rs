@@ -21,8 +21,9 @@ fn digest() -> String {
 async fn upload(person: &Person) -> anyhow::Result<()> {
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
     gzip.write_all(CONFIG)?;
-    let parts =
-        futures::stream::iter([v1::UploadBlobRequest { digest: digest(), data: gzip.finish()? }]);
+    let part =
+        v1::UploadBlobRequest { digest: digest(), data: gzip.finish()?, image: String::new() };
+    let parts = futures::stream::iter([part]);
     ImagesClient::new(person.channel.clone()).upload_blob(person.asks(parts)).await?;
     Ok(())
 }

@@ -186,6 +186,7 @@ impl State {
 
         let mut members: Vec<_> = target.steps.iter().map(|step| step.member.clone()).collect();
         for member in &mut members {
+            self.check_image_is_kept(&member.spec.template)?;
             member.spec.advance = Advance::Finished;
         }
         let restores = target.restores.unwrap_or(target.number);
