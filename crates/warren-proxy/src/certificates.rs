@@ -29,6 +29,8 @@ struct Table {
     /// Keyed by hostname. A wildcard certificate's key starts with the dot: `.shop.example`. The default
     /// certificate's is empty.
     keys: HashMap<String, Arc<CertifiedKey>>,
+    /// The self-signed certificate, by the hostnames that are waiting for a real one. Nobody is redirected to it.
+    temporary_keys: HashMap<String, Arc<CertifiedKey>>,
     /// ACME key authorizations, by token.
     challenges: HashMap<String, String>,
     /// The users of routes with basic authentication, by the name of their secret.
@@ -40,21 +42,8 @@ struct Table {
 impl Certificates {
     /// Replaces all certificates and challenges. Unusable certificates are logged and skipped.
     pub(crate) fn replace(&self, message: internal::Certificates) {
-        let mut keys = HashMap::new();
-        for certificate in &message.certificates {
-            match parse(certificate).map(Arc::new) {
-                Ok(key) => {
-                    for host in &certificate.hosts {
-                        let name = host.strip_prefix('*').unwrap_or(host);
-                        keys.insert(name.to_owned(), Arc::clone(&key));
-                    }
-                }
-                Err(error) => {
-                    let hosts = certificate.hosts.join(" ");
-                    tracing::error!(%error, %hosts, "a certificate is unusable");
-                }
-            }
-        }
+        let keys = by_host(&message.certificates);
+        let temporary_keys = by_host(message.temporary.as_slice());
 
         let mut challenges = HashMap::new();
         for challenge in &message.challenges {
@@ -68,7 +57,8 @@ impl Certificates {
             users.insert(passwords.secret.clone(), Arc::new(current));
         }
 
-        self.0.store(Arc::new(Table { keys, challenges, users, message: Some(message) }));
+        let message = Some(message);
+        self.0.store(Arc::new(Table { keys, temporary_keys, challenges, users, message }));
     }
 
     /// The users in a secret, if the leader has sent them.
@@ -108,8 +98,29 @@ impl ResolvesServerCert for Certificates {
             .server_name()
             .and_then(|name| table.find(name))
             .or_else(|| table.keys.get(""))
+            .or_else(|| table.temporary_keys.get(hello.server_name()?))
             .cloned()
     }
+}
+
+/// Parses certificates, and lists each under all of its hostnames.
+fn by_host(certificates: &[internal::Certificate]) -> HashMap<String, Arc<CertifiedKey>> {
+    let mut keys = HashMap::new();
+    for certificate in certificates {
+        match parse(certificate).map(Arc::new) {
+            Ok(key) => {
+                for host in &certificate.hosts {
+                    let name = host.strip_prefix('*').unwrap_or(host);
+                    keys.insert(name.to_owned(), Arc::clone(&key));
+                }
+            }
+            Err(error) => {
+                let hosts = certificate.hosts.join(" ");
+                tracing::error!(%error, %hosts, "a certificate is unusable");
+            }
+        }
+    }
+    keys
 }
 
 /// Parses a certificate chain and its private key, and checks that they match.

@@ -87,7 +87,7 @@ impl KnownCertificates {
                     "only a leader can open its certificate and send it to the nodes".to_owned()
                 }
                 (true, 0) => {
-                    "its certificate is being ordered; until then it returns 503".to_owned()
+                    "its certificate is being ordered; until then plain HTTP returns 503".to_owned()
                 }
                 (true, _) => return None,
             };

@@ -6,6 +6,7 @@ mod lagging;
 pub(crate) mod order;
 pub(crate) mod passwords;
 mod sites;
+mod temporary;
 
 pub use known::KnownCertificates;
 pub(crate) use sites::{open, parse_for_host};
@@ -19,6 +20,7 @@ use sites::Sites;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
+use temporary::Temporary;
 use tokio::sync::watch;
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
@@ -58,6 +60,7 @@ pub(crate) struct CertificateLoop {
 #[derive(Default)]
 pub(crate) struct Work {
     sites: Sites,
+    temporary: Temporary,
     passwords: passwords::Passwords,
     /// The challenge responses that entry points serve. Each order adds and removes its own.
     challenges: watch::Sender<BTreeSet<Challenge>>,
@@ -99,6 +102,7 @@ impl CertificateLoop {
 
         let hosts = state.https_hosts();
         let has_changed = self.work.sites.follow(&state, &hosts, &self.secrets);
+        let has_changed = self.work.temporary.follow(&hosts, &self.work.sites) || has_changed;
         let has_changed = self.work.passwords.follow(&state, &self.secrets) || has_changed;
         // A stale challenge is harmless, so it stays until there's something else to send.
         let is_challenged = !self.work.challenges.borrow().is_subset(&self.work.sent);
@@ -125,6 +129,7 @@ impl CertificateLoop {
         });
         let content = internal::Certificates {
             certificates: self.work.sites.messages(),
+            temporary: self.work.temporary.message(),
             challenges: challenges.collect(),
             passwords: self.work.passwords.messages.clone(),
             digest: digest(self.term, self.raft.now(), self.work.changes),

@@ -280,16 +280,25 @@ pub(super) fn behind(state: &State, observed: &Observed, digest: &[u8]) -> Vec<S
 /// Whether the ACME server will get the right challenge response. A renewal may succeed even if this manager can't
 /// reach any of the addresses: on networks without hairpin NAT, public addresses only work from outside.
 fn points_here(host: &str, results: &SelfCheck, is_renewal: bool) -> Result<(), String> {
-    let SelfCheck { right, wrong, silent } = results;
+    let SelfCheck { right, wrong, redirected, silent } = results;
     if let Some(address) = wrong.first() {
         return Err(format!(
             "{host} points to {address}, where another server responds: point its DNS records to entry points of this \
              cluster only"
         ));
     }
+
+    let has_address = !redirected.is_empty() || !silent.is_empty();
+    if !right.is_empty() || (is_renewal && has_address) {
+        return Ok(());
+    }
+    if let Some(address) = redirected.first() {
+        return Err(format!(
+            "{host} points to {address}, where a CDN or another server redirects to HTTPS, and that doesn't reach \
+             this cluster. A CDN must accept a self-signed certificate at first, as in Cloudflare's mode \"Full\""
+        ));
+    }
     match silent.first() {
-        _ if !right.is_empty() => Ok(()),
-        Some(_) if is_renewal => Ok(()),
         Some(address) => Err(format!(
             "{host} points to {address}, which this manager can't reach on port 80. If clients outside reach this \
              cluster there, run `warren certificate renew {host}`"
@@ -313,7 +322,11 @@ mod tests {
         let one: Vec<IpAddr> = vec![[192, 0, 2, 1].into()];
         let leads = |right: &[IpAddr], wrong: &[IpAddr], silent: &[IpAddr], is_renewal| {
             let (right, wrong, silent) = (right.to_vec(), wrong.to_vec(), silent.to_vec());
-            points_here("shop.example", &SelfCheck { right, wrong, silent }, is_renewal)
+            points_here(
+                "shop.example",
+                &SelfCheck { right, wrong, silent, redirected: Vec::new() },
+                is_renewal,
+            )
         };
         assert_eq!(leads(&one, &[], &[], false), Ok(()));
         assert_eq!(leads(&one, &[], &one, false), Ok(()), "one address may be out of reach");

@@ -8,11 +8,13 @@ use futures::future::join_all;
 use http_body_util::Empty;
 use hyper::header::HOST;
 use hyper::{Request, Response};
+use rustls::pki_types::ServerName;
 use std::net::IpAddr;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use warren_core::spec::HTTP_PORT;
+use warren_core::spec::{HTTP_PORT, HTTPS_PORT};
 
 /// Maximum number of addresses checked per hostname. Few names have more than one per entry point.
 const ADDRESSES_MAX: usize = 16;
@@ -28,7 +30,9 @@ pub struct SelfCheck {
     pub right: Vec<IpAddr>,
     /// Those where some other server responded.
     pub wrong: Vec<IpAddr>,
-    /// Those that didn't respond to this machine, or redirected it.
+    /// Those that redirected this machine, but not to the key authorization on their own HTTPS port.
+    pub redirected: Vec<IpAddr>,
+    /// Those that didn't respond to this machine.
     pub silent: Vec<IpAddr>,
 }
 
@@ -40,44 +44,79 @@ impl Acme {
     pub async fn self_check(&self, host: &str, challenge: &Challenge) -> Result<SelfCheck, String> {
         let addresses = (self.options.lookup)(host.to_owned()).await?;
         let addresses = &addresses[..addresses.len().min(ADDRESSES_MAX)];
-        let verdicts =
-            join_all(addresses.iter().map(|address| check_address(*address, host, challenge)))
-                .await;
+        let checks = addresses.iter().map(|address| self.check_address(*address, host, challenge));
+        let verdicts = join_all(checks).await;
 
         let mut results = SelfCheck::default();
         for (address, verdict) in addresses.iter().zip(verdicts) {
             let group = match verdict {
-                Some(true) => &mut results.right,
-                Some(false) => &mut results.wrong,
-                None => &mut results.silent,
+                Verdict::Right => &mut results.right,
+                Verdict::Wrong => &mut results.wrong,
+                Verdict::Redirected => &mut results.redirected,
+                Verdict::Silent => &mut results.silent,
             };
             group.push(*address);
         }
         Ok(results)
     }
+
+    async fn check_address(&self, address: IpAddr, host: &str, challenge: &Challenge) -> Verdict {
+        let over_http = async {
+            let stream = TcpStream::connect((address, HTTP_PORT)).await.ok()?;
+            request_challenge(stream, host, challenge).await
+        };
+        let verdict = timeout(RESPONSE_TIMEOUT, over_http).await.ok().flatten();
+        if verdict != Some(Verdict::Redirected) {
+            return verdict.unwrap_or(Verdict::Silent);
+        }
+
+        // A CDN may redirect everything to HTTPS, and ACME servers follow that. So does a site's old server, so the
+        // redirect alone proves nothing. Its location is ignored, which keeps this from reaching any other server.
+        let over_https = async {
+            let stream = TcpStream::connect((address, HTTPS_PORT)).await.ok()?;
+            let name = ServerName::try_from(host.to_owned()).ok()?;
+            let stream = self.tls.connect(name, stream).await.ok()?;
+            request_challenge(stream, host, challenge).await
+        };
+        match timeout(RESPONSE_TIMEOUT, over_https).await {
+            Ok(Some(Verdict::Right)) => Verdict::Right,
+            Ok(_) | Err(_) => Verdict::Redirected,
+        }
+    }
 }
 
-/// Whether the server at `address` responds correctly, or `None` if that's inconclusive.
-async fn check_address(address: IpAddr, host: &str, challenge: &Challenge) -> Option<bool> {
+/// The group of [`SelfCheck`] that an address belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Verdict {
+    Right,
+    Wrong,
+    Redirected,
+    Silent,
+}
+
+/// `None` if there's no response.
+async fn request_challenge(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    host: &str,
+    challenge: &Challenge,
+) -> Option<Verdict> {
     let request = Request::get(format!("/.well-known/acme-challenge/{}", challenge.token))
         .header(HOST, host)
         .body(Empty::<Bytes>::new())
         .ok()?;
-    let round_trip = async {
-        let stream = TcpStream::connect((address, HTTP_PORT)).await.ok()?;
-        exchange(stream, request, RESPONSE_BYTES_MAX).await.ok()
-    };
-    let response = timeout(RESPONSE_TIMEOUT, round_trip).await.ok()??;
-    satisfies_challenge(&response, challenge)
+    let response = exchange(stream, request, RESPONSE_BYTES_MAX).await.ok()?;
+    Some(judge(&response, challenge))
 }
 
-/// `None` for a redirect, which ACME servers follow and which may end at the correct response.
-fn satisfies_challenge(response: &Response<Vec<u8>>, challenge: &Challenge) -> Option<bool> {
-    if response.status().is_redirection() {
-        return None;
-    }
+fn judge(response: &Response<Vec<u8>>, challenge: &Challenge) -> Verdict {
     let expected = challenge.key_authorization.as_bytes();
-    Some(response.status().is_success() && response.body().trim_ascii() == expected)
+    if response.status().is_redirection() {
+        Verdict::Redirected
+    } else if response.status().is_success() && response.body().trim_ascii() == expected {
+        Verdict::Right
+    } else {
+        Verdict::Wrong
+    }
 }
 
 #[cfg(test)]
@@ -91,11 +130,11 @@ mod tests {
             Challenge { token: "t".to_owned(), key_authorization: "t.thumbprint".to_owned() };
         let right = |status: StatusCode, body: &str| {
             let response = Response::builder().status(status).body(body.as_bytes().to_vec());
-            satisfies_challenge(&response.unwrap(), &challenge)
+            judge(&response.unwrap(), &challenge)
         };
-        assert_eq!(right(StatusCode::OK, "t.thumbprint\n"), Some(true));
-        assert_eq!(right(StatusCode::OK, "<html>t.thumbprint</html>"), Some(false));
-        assert_eq!(right(StatusCode::NOT_FOUND, "t.thumbprint"), Some(false));
-        assert_eq!(right(StatusCode::MOVED_PERMANENTLY, ""), None);
+        assert_eq!(right(StatusCode::OK, "t.thumbprint\n"), Verdict::Right);
+        assert_eq!(right(StatusCode::OK, "<html>t.thumbprint</html>"), Verdict::Wrong);
+        assert_eq!(right(StatusCode::NOT_FOUND, "t.thumbprint"), Verdict::Wrong);
+        assert_eq!(right(StatusCode::MOVED_PERMANENTLY, ""), Verdict::Redirected);
     }
 }

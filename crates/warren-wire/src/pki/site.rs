@@ -86,6 +86,25 @@ impl SiteCertificate {
         })
     }
 
+    /// Creates a self-signed certificate, for clients that don't verify it.
+    ///
+    /// # Errors
+    /// The system's random number generator fails.
+    pub fn temporary() -> Result<Self, TrustError> {
+        let failed =
+            |error: rcgen::Error| TrustError::certificate("cannot create a certificate", error);
+        let key = rcgen::KeyPair::generate().map_err(failed)?;
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "Warren temporary certificate");
+        let certificate = params.self_signed(&key).map_err(failed)?;
+
+        let parts = [
+            Pem::new("CERTIFICATE", certificate.der().to_vec()),
+            Pem::new("PRIVATE KEY", key.serialize_der()),
+        ];
+        Self::parse(Zeroizing::new(pem::encode_many(&parts)).as_bytes())
+    }
+
     /// Whether clients accept the certificate for `host`, which may be a wildcard.
     #[must_use]
     pub fn covers(&self, host: &str) -> bool {

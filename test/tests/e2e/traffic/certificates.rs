@@ -1,6 +1,7 @@
 //! Certificates of routes: ordered from a real ACME server, renewed, and taken from secrets.
 
 use std::net::Ipv4Addr;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, ensure};
@@ -8,6 +9,7 @@ use hyper::Request;
 use warren_test::acme::Acme;
 use warren_test::cluster::{Node, REAL_WAITS, Runtime};
 use warren_test::http::{self, Client, Site};
+use warren_test::program::Program;
 use warren_test::tls::{Certificate, trusting};
 use warren_test::{pool, wait};
 use warren_wire::pki::validity_of;
@@ -228,4 +230,46 @@ async fn order_outlasts_an_outage_of_the_acme_server() -> anyhow::Result<()> {
         failed = flaky => failed,
         served = leads_to(&site, "/", "v1") => served,
     }
+}
+
+#[tokio::test]
+async fn first_certificate_is_issued_behind_a_cdn() -> anyhow::Result<()> {
+    let Some(acme) = acme("first_certificate_is_issued_behind_a_cdn").await? else {
+        return Ok(());
+    };
+
+    // Managers trust the CDN's certificate as they trust that of the ACME server.
+    let edge = Certificate::create(&["shop.test"], 2999)?;
+    let arguments = acme.arguments();
+    let authorities = arguments[1].trim_start_matches("--acme-ca=");
+    std::fs::write(authorities, std::fs::read_to_string(authorities)? + &edge.chain)?;
+    let node = manager(Runtime::Process, Some(&acme)).await?;
+
+    let cdn = pool::loopback();
+    let origin = node.published(443);
+    let directory = tempfile::tempdir()?;
+    let config = format!(
+        "daemon off; master_process off; pid nginx.pid; error_log stderr; events {{}}
+         http {{
+           access_log off;
+           server {{ listen {cdn}:80; return 301 https://$host$request_uri; }}
+           server {{
+             listen {cdn}:443 ssl; ssl_certificate edge.pem; ssl_certificate_key edge.pem;
+             location / {{
+               proxy_pass https://{origin}; proxy_set_header Host $host;
+               proxy_ssl_server_name on; proxy_ssl_name $host;
+             }}
+           }}
+         }}"
+    );
+    std::fs::write(directory.path().join("nginx.conf"), config)?;
+    std::fs::write(directory.path().join("edge.pem"), edge.secret())?;
+    let mut nginx = Command::new("nginx");
+    nginx.arg("-p").arg(directory.path()).args(["-c", "nginx.conf"]);
+    let started = Program::start_if_installed(&mut nginx, &directory.path().join("log"))?;
+    let _nginx = started.context("nginx is missing")?;
+    acme.names.lead_to(&[cdn]);
+
+    create_web(&node, Runtime::Process, "web", &["--route=shop.test,tls=auto"]).await?;
+    leads_to(&Site::https(origin, "shop.test", &acme.trusted().await?), "/", "v1").await
 }
