@@ -309,6 +309,26 @@ fn traefik_labels_are_accepted() {
 }
 
 #[test]
+fn simple_traefik_rule_becomes_a_suggested_route() {
+    let notes = |labels: &str, others: &str| {
+        let web = format!("web: {{image: web, expose: [81, 9000], labels: {{{labels}}}}}");
+        format!("{:?}", plan(&format!("services: {{{web}, {others}}}"), "").unwrap().notes)
+    };
+    let rule = "traefik.http.routers.a.rule: 'Host(`shop.example`)'";
+
+    let with_tls = notes(&format!("{rule}, traefik.http.routers.a.tls.certresolver: le"), "");
+    assert!(with_tls.contains("--route web=shop.example,to=81,tls=auto`"), "{with_tls}");
+    let with_port = format!("{rule}, traefik.http.services.a.loadbalancer.server.port: 9000");
+    assert!(notes(&with_port, "").contains("--route web=shop.example,to=9000`"));
+
+    let guarded = format!("{rule}, traefik.http.routers.a.middlewares: auth");
+    let two_hosts = "traefik.http.routers.a.rule: 'Host(`a.example`) || Host(`b.example`)'";
+    for (labels, others) in [(&*guarded, ""), (two_hosts, ""), (rule, "p: {image: 'traefik:v3'}")] {
+        assert!(!notes(labels, others).contains("--route"), "{labels} {others}");
+    }
+}
+
+#[test]
 fn mounting_the_docker_socket_gets_a_note() {
     let plan =
         plan(&mounting("/var/run/docker.sock:/var/run/docker.sock:ro", "/srv:/srv"), "").unwrap();

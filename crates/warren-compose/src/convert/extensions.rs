@@ -69,7 +69,6 @@ impl ServiceReader<'_, '_> {
         if has_replicas && let Some(node) = self.node.find("x-warren.autoscale") {
             self.refuse(node, "", format!("replicas: {}", warren_manifest::AUTOSCALED));
         }
-        self.note_other_proxies();
 
         let mut manifest = warren_manifest::without_defaults(spec);
         manifest["routes"] = self.routes().into();
@@ -185,21 +184,6 @@ impl ServiceReader<'_, '_> {
 
         let at = self.node.find(key).unwrap_or(self.node);
         self.invalid(at, key, format!("{} (as Warren's `{}`)", error.problem, error.field));
-    }
-
-    fn note_other_proxies(&mut self) {
-        const NOTE: &str = "Warren doesn't read other proxies' settings: for a route, add `x-warren: {routes: [HOST]}`";
-        let is_proxy_setting = |name: &str| {
-            let is_traefik = name.starts_with("traefik.http.routers.") && name.ends_with(".rule");
-            is_traefik || ["caddy", "VIRTUAL_HOST"].contains(&name)
-        };
-
-        let mut entries = self.node.entries("labels").chain(self.node.entries("environment"));
-        if !self.has_routes()
-            && let Some((_, node)) = entries.find(|(name, _)| is_proxy_setting(name))
-        {
-            self.note(node, "", NOTE);
-        }
     }
 }
 

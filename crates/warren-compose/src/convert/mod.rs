@@ -12,6 +12,7 @@ pub(crate) mod paths;
 mod placement;
 mod ports;
 mod process;
+mod proxies;
 mod reader;
 mod readiness;
 mod service;

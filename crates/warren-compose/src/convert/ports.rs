@@ -232,7 +232,7 @@ fn continues(range: &PublishedPort, next: &PublishedPort) -> bool {
             .is_some_and(|target| next.to == TargetPort::Number(target))
 }
 
-fn target_of(port: &Node) -> Option<u16> {
+pub(super) fn target_of(port: &Node) -> Option<u16> {
     u16::try_from(port.int_at("target")?).ok()
 }
 

@@ -33,6 +33,7 @@ impl<'a> ServiceReader<'_, 'a> {
 
         self.set_networks(&mut spec);
         self.set_ports(&mut spec);
+        self.support_other_proxies(&mut spec.template);
         self.add_files(&mut spec.template);
         self.add_mounts(&mut spec);
         self.add_volume_settings(&mut spec);

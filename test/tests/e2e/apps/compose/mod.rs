@@ -6,6 +6,7 @@ mod facts;
 mod habits;
 mod refusals;
 mod schema;
+mod traefik;
 
 use std::path::PathBuf;
 
