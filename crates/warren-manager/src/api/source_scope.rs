@@ -19,6 +19,7 @@ enum Object {
     /// Serving a shared certificate doesn't entitle an app to read its key.
     RouteSecret(FileName),
     Network(NetworkName),
+    DefaultNetwork,
     Volume(VolumeName),
     /// A pushed image's repository, or a name that only an engine knows.
     Image(String),
@@ -77,6 +78,10 @@ fn objects(state: &State, scope: &TokenScope, spec: &ServiceSpec) -> BTreeSet<Ob
     }
 
     all.extend(spec.network.named().cloned().map(Object::Network));
+    // The process runtime has no other network.
+    if spec.network.is_in_default() && state.nodes().any(|node| node.facts.has_containers()) {
+        all.insert(Object::DefaultNetwork);
+    }
     for mount in &template.mounts {
         if let MountKind::Volume(name) | MountKind::VolumePerTask(name) = &mount.kind {
             all.insert(Object::Volume(name.clone()));
@@ -127,7 +132,7 @@ impl Object {
                     !others.any(|other| other.spec.template.may_mount(name)),
                 ),
             },
-            Self::Image(_) => false,
+            Self::DefaultNetwork | Self::Image(_) => false,
         }
     }
 
@@ -146,6 +151,7 @@ impl fmt::Display for Object {
             Self::File(kind, name) => write!(f, "the {kind} {name}"),
             Self::RouteSecret(name) => write!(f, "the secret {name}"),
             Self::Network(name) => write!(f, "the network {name}"),
+            Self::DefaultNetwork => f.write_str("the cluster's default network"),
             Self::Volume(name) => write!(f, "the volume {name}"),
             Self::Image(name) => write!(f, "the image {name}"),
         }

@@ -304,8 +304,16 @@ impl SourcePoller {
         let repository = Arc::new(repository);
         let app = source.name.to_string();
 
+        // The cluster's default network has other people's services, so use one of the app's, as Compose does.
+        let has_networks = self.state().nodes().any(|node| node.facts.has_containers());
+        let mut network = None;
+        if has_networks && !source.settings.allow_host {
+            network = warren_core::spec::NetworkName::parse(&format!("{app}_default")).ok();
+        }
+
         let owned_source = Arc::clone(source);
-        let loaded = with_tree(&repository, move |tree| tree.load(&owned_source)).await?;
+        let loaded =
+            with_tree(&repository, move |tree| tree.load(&owned_source, network.as_ref())).await?;
         let project: Arc<Project> = match loaded {
             Loaded::Compose(project) => project.into(),
             Loaded::Manifests(members) => {

@@ -14,6 +14,7 @@ use warren_compose::{
     UnsetReplicas,
 };
 use warren_core::objects::source::Source;
+use warren_core::spec::NetworkName;
 use warren_manifest::ManifestFile;
 use warren_outbound::git::{Entry, OUTPUT_BYTES_MAX, Repository};
 use warren_wire::{convert, v1};
@@ -54,7 +55,12 @@ impl<'r> Tree<'r> {
     }
 
     /// Loads what the source's path points to: a compose file, a directory with one, or a directory of manifests.
-    pub(super) fn load(&self, source: &Source) -> Result<Loaded, String> {
+    /// Manifests that name no network join `network`.
+    pub(super) fn load(
+        &self,
+        source: &Source,
+        network: Option<&NetworkName>,
+    ) -> Result<Loaded, String> {
         let path: PathBuf = Path::new(ROOT).join(&source.settings.path).components().collect();
         let with_path = |error: io::Error| format!("./{}: {error}", source.settings.path);
 
@@ -70,7 +76,7 @@ impl<'r> Tree<'r> {
             return self.load_compose(source, path, Vec::new());
         }
 
-        let members = self.load_manifests(&entries)?;
+        let members = self.load_manifests(&entries, network)?;
         if members.is_empty() {
             let problem = "it has neither a compose.yaml nor manifests named *.yaml";
             return Err(with_path(io::Error::other(problem)));
@@ -96,13 +102,22 @@ impl<'r> Tree<'r> {
         Ok(Loaded::Compose(Box::new(project)))
     }
 
-    fn load_manifests(&self, entries: &[Entry]) -> Result<Vec<v1::Member>, String> {
+    fn load_manifests(
+        &self,
+        entries: &[Entry],
+        network: Option<&NetworkName>,
+    ) -> Result<Vec<v1::Member>, String> {
         let mut members = Vec::new();
         for entry in entries.iter().filter(|entry| is_yaml(entry)) {
             let bytes = self.content(entry).map_err(|error| format!("{}: {error}", entry.path))?;
             let file = ManifestFile::parse(&entry.path, &bytes).map_err(|error| error.message)?;
             for (_, spec) in &file.services {
-                let spec = Some(convert::spec::render(spec));
+                let mut spec = spec.clone();
+                if spec.network.networks.is_empty() {
+                    spec.network.networks.extend(network.cloned());
+                }
+
+                let spec = Some(convert::spec::render(&spec));
                 members.push(v1::Member { spec, ..v1::Member::default() });
             }
         }

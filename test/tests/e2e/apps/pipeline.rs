@@ -177,6 +177,9 @@ impl Pipeline {
         self.revert(&bad).await?;
         self.commit("v2", "finished", "mounts: [{bind: /etc, target: /host}]\n")?;
         ensure!(self.job(1).await?.contains("mounts[0]"));
+        self.cluster.project.says(0, "warren service inspect web -o json", "shop_default").await?;
+        self.commit("v2", "finished", "networks: [default]\n")?;
+        ensure!(self.job(1).await?.contains("the cluster's default network"));
         self.cluster.project.expect(0, "warren secret create billing < token").await?;
         let image = format!("{HUB}:5000/acme/web:v2");
         let theft = format!(
