@@ -269,12 +269,19 @@ impl State {
             release = self.draft_release(now, name, members, Some(restores), by)?;
         }
 
+        let commit = source.applied.as_ref().map_or("", |applied| &applied.commit);
         let may_prune = is_confirmed || (source.settings.prune && !self.is_risky_prune(&release));
         if !may_prune {
+            let mut holders = release.moved_ports.iter().map(|moved| &moved.from);
+            if let Some(orphan) = holders.find(|holder| release.removed.contains(holder)) {
+                return Err(Rejection::NotNow(format!(
+                    "this commit gives a port of {orphan} to another service, and no longer declares {orphan}: \
+                     delete that with `warren source sync {name} --confirm {commit:.12}`"
+                )));
+            }
             release.removed.clear();
         }
 
-        let commit = source.applied.as_ref().map_or("", |applied| &applied.commit);
         let reason = format!("commit {commit:.12}");
         self.begin_release(now, name, Release { reason, ..release }, node)
     }

@@ -527,6 +527,18 @@ fn port_moves_to_another_service_and_back() {
 }
 
 #[test]
+fn port_does_not_leave_a_frozen_service() {
+    let mut app = site_with_new_front("www", false);
+    let service = Some(app.service("web").id);
+    let reason = Some("sale".to_owned());
+    let freeze = Command::SetFreeze { service, reason, by: Actor::named("ann"), seen: None };
+    app.cluster.request(freeze).unwrap();
+
+    let refused = app.cluster.request(deploy(members(1, &app.manifests))).unwrap_err();
+    assert!(refused.to_string().contains("from web, which is frozen"), "{refused}");
+}
+
+#[test]
 fn failed_release_returns_a_port_that_has_moved() {
     for (name, keeps_web) in HANDOVERS {
         for fails_on_probation in [false, true] {

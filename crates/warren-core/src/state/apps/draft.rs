@@ -24,6 +24,9 @@ impl State {
         Rejection::limit("services in an app", members.len(), MEMBERS_MAX)?;
         let last = self.app(name).ok().and_then(|app| app.releases.last());
         check_distinct_ports(&members)?;
+        if restores.is_none() {
+            self.check_holders_not_frozen(name, &members)?;
+        }
         let moved_ports = self.moved_ports(name, &members);
 
         // Each member is tried on a copy of the state that already has the members before it.

@@ -50,6 +50,28 @@ impl State {
         moved
     }
 
+    /// Refuses to take a port from a frozen service that isn't a member. A release only waits for the freezes of those.
+    pub(super) fn check_holders_not_frozen(
+        &self,
+        app: &AppName,
+        members: &[Member],
+    ) -> Result<(), Rejection> {
+        for holder in self.services_of(app).filter(|holder| holder.frozen.is_some()) {
+            if members.iter().any(|member| member.spec.name == holder.spec.name) {
+                continue;
+            }
+
+            let mut specs = members.iter().map(|member| &member.spec);
+            if let Some(taker) = specs.find(|spec| yield_ports(holder, spec).is_some()) {
+                return Err(Rejection::NotNow(format!(
+                    "{} would take a published port from {}, which is frozen: deploy again after the freeze",
+                    taker.name, holder.spec.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Takes the published ports of `taker` from the app's other services, and then runs `apply`, which gives them to
     /// it. If that fails, nothing changes.
     pub(super) fn with_handover(
