@@ -163,6 +163,29 @@ impl State {
         if new.template == current.template { Ok(()) } else { new.check_replacing() }
     }
 
+    /// Refuses to add tasks to a service whose network another one joins. That would only be there for one of them. A
+    /// release isn't checked here, because it may stop sharing the network in a later step.
+    pub(super) fn check_network_is_unshared(
+        &self,
+        id: ServiceId,
+        replicas: u32,
+    ) -> Result<(), Rejection> {
+        let spec = &self.service(id).ok_or(Rejection::NoService(id))?.spec;
+        if replicas <= 1 || Some(replicas) <= spec.mode.replicas() {
+            return Ok(());
+        }
+
+        let name = &spec.name;
+        let mut others = self.services().filter(|other| !other.deleting);
+        match others.find(|other| other.spec.template.container.network_owner() == Some(name)) {
+            Some(other) => Err(Rejection::NotNow(format!(
+                "{name} can only have one task, because {} uses its network (`network_mode`)",
+                other.spec.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Creates the revision of an update, or finds an identical one, and starts its rollout. `reserved_id` is the
     /// rollout's ID if the update was queued.
     pub(super) fn roll_out(
@@ -225,6 +248,8 @@ impl State {
         replicas: u32,
         by: Actor,
     ) -> Result<Applied, Rejection> {
+        self.check_network_is_unshared(id, replicas)?;
+
         let service = self.writable(id, expect)?;
         let Mode::Replicated { replicas: from } = service.spec.mode else {
             return Err(Rejection::NotScalable(service.spec.name.clone()));

@@ -9,7 +9,7 @@ use crate::id::{Generation, LogIndex, NodeId, RevisionNumber, ServiceId, Slot};
 use crate::objects::node::{NodeFacts, Role};
 use crate::objects::service::Actor;
 use crate::spec::tests::service;
-use crate::spec::{HostName, Mount, MountKind, ServiceSpec};
+use crate::spec::{HostName, Mount, MountKind, NetworkMode, ServiceSpec};
 use crate::time::{ClusterTime, WallTime};
 use crate::timings::Timings;
 use std::collections::BTreeMap;
@@ -93,6 +93,27 @@ impl Feed {
 /// The facts that a machine with this name reports.
 pub(crate) fn facts(name: &str) -> NodeFacts {
     NodeFacts { probe_port: 7400, ..NodeFacts::example(HostName::parse(name).unwrap()) }
+}
+
+#[test]
+fn service_that_shares_its_network_keeps_one_task() {
+    let mut feed = Feed::cluster();
+    let vpn = feed.create("vpn", 1);
+    let mut client = service("client", 1);
+    client.template.container.network_mode = Some(NetworkMode::Service("vpn".parse().unwrap()));
+    feed.create_from(client);
+
+    let mut scale = |replicas| {
+        feed.apply(Command::ScaleService {
+            service: vpn,
+            expect: None,
+            replicas,
+            by: Actor::warren(),
+        })
+    };
+    assert!(scale(2).unwrap_err().to_string().contains("client uses its network"));
+    scale(0).unwrap();
+    scale(1).unwrap();
 }
 
 #[test]
