@@ -111,7 +111,7 @@ impl Client {
         }
     }
 
-    /// Like [`translate`](Self::translate), for the start of a container.
+    /// Like [`translate`](Self::translate), for the creation or the start of a container.
     ///
     /// A working engine can be unable ever to start one again, as when a forced shutdown has left its containerd task
     /// behind. That counts as a conflict, so the task is replaced after a few retries. An outage is retried for ever.

@@ -58,11 +58,24 @@ pub(super) async fn create(
     }
 
     let call = client.docker.create_container(Some(query), body);
-    match client.call(&what, CHANGE_TIMEOUT, call).await {
+    let response = tokio::time::timeout(CHANGE_TIMEOUT, call)
+        .await
+        .map_err(|_| timeout(&what, CHANGE_TIMEOUT))?;
+    match response {
         Ok(created) => Ok(ContainerKey(created.id)),
-        Err(RuntimeError::Conflict { .. }) => adopt_existing(client, spec, name).await,
-        Err(RuntimeError::NotFound { .. }) => Err(image::missing_locally(&spec.image)),
-        Err(error) => Err(error),
+        Err(Error::DockerResponseServerError { status_code: 409, message }) => {
+            match adopt_existing(client, spec, name).await {
+                // An engine that has failed to create a container may keep its name reserved.
+                Err(RuntimeError::NotFound { .. }) => {
+                    Err(RuntimeError::Conflict { what, why: message })
+                }
+                adopted => adopted,
+            }
+        }
+        Err(error) => match client.translate_start(&what, &error) {
+            RuntimeError::NotFound { .. } => Err(image::missing_locally(&spec.image)),
+            other => Err(other),
+        },
     }
 }
 

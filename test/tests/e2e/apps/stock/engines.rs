@@ -89,3 +89,26 @@ async fn pruned() -> anyhow::Result<()> {
     project.says(0, "warren service exec shop-web -- timeout 20 fetch web 80", "open for").await?;
     no_problems(&fleet).await
 }
+
+#[tokio::test]
+async fn task_gives_up_on_an_engine_that_cannot_create_it() {
+    let test = concat!(module_path!(), "::task_gives_up_on_an_engine_that_cannot_create_it");
+    testbed::or_skip(test, Box::pin(unable_to_create()).await);
+}
+
+async fn unable_to_create() -> anyhow::Result<()> {
+    let fleet = fleet_with(1, &[IMAGE]).await?;
+    let root = docker(&fleet, 0, &["info", "--format={{.DockerRootDir}}"])?;
+    let containers = std::path::Path::new(root.trim()).join("containers");
+    std::fs::remove_dir(&containers)?;
+    std::fs::write(&containers, "")?;
+
+    let project = project(&fleet)?;
+    project.expect(0, "warren service create web --image musl:v1 --detach -- sleep 600").await?;
+    wait::until("the task is rejected", SOON, async || {
+        let listed = project.json("warren service ps web --all").await?.to_string();
+        ensure!(listed.contains("\"rejected\""), "{listed}");
+        Ok(())
+    })
+    .await
+}
