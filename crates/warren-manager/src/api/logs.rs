@@ -177,6 +177,12 @@ impl Lines {
                 node: hostname.unwrap_or_default(),
                 ..LogsResponse::default()
             };
+            if task.phase == TaskPhase::Rejected {
+                let why = task.end.as_ref().map_or("", |end| &end.message);
+                let line = LogsResponse { problem: format!("it never started: {why}"), ..writer };
+                self.nodes.push(stream::iter([line]).boxed());
+                continue;
+            }
             writers_by_node.entry(task.node).or_default().push((task.id, writer));
         }
 

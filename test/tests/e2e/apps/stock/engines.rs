@@ -110,5 +110,9 @@ async fn unable_to_create() -> anyhow::Result<()> {
         ensure!(listed.contains("\"rejected\""), "{listed}");
         Ok(())
     })
-    .await
+    .await?;
+
+    let logs = fleet.node(0).command(&["service", "logs", "web"]).await?;
+    ensure!(logs.talk.contains("never started: container"), "{logs:?}");
+    Ok(())
 }
