@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use warren_core::id::NodeId;
 use warren_core::node_problem::{NodePort, NodeProblem, NodeProblemKind, PortUse, Subject};
-use warren_core::spec::Protocol;
+use warren_core::spec::{IngressRoute, Protocol};
 use warren_core::traffic::TrafficView;
 use warren_drivers::network::kernel::HostFirewall;
 use warren_proxy::control::SocketName;
@@ -77,10 +77,17 @@ fn is_also_routed(view: &TrafficView, socket: &SocketName, port_use: &PortUse) -
         return false;
     }
 
+    // A route for one path doesn't replace the port, but opening that would bypass its guard.
+    let replaces_port = |route: &IngressRoute| {
+        route.path == "/"
+            || !route.port.options.allow.is_empty()
+            || route.rules.basic_auth.is_some()
+    };
+    let routes = || service.routes.iter().filter(|traffic| replaces_port(&traffic.route));
     let mut ports = service.published.iter();
     ports.any(|published| {
         published.port.port == socket.address.port()
-            && service.routes.iter().any(|route| route.targets == published.targets)
+            && routes().any(|route| route.targets == published.targets)
     })
 }
 

@@ -82,6 +82,22 @@ async fn deploy_and_open(fleet: &Fleet, command: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+async fn only_a_route_for_the_whole_site_excuses_a_closed_port() {
+    let test = concat!(module_path!(), "::only_a_route_for_the_whole_site_excuses_a_closed_port");
+    let run = async {
+        let fleet = fleet_with(1, &[IMAGE]).await?;
+        fleet.bed().machine(0).firewall("ufw allow 80/tcp && ufw --force enable")?;
+        let project = project(&fleet)?;
+
+        let deploy = |route| format!("{DEPLOY} --route web={route},to=80");
+        project.says(1, &deploy("shop.test/index.html"), "sudo ufw allow 8000/tcp").await?;
+        project.expect(0, &format!("{} --detach", deploy("shop.test"))).await?;
+        no_problems(&fleet).await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
 async fn order_of_dockers_rules_does_not_matter() {
     let test = concat!(module_path!(), "::order_of_dockers_rules_does_not_matter");
     testbed::or_skip(test, Box::pin(reordered()).await);
