@@ -78,6 +78,9 @@ pub struct Catalog {
     pub cleanup_failure: Option<String>,
     /// What a user should know about the latest backup.
     pub caveat: Option<Caveat>,
+    /// The snapshots that the node of the latest backup hasn't found in the repository, or claims so.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<ResticId>,
     /// A recent sharp drop in size, from which the volume hasn't recovered.
     pub size_drop: Option<SizeDrop>,
     /// Whether the latest backup was small and its pause short, counting all volumes that shared it.
@@ -139,6 +142,9 @@ pub struct BackupFailure {
     pub why: String,
 }
 
+/// How many missing snapshots one upload reports. That's enough to show that something is deleting them.
+pub const MISSING_MAX: usize = 8;
+
 /// What a node reports about a successful upload.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -155,6 +161,9 @@ pub struct Upload {
     pub cleanup: Result<usize, String>,
     /// The writer of the snapshot before it, if that was asked for and has one.
     pub previous_writer: Option<String>,
+    /// Some of the catalog's snapshots that the repository doesn't have, at most [`MISSING_MAX`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<ResticId>,
 }
 
 /// How much of a repository's data a check reads.

@@ -50,6 +50,8 @@ pub enum ResticAction {
         check: CheckDepth,
         /// The snapshots to forget.
         expired: Vec<ResticId>,
+        /// The snapshots that should be in the repository.
+        listed: Vec<ResticId>,
     },
     /// Restores a snapshot, and verifies the result.
     Download {

@@ -123,7 +123,17 @@ impl State {
             skipped.extend(nested.into_iter().map(|(_, below)| below.to_owned()));
             skipped.push(STAGING_ENTRY.to_owned());
         }
-        ResticAction::Upload { cluster, writer, source, is_live, skipped, check, expired }
+
+        // A restore of the cluster takes whichever state is the latest in the bucket.
+        let mut listed = Vec::new();
+        if let Some(latest) = catalog.backups.last()
+            && *repository != Repository::Cluster
+        {
+            let current =
+                catalog.backups.iter().filter(|old| old.repository_id == latest.repository_id);
+            listed.extend(current.map(|old| old.snapshot.clone()));
+        }
+        ResticAction::Upload { cluster, writer, source, is_live, skipped, check, expired, listed }
     }
 
     pub(super) fn change_backups(

@@ -43,6 +43,9 @@ impl Catalog {
             *self = Self { backups, caveat: Some(Caveat::NewRepository), ..Self::default() };
         }
 
+        // For the same reasons, a single missing backup is only reported.
+        self.missing = upload.missing;
+
         if let Some(last) = self.backups.last()
             && last.taken.is_far_ahead_of(backup.taken)
         {
@@ -220,6 +223,7 @@ mod tests {
         };
         let upload = Upload {
             previous_writer: None,
+            missing: Vec::new(),
             repository_id: restic_id(0),
             snapshot: restic_id(minute),
             size: backup.size,

@@ -6,7 +6,7 @@ use crate::objects::backup::{Backup, Catalog, Repository};
 use crate::objects::service::Actor;
 use crate::objects::transfer::{ITEMS_MAX, Transfer, TransferKind, TransferRequest};
 use crate::objects::volume::Volume;
-use crate::spec::BackupSettings;
+use crate::spec::{BackupSettings, VolumeName};
 use crate::state::{Now, State};
 use crate::time::WallTime;
 use std::time::Duration;
@@ -95,6 +95,7 @@ impl State {
         let scheduled = self.backup_due(volume, now);
         let catalog = self.catalog(&Repository::Volume(name.clone()));
         let mut problem = catalog.problem().or_else(|| catalog.suspected_wipe());
+        problem = problem.or_else(|| catalog.missing_backups(name));
 
         // Such a backup is always due just now, so it would never become overdue.
         if let Some(taken) = last.filter(|taken| taken.is_far_ahead_of(now)) {
@@ -308,6 +309,19 @@ impl Catalog {
         }
         let why = self.cleanup_failure.as_ref()?;
         Some(format!("its expired backups can't be deleted: {why}"))
+    }
+
+    fn missing_backups(&self, volume: &VolumeName) -> Option<String> {
+        let missing = self.backups.iter().filter(|backup| self.missing.contains(&backup.snapshot));
+        let names: Vec<_> = missing.map(|backup| format!("{volume}@{}", backup.id)).collect();
+        if names.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "its node says that these backups are no longer in the bucket: {}. If you've deleted them, remove each \
+             with `warren volume rm`",
+            names.join(", ")
+        ))
     }
 
     fn suspected_wipe(&self) -> Option<String> {

@@ -226,6 +226,20 @@ async fn backup_fails_if_the_bucket_has_lost_a_file_that_it_needs() {
 }
 
 #[tokio::test]
+async fn backup_that_was_deleted_from_the_bucket_is_reported() {
+    let test = concat!(module_path!(), "::backup_that_was_deleted_from_the_bucket_is_reported");
+    let run = async {
+        let shop = Shop::with_directory().await?;
+        shop.run("warren backup setup $PWD/bucket").await?;
+
+        shop.run("rm bucket/volumes/shop_db/snapshots/*").await?;
+        shop.project.command("warren backup run shop")?.output().await?;
+        shop.project.says(1, "warren status --check", "no longer in the bucket").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
+#[tokio::test]
 async fn deleted_backups_come_back_from_a_versioned_bucket() {
     let test = concat!(module_path!(), "::deleted_backups_come_back_from_a_versioned_bucket");
     let run = async {

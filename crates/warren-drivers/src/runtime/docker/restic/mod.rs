@@ -12,7 +12,7 @@ use serde::Deserialize;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
-use warren_core::objects::backup::{CheckDepth, Repository, ResticId, Upload};
+use warren_core::objects::backup::{CheckDepth, MISSING_MAX, Repository, ResticId, Upload};
 use warren_core::objects::directory::FILE_ENTRY;
 use warren_core::objects::restic::{ResticAction, ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
@@ -66,9 +66,19 @@ pub(super) async fn run(
     match &order.action {
         ResticAction::Claim { cluster } => restic.claim(cluster).await.map(ResticReport::Done),
         ResticAction::Prepare => restic.open().await.map(ResticReport::Done),
-        ResticAction::Upload { cluster, writer, source, is_live, skipped, check, expired } => {
+        ResticAction::Upload {
+            cluster,
+            writer,
+            source,
+            is_live,
+            skipped,
+            check,
+            expired,
+            listed,
+        } => {
             let mut upload =
                 restic.upload(cluster, writer.as_deref(), source, *is_live, skipped).await?;
+            upload.missing = restic.find_missing(listed).await;
             restic.maintain(&mut upload, *check, expired).await;
             Ok(ResticReport::Uploaded(upload))
         }
@@ -184,7 +194,20 @@ impl Restic<'_> {
             check: None,
             cleanup: Ok(0),
             previous_writer,
+            missing: Vec::new(),
         })
+    }
+
+    /// Those of `listed` that the repository doesn't have. If it can't be read, the check that follows says so.
+    async fn find_missing(&self, listed: &[ResticId]) -> Vec<ResticId> {
+        if listed.is_empty() {
+            return Vec::new();
+        }
+        let output = self.command(&["list", "snapshots", "--no-lock"], Access::None, SHORT).await;
+        let Ok(output) = output.and_then(|output| self.check(output)) else { return Vec::new() };
+
+        let missing = listed.iter().filter(|id| output.lacks(id.as_str()));
+        missing.take(MISSING_MAX).cloned().collect()
     }
 
     /// Checks the repository and cleans it up. The upload counts however that goes.

@@ -66,6 +66,11 @@ impl Output {
         serde_json::from_str(&self.result)
     }
 
+    /// Whether the result is complete, and doesn't contain `text`.
+    pub(super) fn lacks(&self, text: &str) -> bool {
+        self.result.len() < BYTES_MAX && !self.result.contains(text)
+    }
+
     /// Why the command has failed, for a user.
     pub(super) fn problem(&self) -> String {
         let detail = self.first_error.as_ref().or(self.last_warning.as_ref());
