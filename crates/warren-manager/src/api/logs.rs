@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use warren_core::State;
 use warren_core::id::{NodeId, ServiceId, TaskId};
+use warren_core::objects::event::EventKind;
 use warren_core::objects::run::Cause;
 use warren_core::objects::task::{Task, TaskPhase};
 use warren_wire::internal;
@@ -68,7 +69,7 @@ impl Api {
         let state = self.linearizable_read().await?.state;
         let archive = archive_query(&state, &request);
         let (subject, tasks) = match select_tasks(&state, &request) {
-            // A slot that was scaled away only has archived lines.
+            // A deleted service, or a slot that was scaled away, only has archived lines.
             Err(error) if archive.is_some() && error.code == Code::NotFound => {
                 (Subject::Tasks, Vec::new())
             }
@@ -278,22 +279,36 @@ impl Lines {
 
 /// What to read from the nodes' archives, if anything.
 fn archive_query(state: &State, request: &v1::LogsRequest) -> Option<internal::ArchiveQuery> {
-    if !request.archived {
-        return None;
-    }
-
     let name = if request.task_id.is_empty() { &request.service_id } else { &request.task_id };
     let (name, slot) = match name.rsplit_once('.') {
         Some((name, slot)) => (name, slot.parse().ok()?),
         None => (name.as_str(), 0),
     };
-    let service = lookup::service(state, name).ok()?;
+
+    let (id, name) = match lookup::service(state, name) {
+        Ok(service) if request.archived => (service.id, service.spec.name.to_string()),
+        Ok(_) => return None,
+        // The archive is all that's left of it, so the caller needn't ask for that.
+        Err(_) => (deleted_service(state, name)?, name.to_owned()),
+    };
     Some(internal::ArchiveQuery {
-        service_id: service.id.to_string(),
-        service: service.spec.name.to_string(),
+        service_id: id.to_string(),
+        service: name,
         slot,
         version: request.version,
     })
+}
+
+/// The last service that had this name, for as long as an event mentions it. A scoped token sees no such events.
+fn deleted_service(state: &State, wanted: &str) -> Option<ServiceId> {
+    for event in state.events().rev() {
+        if let EventKind::Service { id, name, .. } = &event.kind
+            && name.as_str() == wanted
+        {
+            return Some(*id);
+        }
+    }
+    None
 }
 
 /// Finds the tasks that a request names.

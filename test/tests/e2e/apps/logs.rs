@@ -87,6 +87,15 @@ async fn run() -> anyhow::Result<()> {
         "export XDG_CONFIG_HOME=$PWD; warren service logs app-web --since 1h --context default";
     project.expect(3, line).await?;
 
+    let create = "warren service create gone --image musl:v1 --init";
+    project.expect(0, &format!("{create} -- sh -c 'echo last words; exec sleep 600'")).await?;
+    project.expect(0, "warren service rm gone --yes").await?;
+    wait::until("a deleted service has logs", SOON, async || {
+        project.says(0, "warren service logs gone", "last words").await
+    })
+    .await?;
+    project.expect(3, &line.replace("app-web", "gone")).await?;
+
     fleet.node_mut(1).crash()?;
     project.says(1, "warren service logs app-web --since 1h", "on m2").await?;
     project.says(1, "warren app logs app --since 1h", "the cause").await

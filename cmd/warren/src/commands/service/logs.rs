@@ -16,7 +16,7 @@ use warren_wire::v1;
 /// Show the logs of a service
 ///
 /// With --since, this includes tasks that were removed in the last seven days, and the first failure of a crash loop.
-/// Their lines are marked with their node, as in `db.1@m1`. Once a service is deleted, its logs can't be read.
+/// Their lines are marked with their node, as in `db.1@m1`. The logs of a recently deleted service can be read too.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service logs web --tail 100 --follow",
