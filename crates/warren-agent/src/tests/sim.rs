@@ -189,6 +189,7 @@ impl ContainerRuntime for Sim {
             memory: Size::from_mib(1024),
             platform: "linux/amd64".to_owned(),
             hostname: "sim".to_owned(),
+            data_root: None,
         })
     }
 

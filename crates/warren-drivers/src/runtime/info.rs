@@ -38,6 +38,8 @@ pub struct RuntimeInfo {
     pub platform: String,
     /// The machine's hostname.
     pub hostname: String,
+    /// Where it keeps images and volumes, unless that's in a directory that Warren has chosen.
+    pub data_root: Option<std::path::PathBuf>,
 }
 
 /// The node-local network that tasks get their addresses from.

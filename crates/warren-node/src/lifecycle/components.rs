@@ -237,8 +237,11 @@ impl Components {
         tasks.spawn_simple(BackgroundTask::Upkeep, |stop| {
             metrics::upkeep(self.recorder.clone(), stop)
         });
+
+        let mut disks = vec![dir.path().to_owned()];
+        disks.extend(self.runtime.info.data_root.clone());
         tasks.spawn_simple(BackgroundTask::Disk, |stop| {
-            disk::watch(dir.path().to_owned(), self.problems.clone(), stop)
+            disk::watch(disks, self.problems.clone(), stop)
         });
         Ok(address)
     }

@@ -1,5 +1,5 @@
-//! Warns before the data directory's disk fills up. With a full disk, a manager can't write its log or be the leader,
-//! and a node can't persist its state for the next start.
+//! Warns before the disk of the data directory or that of Docker fills up. Then a manager can't write its log or be the
+//! leader, and tasks can't write to their volumes.
 
 use crate::status::conditions::{self, Problems};
 use nix::sys::statvfs::statvfs;
@@ -19,15 +19,15 @@ const FREE_PART_MIN: u64 = 10;
 /// With less than this, a disk counts as full. Writes fail before the last block is gone, and free a few as they do.
 const FULL_BELOW_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Reports on `problems` while free space at `path` is low, until `shutdown`.
+/// Reports on `problems` while free space at one of `paths` is low, until `shutdown`.
 pub(crate) async fn watch(
-    path: PathBuf,
+    paths: Vec<PathBuf>,
     problems: watch::Sender<Problems>,
     shutdown: CancellationToken,
 ) {
     let mut reported = Problems::new();
     loop {
-        for problem in conditions::report(&problems, &mut reported, check(&path).await) {
+        for problem in conditions::report(&problems, &mut reported, check(&paths).await) {
             tracing::warn!(problem, "the disk is nearly full");
         }
         tokio::select! {
@@ -51,8 +51,17 @@ pub(crate) async fn space(path: &Path) -> Option<Space> {
     Some(Space { free: disk.blocks_available() * size, total: disk.blocks() * size })
 }
 
-async fn check(path: &Path) -> Problems {
-    space(path).await.map(|space| problems(path, &space)).unwrap_or_default()
+/// The problems of the fullest disk. The paths are usually on the same one, which mustn't be reported twice.
+async fn check(paths: &[PathBuf]) -> Problems {
+    let mut worst = Problems::new();
+    for path in paths {
+        let Some(space) = space(path).await else { continue };
+        let found = problems(path, &space);
+        if found.len() > worst.len() {
+            worst = found;
+        }
+    }
+    worst
 }
 
 /// A full disk is a second problem, so that it gets a notification even if the warning has been open for weeks.
@@ -71,8 +80,7 @@ pub(crate) fn problem(path: &Path, free: u64, total: u64) -> Option<String> {
     let is_low = free < FREE_BYTES_MIN && free < total / FREE_PART_MIN;
     is_low.then(|| {
         format!(
-            "the disk of {} is nearly full: free some space, because a manager with a full disk cannot lead or write \
-             changes",
+            "the disk of {} is nearly full: free some space, because tasks and managers stop working on a full disk",
             path.display()
         )
     })
@@ -93,7 +101,7 @@ mod tests {
             let told = problem(path, left, all).unwrap();
             assert!(told.contains("/var/lib/warren is nearly full"), "{told}");
         }
-        assert_eq!(check(Path::new("/nowhere/at/all")).await, Problems::new(), "not known");
+        assert_eq!(check(&["/nowhere/at/all".into()]).await, Problems::new(), "not known");
     }
 
     #[test]

@@ -175,6 +175,7 @@ impl Client {
                 crate::runtime::info::platform_arch(&architecture)
             ),
             hostname: info.name.unwrap_or_default(),
+            data_root: info.docker_root_dir.map(Into::into),
         })
     }
 }

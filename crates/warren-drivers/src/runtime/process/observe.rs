@@ -34,6 +34,7 @@ pub(super) fn info() -> io::Result<RuntimeInfo> {
         memory: Bytes(kib.unwrap_or_default().saturating_mul(1024)),
         platform: format!("linux/{}", crate::runtime::info::platform_arch(&machine)),
         hostname: name.nodename().to_string_lossy().into_owned(),
+        data_root: None,
     })
 }
 

@@ -1,9 +1,10 @@
 //! A Docker that stays down, or comes back damaged.
 
-use super::{DEPLOY, IMAGE, containers_connect, no_problems, project};
+use super::{DEPLOY, IMAGE, containers_connect, no_problems, problem, project};
 use crate::apps::{docker, fleet_with};
 use crate::node::SOON;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use warren_test::testbed::disk::Disk;
 use warren_test::{testbed, wait};
 
 #[tokio::test]
@@ -115,4 +116,18 @@ async fn unable_to_create() -> anyhow::Result<()> {
     let logs = fleet.node(0).command(&["service", "logs", "web"]).await?;
     ensure!(logs.talk.contains("never started: container"), "{logs:?}");
     Ok(())
+}
+
+#[tokio::test]
+async fn full_disk_of_the_engine_is_reported() {
+    let test = concat!(module_path!(), "::full_disk_of_the_engine_is_reported");
+    let run = async {
+        let fleet = fleet_with(1, &[]).await?;
+        let root = docker(&fleet, 0, &["info", "--format={{.DockerRootDir}}"])?;
+        let disk = Disk::mount(root.trim().as_ref()).context("a small disk")?;
+
+        disk.fill()?;
+        problem(&fleet, 0, &format!("{} is nearly full", root.trim())).await.map(drop)
+    };
+    testbed::or_skip(test, Box::pin(run).await);
 }
