@@ -533,3 +533,35 @@ fn large_volume_is_backed_up_after_a_migration() {
     cluster.advance(secs(600));
     assert!(is_extra_due(&cluster));
 }
+
+/// Gives the service another image with `service update`.
+fn update_image(cluster: &mut Cluster, image: &str) {
+    let web = service(cluster);
+    let mut spec = Box::new(web.spec.clone());
+    spec.template.image = image.parse().unwrap();
+    let update = Command::UpdateService {
+        service: web.id,
+        expect: web.generation,
+        spec,
+        by: by(),
+        cause: String::new(),
+    };
+    cluster.request(accepting("interrupts-migration", update)).unwrap();
+}
+
+#[test]
+fn rollback_with_data_does_not_pass_over_a_later_update_unasked() {
+    let mut cluster = updating(&[web("start")], Behaviour::Healthy, 1);
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(600));
+    update_image(&mut cluster, "shop:3");
+    cluster.advance(secs(600));
+
+    let refusal = cluster.request(rollback_with_data()).unwrap_err().to_string();
+    assert!(refusal.contains("web was updated after release 2"), "{refusal}");
+
+    let named = change(AppChange::Rollback { expect: None, to: Some(1), with_data: true });
+    cluster.request(named).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert!(serves_first_version(&cluster));
+}

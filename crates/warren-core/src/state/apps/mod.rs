@@ -175,6 +175,7 @@ impl State {
         by: Actor,
     ) -> Result<Release, Rejection> {
         let app = self.app(name)?;
+        let is_implied = to.is_none();
         let to = if with_data { to.or_else(|| app.target_without_data()) } else { to };
         let Some(target) = app.previous(to) else {
             let which =
@@ -193,6 +194,9 @@ impl State {
         let mut rollback = self.draft_release(now, name, members, Some(restores), by)?;
         if with_data {
             self.include_data(app, target.number, &mut rollback)?;
+            if is_implied {
+                self.check_no_later_update(app, target.number)?;
+            }
         }
         Ok(rollback)
     }

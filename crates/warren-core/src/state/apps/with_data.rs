@@ -59,6 +59,30 @@ impl State {
         Ok(())
     }
 
+    /// Refuses to choose the release `target` for a user who probably wants to undo a later `service update`. The
+    /// snapshots of releases may be months older than those of that update.
+    pub(super) fn check_no_later_update(&self, app: &App, target: u32) -> Result<(), Rejection> {
+        let Some(last) = app.releases.last() else { return Ok(()) };
+
+        for service in self.services_of(&app.name) {
+            let mut rollouts = service.past.iter().chain(&service.rollout);
+            let Some(update) = rollouts.rfind(|rollout| !rollout.snapshots.is_empty()) else {
+                continue;
+            };
+            if update.started_wall < last.started {
+                continue;
+            }
+
+            return Err(Rejection::NotNow(format!(
+                "{0} was updated after release {1}, but this would restore data from before that release. To undo \
+                 only the update, see `warren service history {0}` and `warren volume history`. To return to \
+                 release {target} with its data, add --to {target}",
+                service.spec.name, last.number
+            )));
+        }
+        Ok(())
+    }
+
     /// Refuses to restore a database's tables without their WAL.
     fn check_whole_tasks(&self, rollback: &Release) -> Result<(), Rejection> {
         for (name, step) in &rollback.data {
