@@ -565,3 +565,22 @@ fn rollback_with_data_does_not_pass_over_a_later_update_unasked() {
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);
     assert!(serves_first_version(&cluster));
 }
+
+#[test]
+fn update_takes_its_snapshot_during_a_release_of_another_service() {
+    let worker = json!({ "name": "worker", "image": "mailer" });
+    let with_worker =
+        |tag| deploy(vec![member(web("start"), 1, &[]), member(worker.clone(), tag, &[])]);
+    let mut cluster = Cluster::with_managers(3, 4, 1);
+    cluster.request(with_worker(1)).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    cluster.request(with_worker(2)).unwrap();
+    update_image(&mut cluster, "shop:2");
+    assert_eq!(last(&cluster).outcome(), None);
+    cluster.advance(secs(600));
+
+    let update = service(&cluster).latest_rollout().unwrap();
+    let progress: Vec<_> = update.snapshots.values().map(|step| &step.progress).collect();
+    assert_eq!((progress, cluster.broken()), (vec![&DataProgress::Done], None));
+}

@@ -22,12 +22,25 @@ impl State {
     ) -> BTreeMap<VolumeName, DataStep> {
         let Some(service) = self.service(id) else { return BTreeMap::new() };
         let Some(app) = &service.app else { return BTreeMap::new() };
-        if kind != Kind::Update || self.is_releasing(service) {
+        if kind != Kind::Update || self.is_image_of_release(service, to) {
             return BTreeMap::new();
         }
 
         let steps = self.steps_of_update(service, to).unwrap_or_default();
         self.draft_snapshots(app, &steps)
+    }
+
+    /// Whether a release in progress brings the image of the revision `to`, or returns to it. That release has its own
+    /// snapshots.
+    fn is_image_of_release(&self, service: &Service, to: RevisionNumber) -> bool {
+        let release = self.last_release_of(service).filter(|release| release.end.is_none());
+        let Some((_, step)) = release.and_then(|release| release.step(&service.spec.name)) else {
+            return false;
+        };
+        let Some(revision) = service.revisions.get(&to) else { return false };
+
+        let mut specs = step.before.iter().chain([&step.member.spec]);
+        specs.any(|spec| spec.template.has_image_of(&revision.template))
     }
 
     /// The steps of a release that would do the same as an update of `service` to the revision `to`.
