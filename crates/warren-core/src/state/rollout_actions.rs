@@ -402,6 +402,10 @@ fn check_promotable(rollout: &Rollout) -> Result<(), Rejection> {
                    fix, or roll back with `warren service rollback`";
         return Err(not_now(rollout, why));
     }
+    if rollout.is_paused_by_failure() {
+        let why = "it has failed, and is paused: see why with `warren rollout status`, then resume it or roll it back";
+        return Err(not_now(rollout, why));
+    }
 
     match rollout.phase {
         Phase::Queued | Phase::Preparing => Err(not_now(

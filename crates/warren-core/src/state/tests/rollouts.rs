@@ -4,7 +4,7 @@ use super::Feed;
 use crate::command::{Applied, Command, Guard, Rejection, RolloutAction};
 use crate::id::ServiceId;
 use crate::objects::service::Actor;
-use crate::rollout::{Back, Phase, Promotion, Skip, Transition};
+use crate::rollout::{Back, Pause, Phase, Promotion, Skip, Transition};
 use crate::spec::{
     ApprovalRule, FailureAction, Hook, HookPoint, HookUrl, Image, Step, Strategy, UpdateSettings,
 };
@@ -166,6 +166,21 @@ fn approval_for_one_step_does_not_apply_to_another() {
     assert_eq!(waits(&feed), Some(1), "a refused approval counts for nothing");
     assert!(matches!(approve(&mut feed, "bob", Some(1)), Ok(Applied::Rollout { .. })));
     assert_eq!(waits(&feed), None);
+}
+
+#[test]
+fn rollout_that_a_failure_has_paused_is_not_promoted() {
+    let (mut feed, web) = canary(|update| update.failure_action = FailureAction::Pause);
+    moved(&mut feed, web, Transition::Step(0));
+    let reason = "it has crashed".to_owned();
+    moved(&mut feed, web, Transition::Pause { pause: Pause::FailureAction, reason });
+
+    for how in [Promotion::Next, Promotion::Full, Promotion::To(Weight::FULL)] {
+        let steer = RolloutAction::Promote { how, step: None, reason: String::new() };
+        let command = Command::SteerRollout { service: web, rollout: None, steer, by: by() };
+        let refusal = feed.apply(command).unwrap_err().to_string();
+        assert!(refusal.contains("it has failed, and is paused"), "{refusal}");
+    }
 }
 
 #[test]
