@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use warren_core::time::millis;
 use warren_core::units::counted;
 use warren_view::format::{image, versions};
-use warren_wire::v1::{self, ActionNeeded, RolloutOutcome, RolloutPhase};
+use warren_wire::v1::{self, ActionNeeded, RolloutKind, RolloutOutcome, RolloutPhase};
 
 /// The rollout that a command waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -353,6 +353,10 @@ fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
     };
 
     let (exit, what) = match end.outcome() {
+        RolloutOutcome::RolledBack if end.kind() == RolloutKind::Rollback => {
+            let what = format!("the rollback {} was given up after {duration}", versions(end));
+            (Exit::RolledBack, what)
+        }
         RolloutOutcome::RolledBack => {
             (Exit::RolledBack, format!("{rollout} was rolled back after {duration}"))
         }
@@ -504,7 +508,6 @@ impl Screen {
 mod tests {
     use super::super::tests::canary;
     use super::*;
-    use warren_wire::v1::RolloutKind;
 
     fn awaiting(version: u32) -> AwaitedRollout {
         AwaitedRollout { id: "r7".into(), version, step: None }
@@ -589,6 +592,13 @@ mod tests {
             "{told}"
         );
         assert!(told.contains("warren rollout timeline web"), "{told}");
+    }
+
+    #[test]
+    fn rollback_that_fails_is_not_called_rolled_back() {
+        let end = ended(RolloutOutcome::RolledBack, RolloutKind::Rollback);
+        let message = verdict(&end, &awaiting(0)).unwrap_err().message;
+        assert!(message.contains("was given up") && !message.contains("rolled back"), "{message}");
     }
 
     /// The messages about r7, which is queued first, until it has ended like this.

@@ -163,6 +163,8 @@ fn describe_rollout(
     if replicas == 0 {
         let note = if service.is_in_doubt(preview.to) {
             "the service has 0 replicas, so this update waits until it's scaled up"
+        } else if spec.update.approve.is_some() {
+            "the service has 0 replicas, so once it's approved, this version is accepted without ever running"
         } else {
             "the service has 0 replicas, so this version is accepted without ever running"
         };

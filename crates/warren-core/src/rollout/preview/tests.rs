@@ -475,4 +475,9 @@ fn a_service_without_tasks_replaces_none_and_no_task_of_it_can_fail() {
     assert_eq!((seen.tasks_max, seen.replicas), (0, 0));
     assert_eq!(seen.triggers, ["you run `warren service rollback web`"]);
     assert!(seen.notes[0].contains("accepted without ever running"), "{:?}", seen.notes);
+
+    let mut gated = spec;
+    gated.update.approve = Some(ApprovalRule { roles: Vec::new(), min: 1 });
+    let notes = scene.preview(&gated).notes;
+    assert!(notes[0].contains("once it's approved"), "{notes:?}");
 }
