@@ -241,7 +241,8 @@ impl State {
         }
 
         let what = if runtime_down { "the container runtime of" } else { "node" };
-        let message = format!("{what} {} is down", self.host(node));
+        // In the past tense, because the task keeps this message after the node is back.
+        let message = format!("{what} {} went down", self.host(node));
         for id in tasks {
             let end = TaskEnd { message: message.clone(), ..TaskEnd::default() };
             self.advance_task(
