@@ -170,6 +170,9 @@ impl Sources<'_> {
         let run = if task.is_live() { self.observed.runs.get(&task.id) } else { None };
         let crash = service.and_then(|service| crash(service, task));
 
+        // Every task reserves an address, but one in another network never gets it.
+        let has_address = template.is_none_or(|template| template.container.network_mode.is_none());
+
         v1::Task {
             id: task.id.to_string(),
             service_id: task.service.to_string(),
@@ -178,7 +181,7 @@ impl Sources<'_> {
             version: task.revision.0,
             node_id: task.node.to_string(),
             node: node.map(|node| node.facts.hostname.to_string()).unwrap_or_default(),
-            address: task.address.to_string(),
+            address: if has_address { task.address.to_string() } else { String::new() },
             phase: v1::TaskPhase::from(phase).into(),
             desired: desired_state(task).into(),
             ready: self.is_leader.then(|| task.is_routable() && self.observed.is_ready(task.id)),

@@ -22,6 +22,11 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
+        let resources = serde_json::json!({ "memory": "64Mi", "cpus": "250m" });
+        Self::of(serde_json::json!({ "name": "web", "image": "web:v1", "resources": resources }))
+    }
+
+    fn of(wanted: serde_json::Value) -> Self {
         let node = NodeId(0);
         let mut scene =
             Self { state: State::default(), node, service: ServiceId(0), task: TaskId(0) };
@@ -46,9 +51,6 @@ impl Scene {
         let registration = crate::convert::node::registration(hello).unwrap();
         let Applied::Node { id } = scene.apply(registration) else { panic!("no node") };
         scene.node = id;
-        let resources = serde_json::json!({ "memory": "64Mi", "cpus": "250m" });
-        let wanted =
-            serde_json::json!({ "name": "web", "image": "web:v1", "resources": resources });
         let spec = Box::new(warren_manifest::parse(wanted).unwrap());
         let made =
             scene.apply(Command::CreateService { spec, by: Actor::named("test".to_owned()) });
@@ -371,4 +373,12 @@ fn pause_for_changed_data_is_a_hold_before_the_next_plan() {
         sources.rollout(service, &rollout)
     });
     assert!(shown.data_hold.contains("it crashed"), "{shown:?}");
+}
+
+#[test]
+fn task_in_another_network_shows_no_address() {
+    let wanted = serde_json::json!({ "name": "web", "image": "web:v1", "network_mode": "host" });
+
+    assert_eq!(Scene::of(wanted).task(&Observed::default()).address, "");
+    assert_ne!(Scene::new().task(&Observed::default()).address, "");
 }
