@@ -86,7 +86,7 @@ async fn surplus_waiters_are_refused_at_once() {
     let mut refused = 0;
     let refusals = async {
         while refused < 14 {
-            refused += engine.refused().await.iter().map(|(_, count)| count).sum::<u64>();
+            refused = engine.refused().await.iter().map(|(_, count)| count).sum::<u64>();
         }
     };
     soon(refusals).await;
