@@ -17,7 +17,7 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:

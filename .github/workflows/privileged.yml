@@ -38,7 +38,7 @@ jobs:
           --sysctl net.ipv4.ip_unprivileged_port_start=1024
           --env CARGO_INCREMENTAL=0 --env CARGO_PROFILE_DEV_DEBUG=0
           --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba"
-          --volume "$PWD:/warren" --workdir /warren rust:1.95-bookworm
+          --volume "$PWD:/warren" --workdir /warren rust:1.100-bookworm
           sh -c "git config --global --add safe.directory /warren && make $ARGUMENTS"
       # Also after a pass, for the logs of flaky tests.
       - uses: actions/upload-artifact@v4
