@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use bollard::Docker;
-use bollard::query_parameters::{ImportImageOptions, ListImagesOptions, RemoveImageOptions};
+use bollard::query_parameters::{
+    ImportImageOptions, InspectImageOptions, ListImagesOptions, RemoveImageOptions,
+};
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -68,7 +70,7 @@ async fn made(
     let program = std::fs::read(path)?;
     let hash = sha256(&program)[..12].to_owned();
     let name = format!("{REPOSITORY}:{hash}-{tag}");
-    if docker.inspect_image(&name).await.is_err() {
+    if docker.inspect_image(&name, None::<InspectImageOptions>).await.is_err() {
         load_web(docker, &program, &name, version, check).await?;
         forget_earlier(docker, path, &hash).await?;
     }

@@ -68,23 +68,23 @@ impl TreeBuilder<'_> {
         };
 
         match event {
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 self.start_collection(new_node(Value::List(Vec::new()), tag.as_deref()), anchor);
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 self.start_collection(new_node(Value::Map(Map::new()), tag.as_deref()), anchor);
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end_collection(at)?,
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end_collection(at)?,
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let is_text = tag.as_ref().is_some_and(|tag| tag.suffix() == "str");
-                let is_typed = style == ScalarStyle::Plain && !is_text;
+                let is_typed = matches!(style, ScalarStyle::Plain { .. }) && !is_text;
                 let value = if is_typed { scalar(&text) } else { (*text).into() };
 
                 let node = new_node(value, tag.as_deref());
                 let bytes = NODE_BYTES + text.len();
                 self.add_node(Measured { node, bytes, height: 0 }, anchor, bytes, at)?;
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let Some(copy) = self.anchors.get(&anchor).cloned() else {
                     return Err(at.problem("", "an alias can't contain itself"));
                 };

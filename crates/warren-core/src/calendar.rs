@@ -156,7 +156,7 @@ mod tests {
         let from = WallTime(from.parse::<Timestamp>().unwrap().as_millisecond().cast_unsigned());
         let show = |at: WallTime| {
             let at = Timestamp::from_millisecond(at.0.cast_signed()).unwrap();
-            at.to_zoned(calendar.zone.clone()).strftime("%d %H:%M%z").to_string()
+            at.to_zoned_datetime(calendar.zone.clone()).strftime("%d %H:%M%z").to_string()
         };
         calendar.after(from).take(4).map(show).collect::<Vec<_>>().join(", ")
     }

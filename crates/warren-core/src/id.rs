@@ -51,31 +51,52 @@ macro_rules! id {
 id!(
     /// A service, for as long as it exists. A later service with the same name has another ID. Printed `svc_12`,
     /// which can't be a service's name.
-    ServiceId, u64, "svc_", "a service"
+    ServiceId,
+    u64,
+    "svc_",
+    "a service"
 );
 id!(
     /// One placed run of a revision. Printed `t34`.
-    TaskId, u64, "t", "a task"
+    TaskId,
+    u64,
+    "t",
+    "a task"
 );
 id!(
     /// A node of the cluster. The ID is never reused. For a manager, it is also the Raft ID. Printed `n1`.
-    NodeId, u64, "n", "a node"
+    NodeId,
+    u64,
+    "n",
+    "a node"
 );
 id!(
     /// One rollout of one service. Printed `r7`.
-    RolloutId, u64, "r", "a rollout"
+    RolloutId,
+    u64,
+    "r",
+    "a rollout"
 );
 id!(
     /// One notification. Printed `m5`.
-    NotificationId, u64, "m", "a notification"
+    NotificationId,
+    u64,
+    "m",
+    "a notification"
 );
 id!(
     /// One webhook call in the outbox. Printed `h9`.
-    HookCallId, u64, "h", "a hook call"
+    HookCallId,
+    u64,
+    "h",
+    "a hook call"
 );
 id!(
     /// The number of a revision within its service, from 1. Printed `v3`.
-    RevisionNumber, u32, "v", "a version"
+    RevisionNumber,
+    u32,
+    "v",
+    "a version"
 );
 
 /// A copy of a volume, and the transfer that fills it. Printed as eight hex digits.

@@ -52,7 +52,9 @@ fn record(index: &Index, owner: &Name, ttl: u32, data: Data) -> Option<Record> {
         Data::Aaaa(address) => RData::AAAA(AAAA(address)),
         Data::Srv { weight, port, target } => RData::SRV(SRV::new(0, weight, port, name(&target)?)),
         Data::Ptr(target) => RData::PTR(PTR(name(&target)?)),
-        Data::Txt(texts) => RData::TXT(TXT::new(texts)),
+        Data::Txt(texts) => {
+            RData::TXT(TXT::try_new(texts.into_iter().map(String::into_bytes)).ok()?)
+        }
         Data::Soa => return soa(index, owner),
     };
     Some(Record::from_rdata(owner.clone(), ttl, rdata))

@@ -31,12 +31,20 @@ pub(crate) fn system_connector() -> TlsConnector {
     CONNECTOR.get_or_init(read).clone()
 }
 
+/// The crypto provider for all connections: ring.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange; see docs/reference/dependencies.md"
+)]
+pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
 /// A TLS connector that trusts these CA certificates. Invalid ones are ignored.
 pub(crate) fn connector_with_roots(authorities: Vec<CertificateDer<'static>>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(authorities);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
+    let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .unwrap_or_else(|error| unreachable!("ring speaks TLS 1.2 and 1.3: {error}"))
         .with_root_certificates(roots)

@@ -3,7 +3,7 @@
 
 use crate::passwords::Users;
 use arc_swap::ArcSwap;
-use rustls::crypto::ring::{self, Ticketer};
+use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use warren_core::spec::FieldError;
 use warren_wire::internal;
+use warren_wire::pki::provider;
 
 /// The ALPN protocol ID for HTTP/2.
 pub(crate) const HTTP2: &[u8] = b"h2";
@@ -130,7 +131,7 @@ fn parse(certificate: &internal::Certificate) -> Result<CertifiedKey, FieldError
     let chain = chain.map_err(|error| FieldError::new("chain_pem", error))?;
     let key = PrivateKeyDer::from_pem_slice(&certificate.key_pem)
         .map_err(|error| FieldError::new("key_pem", error))?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider())
+    CertifiedKey::from_der(chain, key, &provider())
         .map_err(|error| FieldError::new("key_pem", error))
 }
 
@@ -147,7 +148,7 @@ pub(crate) struct Connectors {
 /// # Errors
 /// The crypto provider supports no version of TLS.
 pub(crate) fn connectors() -> Result<Connectors, Error> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(warren_wire::pki::any_server())
@@ -167,7 +168,7 @@ pub(crate) fn connectors() -> Result<Connectors, Error> {
 /// # Errors
 /// The system's random number generator fails.
 pub(crate) fn acceptor(certificates: &Arc<Certificates>) -> Result<TlsAcceptor, Error> {
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth();
     let mut config = config.with_cert_resolver(certificates.clone());

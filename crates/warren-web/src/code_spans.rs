@@ -49,7 +49,8 @@ mod tests {
     fn messages_are_converted_but_logs_and_attributes_are_not() {
         let quoted = html! { ol.log { li { span { "a" } "`b`" } } pre { "`c`" } p title="`d>`" {} };
         let page = html! { (quoted) p { "see `why <web>`, or `" } };
-        let expected = format!("{}<p>see <code>why &lt;web&gt;</code>, or `</p>", quoted.0);
-        assert_eq!(convert(&page.0), expected);
+        let expected =
+            format!("{}<p>see <code>why &lt;web&gt;</code>, or `</p>", quoted.into_string());
+        assert_eq!(convert(&page.into_string()), expected);
     }
 }

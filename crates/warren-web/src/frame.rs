@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::page::View;
 use crate::visit::{CSRF_FIELD, Visit};
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{self, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 use warren_view::format;
 use warren_wire::safe_text;
@@ -38,7 +38,7 @@ pub(crate) fn page(visit: &Visit, view: &View) -> Response {
         h1 #title { (view.title) }
         (view.fixed)
         @for part in &view.parts {
-            section #(part.id) hidden[part.body.0.is_empty()] { (part.body) }
+            section #(part.id) hidden[part.body.clone().into_string().is_empty()] { (part.body) }
         }
     };
     html_response(StatusCode::OK, layout(visit, &view.title, true, &content))
@@ -92,17 +92,17 @@ pub(crate) fn reload() -> Response {
             body {}
         }
     };
-    Html(page.into_string()).into_response()
+    response::Html(page.into_string()).into_response()
 }
 
 /// Serializes markup. Names, messages and log lines can contain invisible or bidi control characters, which are shown
 /// as escapes such as `\u{202e}`.
 pub(crate) fn text(content: Markup) -> String {
-    safe_text::lines(&crate::code_spans::convert(&content.0)).into_owned()
+    safe_text::lines(&crate::code_spans::convert(&content.into_string())).into_owned()
 }
 
 fn html_response(status: StatusCode, page: Markup) -> Response {
-    (status, Html(text(page))).into_response()
+    (status, response::Html(text(page))).into_response()
 }
 
 /// What went wrong, and what to do.

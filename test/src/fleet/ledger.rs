@@ -116,7 +116,7 @@ impl Ledger {
 
 async fn write(name: String, socket: PathBuf, writer: Arc<Mutex<Writer>>) {
     let mut nodes = client(socket);
-    for number in 1.. {
+    for number in 1..=u64::MAX {
         tokio::time::sleep(PACE).await;
         let key = format!("{name}-{}", number % KEYS);
         lock(&writer).written.entry(key.clone()).or_default().1 = number;

@@ -34,7 +34,6 @@ const OURS: &[(&str, &[&str])] = &[
             "warren-outbound",
             "warren-manifest",
             "warren-compose",
-            "warren-view",
         ],
     ),
     ("warren-view", &["warren-wire"]),

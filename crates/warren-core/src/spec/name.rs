@@ -194,9 +194,7 @@ name!(
     |text| {
         (1..=256).contains(&text.len())
             && text.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && text
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"_.-/[]@:*+".contains(&b))
+            && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-/[]@:*+".contains(&b))
     }
 );
 name!(
@@ -205,7 +203,8 @@ name!(
     "the name of a header or a cookie",
     "write it as in x-canary",
     |text| {
-        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+        let is_legal =
+            |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         (1..=RULE_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_legal)
     }
 );

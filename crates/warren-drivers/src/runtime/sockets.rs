@@ -99,8 +99,8 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
         return word(0).map(IpAddr::from);
     }
     let mut octets = [0; 16];
-    for (at, part) in octets.chunks_exact_mut(4).enumerate() {
-        part.copy_from_slice(&word(at)?);
+    for (at, part) in octets.as_chunks_mut().0.iter_mut().enumerate() {
+        *part = word(at)?;
     }
     Some(octets.into())
 }

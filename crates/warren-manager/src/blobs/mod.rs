@@ -300,7 +300,18 @@ fn hash_content(file: File, limit: u64) -> io::Result<(u64, Digest)> {
     let packed = file.metadata()?.len();
     let mut reader = io::BufReader::new(file);
     let mut hash = Sha256::new();
-    let bytes = io::copy(&mut flate2::bufread::GzDecoder::new(&mut reader).take(limit), &mut hash)?;
+    let mut bytes = 0;
+
+    let mut content = flate2::bufread::GzDecoder::new(&mut reader).take(limit);
+    let mut buffer = [0; 32 * 1024];
+    loop {
+        let length = content.read(&mut buffer)?;
+        if length == 0 {
+            break;
+        }
+        hash.update(&buffer[..length]);
+        bytes += length as u64;
+    }
 
     // Deflate's worst case is nine bits for a byte. Empty blocks or a long header could add any amount.
     let is_padded = !reader.fill_buf()?.is_empty() || packed > bytes + bytes / 4 + 1024;

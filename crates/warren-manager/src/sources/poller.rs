@@ -445,8 +445,7 @@ fn declaration(commit: &str, request: &v1::ReleaseRequest) -> Declaration {
 /// The first 128 bits of the SHA-256 of a value's JSON, in hex.
 fn hash(value: &impl serde::Serialize) -> String {
     let json = serde_json::to_vec(value).unwrap_or_default();
-    let hex = format!("{:x}", Sha256::digest(json));
-    format!("{hex:.32}")
+    hex::encode(&Sha256::digest(json)[..16])
 }
 
 /// Explains why a source doesn't release its head, and how to move on.

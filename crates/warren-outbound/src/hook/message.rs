@@ -1,6 +1,6 @@
 //! The requests that Warren sends to hooks.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use serde::Serialize;
 use sha2::Sha256;
 use std::time::{Duration, SystemTime};

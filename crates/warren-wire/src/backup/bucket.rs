@@ -1,7 +1,7 @@
 //! The key and the credentials of a bucket (ADR-049).
 
 use crate::pki::hex;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use std::collections::BTreeMap;

@@ -61,11 +61,16 @@ impl TrustError {
 /// Installs ring as the crypto provider of the process. Call it first in `main`. A second call changes nothing.
 pub fn install_provider() {
     // An error means that a provider is already installed. It is the same one, since only one is linked in.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 /// The crypto provider for all connections: ring.
-fn provider() -> Arc<CryptoProvider> {
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange; see docs/reference/dependencies.md"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

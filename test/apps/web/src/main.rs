@@ -81,7 +81,8 @@ fn run(words: &[&str]) -> Result<ExitCode, Failure> {
         ["env"] => print_environment(),
         ["env", name] => {
             let value = std::env::var(name).map_err(|_| usage(format!("{name} is not set")))?;
-            print_line(&value)
+            print_line(&value)?;
+            Ok(ExitCode::SUCCESS)
         }
         ["cat", path] => cat(path),
         _ => Err(usage(
@@ -157,7 +158,6 @@ fn cat(path: &str) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_line(line: &str) -> Result<ExitCode, Failure> {
-    writeln!(std::io::stdout(), "{line}")?;
-    Ok(ExitCode::SUCCESS)
+fn print_line(line: &str) -> std::io::Result<()> {
+    writeln!(std::io::stdout(), "{line}")
 }

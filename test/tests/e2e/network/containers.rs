@@ -46,7 +46,8 @@ async fn container(bed: &Testbed, index: usize) -> anyhow::Result<()> {
 }
 
 async fn start(bed: &Testbed, index: usize) -> anyhow::Result<()> {
-    Ok(engine(bed, index)?.start_container(NAME, None::<StartContainerOptions>).await?)
+    engine(bed, index)?.start_container(NAME, None::<StartContainerOptions>).await?;
+    Ok(())
 }
 
 fn engine(bed: &Testbed, index: usize) -> anyhow::Result<bollard::Docker> {

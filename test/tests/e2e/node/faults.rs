@@ -8,8 +8,8 @@ use anyhow::{Context as _, ensure};
 use bollard::Docker;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{
-    CreateContainerOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptions,
-    RemoveContainerOptionsBuilder,
+    CreateContainerOptionsBuilder, InspectImageOptions, ListContainersOptionsBuilder,
+    ListImagesOptions, RemoveContainerOptionsBuilder,
 };
 use tokio::net::TcpListener;
 use warren_test::cluster::{Node, Runtime};
@@ -134,7 +134,10 @@ async fn down_removes_everything_but_images() {
     node.ok(&["down", "--yes"]).await.unwrap();
     assert_eq!((containers(&docker, &node).await.len(), pins().await), (0, 0));
     let image = Runtime::Docker.web_image("v1").await.unwrap();
-    docker.inspect_image(&image).await.expect("the user's image stays");
+    docker
+        .inspect_image(&image, None::<InspectImageOptions>)
+        .await
+        .expect("the user's image stays");
 }
 
 #[tokio::test]

@@ -258,7 +258,10 @@ async fn tls_from(
     use tokio_rustls::rustls::{ClientConfig, RootCertStore};
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(known.authority.as_bytes())?)?;
-    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let mut config = ClientConfig::builder_with_provider(warren_wire::pki::provider())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let name = ServerName::try_from(warren_wire::pki::MANAGER_NAME)?;
     let stream = connect_from(host, known.port()?).await?;

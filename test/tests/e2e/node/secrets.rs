@@ -159,7 +159,7 @@ fn forms(canary: &str) -> Vec<Vec<u8>> {
 
 fn base64(bytes: &[u8]) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let groups = bytes.chunks_exact(3).flat_map(|group| {
+    let groups = bytes.as_chunks::<3>().0.iter().flat_map(|group| {
         let bits = group.iter().fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
         [18, 12, 6, 0].map(|shift| char::from(LETTERS[bits >> shift & 63]))
     });

@@ -9,7 +9,7 @@ use crate::output;
 use crate::task_output::write_line;
 use clap::Args;
 use jiff::civil::{DateTime, Time};
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use std::time::{Duration, SystemTime};
 use warren_wire::v1;
 
@@ -51,14 +51,14 @@ pub struct Logs {
 
 /// Reads a duration or a time as milliseconds since the Unix epoch.
 pub fn since(text: &str) -> Result<u64, String> {
-    let moment = parse_moment(text, &Zoned::now()).ok_or_else(|| {
+    let moment = parse_moment(text, &ZonedDateTime::now()).ok_or_else(|| {
         format!("{text:?} is not a time: write 10m, 14:30, 2026-01-31 or 2026-01-31T12:00:00Z")
     })?;
     u64::try_from(moment.as_millisecond()).map_err(|_| format!("{text:?} is before 1970"))
 }
 
 /// As in `docker logs` and `journalctl`, a time without an offset is local, here in the zone of `now`.
-fn parse_moment(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn parse_moment(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Ok(length) = parse::duration(text) {
         return now.timestamp().checked_sub(length).ok();
     }
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn since_takes_a_bare_date_or_time_as_local() {
-        let now: Zoned = "2026-01-31T09:00:00+01:00[Europe/Berlin]".parse().unwrap();
+        let now: ZonedDateTime = "2026-01-31T09:00:00+01:00[Europe/Berlin]".parse().unwrap();
         for (text, expected) in [
             ("10m", "2026-01-31T07:50:00Z"),
             ("08:30", "2026-01-31T07:30:00Z"),

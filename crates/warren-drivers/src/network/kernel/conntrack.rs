@@ -7,6 +7,7 @@ use super::super::error::NetworkError;
 use super::request::{parse_packet, request};
 use super::with_timeout;
 use crate::probe_socket;
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use netlink_packet_netfilter::conntrack::{
     ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol,
     Status, Tuple,
@@ -14,10 +15,9 @@ use netlink_packet_netfilter::conntrack::{
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
+use nix::libc::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
-use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use rtnetlink::sys::Socket;
-use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -114,20 +114,19 @@ impl ConnectionWatch {
     pub async fn is_isolated(&mut self) -> bool {
         let Some(socket) = self.events.take() else { return false };
 
-        let mut buffer = Vec::with_capacity(EVENT_BYTES);
+        let mut buffer = vec![0; EVENT_BYTES];
         for _ in 0..EVENTS_MAX {
-            buffer.clear();
-            match socket.recv(&mut buffer, 0) {
-                Ok(_) => {}
+            let length = match socket.recv(&mut buffer, 0) {
+                Ok(length) => length,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.events = Some(socket);
                     return true;
                 }
                 Err(_) => return false,
-            }
+            };
 
             let mut entries = Vec::new();
-            let is_readable = parse_packet(&buffer, &mut entries).is_ok();
+            let is_readable = parse_packet(&buffer[..length], &mut entries).is_ok();
             if !is_readable || entries.iter().any(|entry| self.is_exposure(entry)) {
                 return false;
             }
@@ -143,9 +142,9 @@ impl ConnectionWatch {
 
 /// A non-blocking socket that gets an event for each new connection of this machine.
 fn subscribe() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     setsockopt(&socket, RcvBufForce, &EVENT_QUEUE_BYTES)?;
     socket.add_membership(NFNLGRP_CONNTRACK_NEW)?;
     Ok(socket)

@@ -1,7 +1,7 @@
 //! Lets a container reach itself through a virtual address.
 
 use super::super::error::NetworkError;
-use super::netlink::{collect, ignore_missing, with_kernel};
+use super::netlink::{collect, device_with, ignore_missing, with_kernel};
 use rtnetlink::LinkBridgePort;
 use rtnetlink::packet_route::link::{
     InfoBridgePort, InfoPortData, LinkAttribute, LinkInfo, LinkMessage,
@@ -18,11 +18,10 @@ pub(super) async fn enable(gateway: Ipv4Addr) -> Result<(), NetworkError> {
     };
 
     with_kernel("enabling hairpin mode", missing, async |kernel| {
-        let addresses = kernel.address().get().set_address_filter(gateway.into());
-        let Some(bridge) = collect(addresses.execute()).await?.pop() else { return Ok(()) };
+        let Some(bridge) = device_with(&kernel, gateway).await? else { return Ok(()) };
 
-        let on_bridge = LinkAttribute::Controller(bridge.header.index);
-        for port in collect(kernel.link().get().execute()).await? {
+        let on_bridge = LinkAttribute::Controller(bridge);
+        for port in collect(|| kernel.link().dump().execute()).await? {
             if port.attributes.contains(&on_bridge) && !has_hairpin(&port) {
                 let change = LinkBridgePort::new(port.header.index).hairpin(true).build();
                 ignore_missing(kernel.link().set_port(change).execute().await)?;

@@ -17,7 +17,9 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
-use rtnetlink::{Handle, LinkUnspec, LinkVxlan, LinkWireguard, RouteMessageBuilder};
+use rtnetlink::{
+    Handle, LinkUnspec, LinkVxlan, LinkWireguard, NeighbourMessageBuilder, RouteMessageBuilder,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -59,13 +61,13 @@ pub(super) async fn with_kernel<T>(
             Some(code) => refused(io::Error::from_raw_os_error(code).to_string()),
             None => refused(error.to_string()),
         }),
-        () = connection => Err(refused("the kernel closed the connection".into())),
+        _ = connection => Err(refused("the kernel closed the connection".into())),
     }
 }
 
 pub(super) fn code(error: &rtnetlink::Error) -> Option<i32> {
     match error {
-        rtnetlink::Error::NetlinkError(message) => Some(message.raw_code().abs()),
+        rtnetlink::Error::NetlinkError(message) => Some(message.code.abs()),
         _ => None,
     }
 }
@@ -113,7 +115,7 @@ pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), Netw
     with_kernel("reading the network", NetworkError::no_vxlan, async |kernel| {
         let mut actual = Actual::default();
         let mut devices: BTreeMap<u32, Device> =
-            collect(kernel.link().get().execute()).await?.iter().map(device).collect();
+            collect(|| kernel.link().dump().execute()).await?.iter().map(device).collect();
         read_addresses(&kernel, &devices, &mut actual).await?;
 
         let mut own_devices = OwnDevices::default();
@@ -127,8 +129,7 @@ pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), Netw
         let wireguard = devices.iter().find(|(_, device)| device.name == owner.wireguard());
         own_devices.wireguard = wireguard.map(|(index, _)| *index);
 
-        let all_routes = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        for message in collect(kernel.route().get(all_routes).execute()).await? {
+        for message in routes(&kernel).await? {
             classify_route(&message, owner, own_devices, &mut actual);
         }
         if let Some(index) = own_devices.tunnel {
@@ -142,9 +143,8 @@ pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), Netw
 /// Reads the single IPv4 addresses that the `local` routing table delivers to this machine.
 pub(super) async fn read_local_routes() -> Result<Vec<Ipv4Addr>, NetworkError> {
     with_kernel("reading the local routes", NetworkError::no_vxlan, async |kernel| {
-        let all_routes = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let mut addresses = Vec::new();
-        for message in collect(kernel.route().get(all_routes).execute()).await? {
+        for message in routes(&kernel).await? {
             let is_single_local = message.header.kind == RouteType::Local
                 && u32::from(message.header.table) == LOCAL_TABLE
                 && message.header.destination_prefix_length == 32;
@@ -168,7 +168,7 @@ async fn read_addresses(
     devices: &BTreeMap<u32, Device>,
     actual: &mut Actual,
 ) -> NetlinkResult<()> {
-    for message in collect(kernel.address().get().execute()).await? {
+    for message in collect(|| kernel.address().dump().execute()).await? {
         let index = message.header.index;
         let Some(device) = devices.get(&index) else { continue };
         let local = message.attributes.iter().find_map(|attribute| match attribute {
@@ -185,10 +185,34 @@ async fn read_addresses(
     Ok(())
 }
 
-pub(super) async fn collect<T>(
-    stream: impl Stream<Item = NetlinkResult<T>>,
-) -> NetlinkResult<Vec<T>> {
-    stream.try_collect().await
+/// Sends a request, and collects its results. The kernel interrupts a dump whose objects change meanwhile, as when a
+/// container starts, so that's repeated.
+pub(super) async fn collect<T, S>(request: impl Fn() -> S) -> NetlinkResult<Vec<T>>
+where
+    S: Stream<Item = NetlinkResult<T>>,
+{
+    const RETRIES: usize = 10;
+
+    for _ in 0..RETRIES {
+        match request().try_collect().await {
+            Err(rtnetlink::Error::IncompleteDump) => {}
+            result => return result,
+        }
+    }
+    request().try_collect().await
+}
+
+/// The IPv4 routes of all tables.
+async fn routes(kernel: &Handle) -> NetlinkResult<Vec<RouteMessage>> {
+    collect(|| kernel.route().dump().match_family(AddressFamily::Inet).execute()).await
+}
+
+/// The index of the device that has `address`, if any.
+pub(super) async fn device_with(kernel: &Handle, address: Ipv4Addr) -> NetlinkResult<Option<u32>> {
+    let wanted = AddressAttribute::Local(address.into());
+    let addresses = collect(|| kernel.address().dump().execute()).await?;
+    let found = addresses.iter().rfind(|message| message.attributes.contains(&wanted));
+    Ok(found.map(|message| message.header.index))
 }
 
 fn device(message: &LinkMessage) -> (u32, Device) {
@@ -323,7 +347,7 @@ fn classify_route(
 /// Reads the tunnel's permanent ARP and FDB entries. Netlink calls both neighbours.
 async fn read_neighbours(kernel: &Handle, tunnel: u32, actual: &mut Actual) -> NetlinkResult<()> {
     for family in [AddressFamily::Inet, AddressFamily::Bridge] {
-        let dump = kernel.neighbours().get().set_address_family(family).execute();
+        let dump = || kernel.neighbour().dump().match_family(family).execute();
         for message in collect(dump).await? {
             if message.header.ifindex != tunnel
                 || !matches!(message.header.state, NeighbourState::Permanent)
@@ -364,11 +388,11 @@ pub(super) async fn change(owner: &Owner, change: &Change) -> Result<(), Network
         Change::RemoveTunnel => remove_link(&kernel, &owner.tunnel()).await,
         Change::SetRoute(subnet, route) => set_route(&kernel, owner, *subnet, *route).await,
         Change::RemoveRoute(subnet) => {
-            let route = RouteMessageBuilder::<Ipv4Addr>::new()
+            let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
                 .destination_prefix(subnet.network(), subnet.prefix_len())
                 .protocol(OUR_ROUTES)
                 .kind(RouteType::Unspec)
-                .scope(RouteScope::NoWhere);
+                .scope(RouteScope::Nowhere);
             // The change doesn't say which table has the route, so delete it from both the local and the main one.
             let local = route.clone().table_id(LOCAL_TABLE).priority(owner.network_number());
             ignore_missing(kernel.route().del(local.build()).execute().await)?;
@@ -390,7 +414,7 @@ pub(super) async fn change(owner: &Owner, change: &Change) -> Result<(), Network
 }
 
 async fn make_tunnel(kernel: &Handle, owner: &Owner, tunnel: &Tunnel) -> NetlinkResult<()> {
-    let device = LinkVxlan::new(&owner.tunnel(), tunnel.number)
+    let device = LinkVxlan::new(owner.tunnel(), tunnel.number)
         .dev(tunnel.uplink)
         .local(tunnel.local)
         .port(tunnel.port)
@@ -403,7 +427,7 @@ async fn make_tunnel(kernel: &Handle, owner: &Owner, tunnel: &Tunnel) -> Netlink
 }
 
 async fn link(kernel: &Handle, name: &str) -> NetlinkResult<Option<(u32, Device)>> {
-    let named = kernel.link().get().match_name(name.to_owned()).execute();
+    let named = || kernel.link().dump().match_name(name).execute();
     match collect(named).await {
         Ok(found) => Ok(found.first().map(device)),
         Err(error) => ignore_missing(Err(error)).map(|()| None),
@@ -416,7 +440,7 @@ async fn index(kernel: &Handle, name: &str) -> NetlinkResult<Option<u32>> {
 
 async fn remove_link(kernel: &Handle, name: &str) -> NetlinkResult<()> {
     match index(kernel, name).await? {
-        Some(index) => ignore_missing(kernel.link().del(index).execute().await),
+        Some(index) => ignore_missing(kernel.link().del_ifindex(index).execute().await),
         None => Ok(()),
     }
 }
@@ -432,7 +456,7 @@ async fn set_route(
     subnet: Ipv4Net,
     route: Route,
 ) -> NetlinkResult<()> {
-    let mut message = RouteMessageBuilder::<Ipv4Addr>::new()
+    let mut message = RouteMessageBuilder::<Ipv4Addr>::new_static()
         .destination_prefix(subnet.network(), subnet.prefix_len())
         .protocol(OUR_ROUTES);
     if let Some(source) = route.source {
@@ -460,31 +484,34 @@ async fn set_route(
         }
     };
 
-    kernel.route().add(message.build()).replace().execute().await
+    kernel.route().replace(message.build()).execute().await
 }
 
 async fn change_neighbour(kernel: &Handle, owner: &Owner, change: &Change) -> NetlinkResult<()> {
     let index = index(kernel, &owner.tunnel()).await?;
-    let neighbours = kernel.neighbours();
+    let neighbours = kernel.neighbour();
+    let arp_entry = |index, endpoint: Ipv4Addr| {
+        NeighbourMessageBuilder::new().ifindex(index).destination(endpoint.into())
+    };
+    let fdb_entry = |index, mac: Mac| {
+        let entry = NeighbourMessageBuilder::new().family(AddressFamily::Bridge).ifindex(index);
+        entry.link_layer_address(&mac.0).flags(NeighbourFlags::Own)
+    };
+
     match (change, index) {
         (Change::SetNeighbour(endpoint, mac), Some(index)) => {
-            let request = neighbours.add(index, IpAddr::V4(*endpoint)).link_layer_address(&mac.0);
-            request.replace().execute().await
+            let entry = arp_entry(index, *endpoint).link_layer_address(&mac.0);
+            neighbours.replace(entry.build()).execute().await
         }
         (Change::SetForward(mac, address), Some(index)) => {
-            let request = neighbours.add_bridge(index, &mac.0).destination(IpAddr::V4(*address));
-            request.flags(NeighbourFlags::Own).replace().execute().await
+            let entry = fdb_entry(index, *mac).destination(IpAddr::V4(*address));
+            neighbours.replace(entry.build()).execute().await
         }
-        // `del` takes a raw message, so these build one with an `add` request that is never sent.
         (Change::RemoveNeighbour(endpoint), Some(index)) => {
-            let mut request = neighbours.add(index, IpAddr::V4(*endpoint));
-            let message = std::mem::take(request.message_mut());
-            ignore_missing(neighbours.del(message).execute().await)
+            ignore_missing(neighbours.del(arp_entry(index, *endpoint).build()).execute().await)
         }
         (Change::RemoveForward(mac), Some(index)) => {
-            let mut request = neighbours.add_bridge(index, &mac.0).flags(NeighbourFlags::Own);
-            let message = std::mem::take(request.message_mut());
-            ignore_missing(neighbours.del(message).execute().await)
+            ignore_missing(neighbours.del(fdb_entry(index, *mac).build()).execute().await)
         }
         (Change::SetNeighbour(..) | Change::SetForward(..), None) => Err(no_device()),
         _ => Ok(()),

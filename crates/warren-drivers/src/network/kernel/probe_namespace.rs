@@ -3,7 +3,7 @@
 
 use super::super::error::NetworkError;
 use super::super::state::Mac;
-use super::netlink::{collect, device_named, remove, with_kernel};
+use super::netlink::{collect, device_named, device_with, remove, with_kernel};
 use super::{hairpin, with_timeout};
 use ipnet::Ipv4Net;
 use nix::sched::{CloneFlags, setns, unshare};
@@ -69,7 +69,7 @@ impl ProbeNamespace {
     /// Whether it's still on a bridge, which Docker may have replaced.
     pub async fn is_attached(&self) -> bool {
         let links = with_kernel(WHAT, no_veth, async |kernel| {
-            collect(kernel.link().get().match_name(self.port.clone()).execute()).await
+            collect(|| kernel.link().dump().match_name(&self.port).execute()).await
         });
         let links = with_timeout(WHAT, links).await.unwrap_or_default();
         let mut attributes = links.iter().flat_map(|link| &link.attributes);
@@ -98,9 +98,8 @@ impl ProbeNamespace {
         remove(&self.port).await?;
 
         with_kernel(WHAT, no_veth, async |kernel| {
-            let addresses = kernel.address().get().set_address_filter(gateway.into());
-            let bridge_address = collect(addresses.execute()).await?.pop();
-            let bridge = bridge_address.ok_or(rtnetlink::Error::RequestFailed)?.header.index;
+            let bridge =
+                device_with(&kernel, gateway).await?.ok_or(rtnetlink::Error::RequestFailed)?;
             kernel.link().add(LinkVeth::new(&self.port, inner).build()).execute().await?;
 
             let inner_end = LinkUnspec::new_with_name(inner)
@@ -127,10 +126,15 @@ impl ProbeNamespace {
             let (index, _) = device_named(&link).await?.ok_or_else(no_veth)?;
             with_kernel(WHAT, no_veth, async |kernel| {
                 let address = probe_address(subnet).into();
-                kernel.address().add(index, address, subnet.prefix_len()).execute().await?;
-                kernel.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
+                kernel.address().add_ip(index, address, subnet.prefix_len()).execute().await?;
+                kernel
+                    .link()
+                    .set(LinkUnspec::new_with_ifindex(index).up().build())
+                    .execute()
+                    .await?;
 
-                let default = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
+                let default =
+                    RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(gateway).build();
                 kernel.route().add(default).execute().await
             })
             .await

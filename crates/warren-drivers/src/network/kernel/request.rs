@@ -1,7 +1,7 @@
 //! One netlink request over a plain socket. Unlike the library's connections, this never logs a message, and it wipes
 //! its buffers, so messages may contain keys.
 
-use rtnetlink::packet_core::{
+use netlink_packet_core::{
     NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload,
     NetlinkSerializable,
 };
@@ -14,7 +14,7 @@ const REPLY_BYTES: usize = 64 * 1024;
 
 /// Sends `message` and returns the replies that `keep` accepts. `flags` must ask for a dump or an acknowledgement.
 pub(super) async fn request<T: NetlinkSerializable + NetlinkDeserializable>(
-    protocol: isize,
+    protocol: i32,
     message: T,
     flags: u16,
     keep: impl Fn(&T) -> bool,
@@ -26,18 +26,18 @@ pub(super) async fn request<T: NetlinkSerializable + NetlinkDeserializable>(
     let mut bytes = Zeroizing::new(vec![0; message.buffer_len()]);
     message.serialize(&mut bytes);
 
-    let mut socket = TokioSocket::new(protocol)?;
-    socket.socket_mut().bind_auto()?;
+    let socket = TokioSocket::new(protocol)?;
+    socket.socket_ref().bind_auto()?;
     let kernel_address = SocketAddr::new(0, 0);
-    socket.socket_mut().connect(&kernel_address)?;
+    socket.socket_ref().connect(&kernel_address)?;
     socket.send(&bytes).await?;
 
     let mut replies = Vec::new();
     loop {
-        let mut buffer = Zeroizing::new(Vec::with_capacity(REPLY_BYTES));
-        socket.recv(&mut *buffer).await?;
+        let mut buffer = Zeroizing::new(vec![0; REPLY_BYTES]);
+        let length = socket.recv(&mut buffer).await?;
         let mut packet = Vec::new();
-        let is_last = parse_packet(&buffer, &mut packet)?;
+        let is_last = parse_packet(&buffer[..length], &mut packet)?;
         replies.extend(packet.into_iter().filter(&keep));
         if is_last {
             return Ok(replies);

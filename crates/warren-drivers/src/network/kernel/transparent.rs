@@ -8,8 +8,8 @@ use super::netlink::{LOOPBACK_INDEX, OUR_ROUTES, code, ignore_missing, with_kern
 use ipnet::Ipv4Net;
 use nix::errno::Errno;
 use rtnetlink::packet_route::route::{RouteMessage, RouteScope, RouteType};
-use rtnetlink::packet_route::rule::RuleAction;
-use rtnetlink::{Handle, RouteMessageBuilder, RuleAddRequest};
+use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
+use rtnetlink::{RouteMessageBuilder, RuleMessageBuilder};
 use std::net::Ipv4Addr;
 
 /// The mark of those connections and their replies. It has none of the bits that Tailscale and kube-proxy test.
@@ -20,8 +20,8 @@ const PRIORITY: u32 = 87;
 /// Adds the rule and its route for the containers of `pool`, unless they exist.
 pub(super) async fn enable(pool: Ipv4Net) -> Result<(), NetworkError> {
     with_kernel("adding a routing rule", missing, async |kernel| {
-        kernel.route().add(route(pool)).replace().execute().await?;
-        match rule(&kernel, pool).execute().await {
+        kernel.route().replace(route(pool)).execute().await?;
+        match kernel.rule().add(rule(pool)).execute().await {
             Err(error) if code(&error) == Some(Errno::EEXIST as i32) => Ok(()),
             added => added,
         }
@@ -32,8 +32,7 @@ pub(super) async fn enable(pool: Ipv4Net) -> Result<(), NetworkError> {
 /// Deletes them, if they exist.
 pub(super) async fn disable(pool: Ipv4Net) -> Result<(), NetworkError> {
     with_kernel("deleting a routing rule", missing, async |kernel| {
-        let rule = rule(&kernel, pool).message_mut().clone();
-        ignore_missing(kernel.rule().del(rule).execute().await)?;
+        ignore_missing(kernel.rule().del(rule(pool)).execute().await)?;
         ignore_missing(kernel.route().del(route(pool)).execute().await)
     })
     .await
@@ -41,14 +40,16 @@ pub(super) async fn disable(pool: Ipv4Net) -> Result<(), NetworkError> {
 
 /// `ip rule add from POOL fwmark MARK lookup TABLE`. With `src_valid_mark`, as wg-quick sets it, the reverse path
 /// check would match a rule without the source too, and drop the packet.
-fn rule(kernel: &Handle, pool: Ipv4Net) -> RuleAddRequest<Ipv4Addr> {
-    let rule = kernel.rule().add().v4().source_prefix(pool.network(), pool.prefix_len());
-    rule.fw_mark(MARK).priority(PRIORITY).action(RuleAction::ToTable).table_id(table(pool))
+fn rule(pool: Ipv4Net) -> RuleMessage {
+    let rule =
+        RuleMessageBuilder::<Ipv4Addr>::new().source_prefix(pool.network(), pool.prefix_len());
+    rule.fw_mark(MARK).priority(PRIORITY).action(RuleAction::ToTable).table_id(table(pool)).build()
 }
 
 /// `ip route add local default dev lo table TABLE`.
 fn route(pool: Ipv4Net) -> RouteMessage {
-    let route = RouteMessageBuilder::<Ipv4Addr>::new().table_id(table(pool)).protocol(OUR_ROUTES);
+    let route =
+        RouteMessageBuilder::<Ipv4Addr>::new_static().table_id(table(pool)).protocol(OUR_ROUTES);
     route.kind(RouteType::Local).scope(RouteScope::Host).output_interface(LOOPBACK_INDEX).build()
 }
 

@@ -3,7 +3,6 @@
 use crate::runtime::{RuntimeError, RuntimeInfo, RuntimeKind, Scope, label};
 use bollard::ClientVersion;
 use bollard::errors::Error;
-use hyper::Uri;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -69,14 +68,6 @@ impl Client {
             });
         }
 
-        // Add the negotiated version to each URL. bollard drops it, so a newer engine would use its latest API.
-        let prefix = format!("/v{major_version}.{minor_version}");
-        let docker = docker.with_request_modifier(move |mut request| {
-            if let Some(uri) = with_prefix(request.uri(), &prefix) {
-                *request.uri_mut() = uri;
-            }
-            request
-        });
         Ok(Self { docker, name, is_local: Arc::default() })
     }
 
@@ -178,12 +169,6 @@ impl Client {
             data_root: info.docker_root_dir.map(Into::into),
         })
     }
-}
-
-fn with_prefix(uri: &Uri, prefix: &str) -> Option<Uri> {
-    let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(format!("{prefix}{}", uri.path_and_query()?).parse().ok()?);
-    Uri::from_parts(parts).ok()
 }
 
 /// A filter for objects with the labels of this scope.

@@ -213,7 +213,7 @@ pub(super) async fn start(client: &Client, id: &ContainerKey) -> Result<(), Runt
     let response = tokio::time::timeout(CHANGE_TIMEOUT, call)
         .await
         .map_err(|_| timeout(&what, CHANGE_TIMEOUT))?;
-    response.map_err(|error| client.translate_start(&what, &error))
+    response.map(drop).map_err(|error| client.translate_start(&what, &error))
 }
 
 pub(super) async fn stop(

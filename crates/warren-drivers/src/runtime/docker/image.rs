@@ -17,8 +17,8 @@ use crate::runtime::{PullProgress, RuntimeError, Scope};
 use bollard::errors::Error;
 use bollard::models::{DistributionInspect, ImageInspect};
 use bollard::query_parameters::{
-    CreateImageOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
-    RemoveImageOptions, TagImageOptionsBuilder,
+    CreateImageOptionsBuilder, InspectImageOptions, ListContainersOptionsBuilder,
+    ListImagesOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
 };
 use futures::StreamExt;
 use std::collections::{BTreeSet, HashMap};
@@ -87,7 +87,10 @@ pub(super) async fn find(
     name: &str,
 ) -> Result<Option<ImageInspect>, RuntimeError> {
     let what = format!("image {name}");
-    match client.call(&what, READ_TIMEOUT, client.docker.inspect_image(name)).await {
+    match client
+        .call(&what, READ_TIMEOUT, client.docker.inspect_image(name, None::<InspectImageOptions>))
+        .await
+    {
         Ok(found) => Ok(Some(found)),
         Err(RuntimeError::NotFound { .. }) => Ok(None),
         Err(error) => Err(error),
@@ -272,7 +275,13 @@ async fn download(
     }
     let credentials = auth::credentials(name, options).await?;
     fetch(client, &options.scope, name, credentials, progress).await?;
-    client.call(&format!("image {name}"), READ_TIMEOUT, client.docker.inspect_image(name)).await
+    client
+        .call(
+            &format!("image {name}"),
+            READ_TIMEOUT,
+            client.docker.inspect_image(name, None::<InspectImageOptions>),
+        )
+        .await
 }
 
 /// Pulls `name`, and marks it as pulled by Warren.

@@ -120,7 +120,7 @@ impl Registry {
                 let response = response.header(CONTENT_LENGTH, blob["size"].to_string());
                 (response, gunzip(self.source.open(blob_digest)).boxed())
             } else if path.starts_with("/v2/pushed/manifests/") {
-                let digest = format!("sha256:{:x}", Sha256::digest(&self.manifest));
+                let digest = format!("sha256:{}", hex::encode(Sha256::digest(&self.manifest)));
                 let response = response
                     .header(CONTENT_TYPE, manifest["mediaType"].as_str().unwrap_or_default())
                     .header(CONTENT_LENGTH, self.manifest.len())

@@ -107,13 +107,15 @@ fn state(state: models::ContainerState) -> ContainerState {
         Status::RUNNING | Status::PAUSED | Status::RESTARTING | Status::STOPPING => {
             ContainerState::Running(unix_nanos(time(state.started_at.as_deref())))
         }
-        Status::EXITED | Status::DEAD | Status::REMOVING => ContainerState::Exited(Exit {
-            at: unix_nanos(time(state.finished_at.as_deref())),
-            code: state.exit_code.and_then(|code| i32::try_from(code).ok()),
-            out_of_memory: state.oom_killed.unwrap_or_default(),
-            // Only the event log can tell: see `interruptions.rs`.
-            interruption: None,
-        }),
+        Status::EXITED | Status::STOPPED | Status::DEAD | Status::REMOVING => {
+            ContainerState::Exited(Exit {
+                at: unix_nanos(time(state.finished_at.as_deref())),
+                code: state.exit_code.and_then(|code| i32::try_from(code).ok()),
+                out_of_memory: state.oom_killed.unwrap_or_default(),
+                // Only the event log can tell: see `interruptions.rs`.
+                interruption: None,
+            })
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::runtime::RuntimeError;
 use crate::runtime::docker::client::{Client, READ_TIMEOUT, timeout};
 use bollard::models::ImageInspect;
+use bollard::query_parameters::ExportImageOptions;
 use futures::StreamExt as _;
 
 /// How much of the end of an exported image is kept. Only three small files follow the blobs.
@@ -22,7 +23,7 @@ pub(super) fn is_containerd(image: &ImageInspect) -> bool {
 /// this reads the whole image once.
 pub(super) async fn config_of(client: &Client, id: &str) -> Result<String, RuntimeError> {
     let what = format!("reading image {id}");
-    let mut archive = client.docker.export_image(id);
+    let mut archive = client.docker.export_image(id, None::<ExportImageOptions>);
     let mut tail = Vec::new();
     while let Some(chunk) = tokio::time::timeout(READ_TIMEOUT, archive.next())
         .await

@@ -111,7 +111,7 @@ fn parse_record(record: LogOutput) -> Option<LogLine> {
 
 fn trim_newline(line: Bytes) -> Bytes {
     let mut end = line.len();
-    for byte in [b'\n', b'\r'] {
+    for byte in *b"\n\r" {
         if line[..end].last() == Some(&byte) {
             end -= 1;
         }

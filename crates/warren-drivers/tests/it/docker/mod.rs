@@ -56,7 +56,7 @@ impl Engine {
         let runtime = open(Options::Docker(DockerOptions::new(scope.clone()))).await?;
         let docker = Docker::connect_with_unix_defaults().unwrap();
         let network = network(&*runtime).await?;
-        let image = format!("warren-test-{}:v1", &scope.cluster);
+        let image = format!("warren-test-{}:v1", scope.cluster);
         let engine = Self { docker, scope, network, image };
         engine.import(&engine.image, "").await;
         Ok(engine)

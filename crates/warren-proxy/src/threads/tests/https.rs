@@ -8,7 +8,6 @@ use hyper::body::{Body, Bytes, Frame};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{CertificateParams, KeyPair};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, HandshakeKind, RootCertStore};
@@ -16,6 +15,7 @@ use std::convert::Infallible;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use warren_wire::internal;
+use warren_wire::pki::provider;
 
 const GET_SHOP: &[u8] = b"GET / HTTP/1.1\r\nhost: shop.example\r\n\r\n";
 
@@ -32,7 +32,7 @@ pub(super) fn certificate(host: &str) -> internal::Certificate {
 pub(super) fn trusting(certificate: &internal::Certificate, protocol: &[u8]) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&certificate.chain_pem).unwrap()).unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().unwrap();
     let mut config = config.with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols = vec![protocol.to_vec()];

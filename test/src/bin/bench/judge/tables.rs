@@ -136,7 +136,7 @@ impl Row {
         let mut decisions: [Decisions; OTHERS + 1] = Default::default();
         for _ in 0..wanted.rollouts {
             stream.read_exact(&mut bytes).context("traffic.py ended too early")?;
-            let numbers = bytes.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
+            let numbers = bytes.as_chunks().0.iter().map(|pair| u16::from_le_bytes(*pair));
             let numbers: Vec<u16> = numbers.collect();
             let (others, requests) = numbers.split_at(OTHERS);
             let (before, requests) = requests.split_at(before);

@@ -6,6 +6,7 @@ use super::super::super::error::NetworkError;
 use super::super::request::request;
 use super::{Setting, Settings};
 use ipnet::{IpNet, Ipv4Net};
+use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_DUMP, ParseableParametrized};
 use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
 use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
 use netlink_packet_generic::{GenlFamily, GenlHeader, GenlMessage};
@@ -15,8 +16,7 @@ use netlink_packet_wireguard::{
     WireguardPeerFlags,
 };
 use nix::errno::Errno;
-use rtnetlink::packet_core::{Emitable, NLM_F_ACK, NLM_F_DUMP, ParseableParametrized};
-use rtnetlink::sys::protocols::NETLINK_GENERIC;
+use nix::libc::NETLINK_GENERIC;
 use std::fmt::Debug;
 use std::io;
 use std::net::IpAddr;

@@ -4,7 +4,7 @@ use super::super::super::super::key::WireGuardSecret;
 use super::super::super::request::parse_packet;
 use super::*;
 use crate::network::WireGuardPeer;
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage};
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage};
 use std::collections::BTreeSet;
 use zeroize::Zeroizing;
 
