@@ -1,6 +1,6 @@
 //! Line charts with one series per version, plus the threshold. Series never differ by colour alone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_view::comparison::{CURRENT_MS, ComparedMetric, METRICS, has_requests, of};
@@ -57,9 +57,9 @@ struct Line {
 
 /// Charts of the traffic of the last half hour, with the versions, thresholds and steps of `rollout`. `samples` has the
 /// oldest first. Empty with fewer than two samples, or without requests.
-pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> Markup {
+pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> Html {
     if samples.len() < 2 || !has_requests(samples) {
-        return Markup::default();
+        return Html::default();
     }
 
     // Charts end at the latest sample, so that they don't change on every reload. If that is stale, they end now.
@@ -141,7 +141,7 @@ pub(crate) fn age_ms(rollout: &v1::Rollout) -> u64 {
 
 impl Chart<'_> {
     /// Renders the chart. The caption repeats the latest values, so the graphic isn't needed to read them.
-    fn draw(&self) -> Markup {
+    fn draw(&self) -> Html {
         let values = self.lines.iter().flat_map(|line| line.values.iter().flatten().copied());
         let y_max = round_up(values.chain(self.limit).fold(0.0, f64::max));
         let oldest_ms = self.ago_ms.first().copied().unwrap_or_default();
@@ -189,7 +189,7 @@ impl Chart<'_> {
     }
 
     /// Each series' style and current value, and the threshold.
-    fn legend(&self) -> Markup {
+    fn legend(&self) -> Html {
         let is_current = self.ago_ms.last().is_some_and(|ago| *ago < CURRENT_MS);
         let current_value =
             |line: &Line| if is_current { line.values.last().copied().flatten() } else { None };

@@ -9,7 +9,7 @@ use crate::frame;
 use crate::visit::{CSRF_FIELD, REQUEST, Visit};
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_wire::pki::TrustError;
 use warren_wire::request::RequestId;
 use warren_wire::v1;
@@ -39,7 +39,7 @@ pub(crate) struct Confirmation {
     /// The name the visitor must type to confirm. `None` unless the action is destructive.
     pub(crate) name_to_type: Option<String>,
     /// Further fields. Empty if there are none.
-    pub(crate) choices: Markup,
+    pub(crate) choices: Html,
     /// The page to which the visitor returns, relative to the dashboard.
     pub(crate) back: String,
 }
@@ -84,7 +84,7 @@ impl Confirmation {
         frame::static_page(visit, status, &self.title, &self.content(visit, id, problem))
     }
 
-    fn content(&self, visit: &Visit, id: RequestId, problem: Option<&Failure>) -> Markup {
+    fn content(&self, visit: &Visit, id: RequestId, problem: Option<&Failure>) -> Html {
         let is_allowed = visit.caller().may(self.permission);
         html! {
             @if let Some(problem) = problem { (frame::error_message(problem)) }
@@ -121,7 +121,7 @@ impl Confirmation {
 }
 
 /// A checkbox for each hazard. The form can't be sent until all are ticked.
-pub(crate) fn hazard_checkboxes(hazards: &[v1::Hazard]) -> Markup {
+pub(crate) fn hazard_checkboxes(hazards: &[v1::Hazard]) -> Html {
     html! {
         @for hazard in hazards {
             label.hazard {
@@ -147,7 +147,7 @@ fn request_id(visit: &Visit, problem: Option<&Failure>) -> Result<RequestId, Tru
 }
 
 /// The button for an action. Without the permission it's disabled, and names the required role.
-pub(crate) fn action(visit: &Visit, address: &str, verb: &str, permission: Permission) -> Markup {
+pub(crate) fn action(visit: &Visit, address: &str, verb: &str, permission: Permission) -> Html {
     html! {
         @if visit.caller().may(permission) {
             a.button.danger[is_destructive(address)] href=(address) { (verb) }
@@ -164,7 +164,7 @@ fn is_destructive(address: &str) -> bool {
     matches!(path.rsplit('/').next(), Some("delete" | "drain" | "rollback"))
 }
 
-fn missing_role(visit: &Visit, permission: Permission) -> Markup {
+fn missing_role(visit: &Visit, permission: Permission) -> Html {
     html! { small.role { "needs the role " (visit.caller().roles_for(permission)) } }
 }
 
@@ -182,7 +182,7 @@ mod tests {
             permission: Permission::Deploy,
             has_reason: true,
             name_to_type: Some("web".to_owned()),
-            choices: Markup::default(),
+            choices: Html::default(),
             back: "services".to_owned(),
         }
     }

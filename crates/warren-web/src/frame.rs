@@ -6,7 +6,7 @@ use crate::page::View;
 use crate::visit::{CSRF_FIELD, Visit};
 use axum::http::StatusCode;
 use axum::response::{self, IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use warren_view::format;
 use warren_wire::safe_text;
 
@@ -49,7 +49,7 @@ pub(crate) fn static_page(
     visit: &Visit,
     status: StatusCode,
     title: &str,
-    content: &Markup,
+    content: &Html,
 ) -> Response {
     let content = html! { h1 { (title) } (content) };
     html_response(status, layout(visit, title, false, &content))
@@ -67,7 +67,7 @@ pub(crate) fn failure(visit: &Visit, failure: &Failure) -> Response {
 }
 
 /// Renders a page for an unauthenticated visitor.
-pub(crate) fn public_page(status: StatusCode, title: &str, content: &Markup) -> Response {
+pub(crate) fn public_page(status: StatusCode, title: &str, content: &Html) -> Response {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -97,16 +97,16 @@ pub(crate) fn reload() -> Response {
 
 /// Serializes markup. Names, messages and log lines can contain invisible or bidi control characters, which are shown
 /// as escapes such as `\u{202e}`.
-pub(crate) fn text(content: Markup) -> String {
+pub(crate) fn text(content: Html) -> String {
     safe_text::lines(&crate::code_spans::convert(&content.into_string())).into_owned()
 }
 
-fn html_response(status: StatusCode, page: Markup) -> Response {
+fn html_response(status: StatusCode, page: Html) -> Response {
     (status, response::Html(text(page))).into_response()
 }
 
 /// What went wrong, and what to do.
-pub(crate) fn error_message(failure: &Failure) -> Markup {
+pub(crate) fn error_message(failure: &Failure) -> Html {
     html! {
         p.problem role="alert" { (failure.message) }
         @if !failure.hint.is_empty() { p { (failure.hint) } }
@@ -122,7 +122,7 @@ fn title_of(failure: &Failure) -> &'static str {
     }
 }
 
-fn head(title: &str, base: &str, more: &Markup) -> Markup {
+fn head(title: &str, base: &str, more: &Html) -> Html {
     html! {
         head {
             meta charset="utf-8";
@@ -138,7 +138,7 @@ fn head(title: &str, base: &str, more: &Markup) -> Markup {
 }
 
 /// The layout for an authenticated visitor. If `is_live`, the script subscribes to updates.
-fn layout(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup {
+fn layout(visit: &Visit, title: &str, is_live: bool, content: &Html) -> Html {
     let script = html! { script src=(assets::url(assets::SCRIPT)) defer {} };
     html! {
         (DOCTYPE)
@@ -164,7 +164,7 @@ fn layout(visit: &Visit, title: &str, is_live: bool, content: &Markup) -> Markup
     }
 }
 
-fn menu(visit: &Visit) -> Markup {
+fn menu(visit: &Visit) -> Html {
     let section = visit.here.split('/').next().unwrap_or_default();
     html! {
         nav aria-label="Pages" {
@@ -177,7 +177,7 @@ fn menu(visit: &Visit) -> Markup {
 }
 
 /// The visitor's name and the logout button.
-fn account_menu(visit: &Visit) -> Markup {
+fn account_menu(visit: &Visit) -> Html {
     html! {
         form method="post" action="logout" {
             input type="hidden" name=(CSRF_FIELD) value=(visit.session.csrf_token);
@@ -188,7 +188,7 @@ fn account_menu(visit: &Visit) -> Markup {
     }
 }
 
-fn help() -> Markup {
+fn help() -> Html {
     html! {
         dialog #help aria-labelledby="help-title" {
             h2 #help-title { "Keyboard" }

@@ -1,17 +1,17 @@
 //! States and times as HTML.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use warren_view::format::{duration, latency, percent, rate, time_of_day, timestamp, usage, utc};
 use warren_wire::v1::{self, ReleaseStatus, RunStatus, SourceState};
 
 /// A status badge. `class` selects its colour and symbol.
-pub(crate) fn badge(label: &str, class: &str) -> Markup {
+pub(crate) fn badge(label: &str, class: &str) -> Html {
     html! { span.mark.(class) { (label) } }
 }
 
 /// The badge for the status of a release.
-pub(crate) fn release_badge(status: ReleaseStatus) -> Markup {
+pub(crate) fn release_badge(status: ReleaseStatus) -> Html {
     let class = match status {
         ReleaseStatus::Succeeded | ReleaseStatus::Probation => "fine",
         ReleaseStatus::Saving | ReleaseStatus::Deploying | ReleaseStatus::Verifying => "running",
@@ -26,7 +26,7 @@ pub(crate) fn release_badge(status: ReleaseStatus) -> Markup {
 }
 
 /// The badge for the state of a source.
-pub(crate) fn source_badge(state: SourceState) -> Markup {
+pub(crate) fn source_badge(state: SourceState) -> Html {
     let class = match state {
         SourceState::Synced => "fine",
         SourceState::Pending | SourceState::Deploying => "running",
@@ -45,7 +45,7 @@ pub(crate) fn source_badge(state: SourceState) -> Markup {
 }
 
 /// The badge for the status of a run.
-pub(crate) fn run_badge(status: RunStatus) -> Markup {
+pub(crate) fn run_badge(status: RunStatus) -> Html {
     let class = match status {
         RunStatus::Succeeded => "fine",
         RunStatus::Pending | RunStatus::Starting | RunStatus::Running => "running",
@@ -57,7 +57,7 @@ pub(crate) fn run_badge(status: RunStatus) -> Markup {
 }
 
 /// A badge that shows `rolled-back` as "Rolled back".
-fn status_badge(status: &str, class: &str) -> Markup {
+fn status_badge(status: &str, class: &str) -> Html {
     let mut label = status.replace('-', " ");
     if let Some(initial) = label.get_mut(..1) {
         initial.make_ascii_uppercase();
@@ -66,12 +66,12 @@ fn status_badge(status: &str, class: &str) -> Markup {
 }
 
 /// The header cells above [`usage_cells`].
-pub(crate) fn usage_head() -> Markup {
+pub(crate) fn usage_head() -> Html {
     html! { th.number.wide { "CPU" } th.number.wide { "Memory" } }
 }
 
 /// Two table cells with the cores and the memory in use.
-pub(crate) fn usage_cells(used: Option<v1::Usage>) -> Markup {
+pub(crate) fn usage_cells(used: Option<v1::Usage>) -> Html {
     html! { @for amount in usage(used) { td.number.wide { (amount) } } }
 }
 
@@ -89,25 +89,25 @@ pub(crate) fn traffic(traffic: Option<v1::Traffic>) -> [String; 3] {
 }
 
 /// The values of [`traffic`] as entries of a description list.
-pub(crate) fn traffic_facts(of: Option<v1::Traffic>) -> Markup {
+pub(crate) fn traffic_facts(of: Option<v1::Traffic>) -> Html {
     let facts = TRAFFIC.iter().zip(traffic(of));
     html! { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } }
 }
 
 /// A time of day. The script shows it in the time zone of the visitor.
-pub(crate) fn clock(unix_ms: u64) -> Markup {
+pub(crate) fn clock(unix_ms: u64) -> Html {
     let exact = timestamp(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ");
     html! { time datetime=(exact) data-clock { (time_of_day(unix_ms)) } }
 }
 
 /// A date and time, which the script shows relative to now.
-pub(crate) fn moment(unix_ms: u64) -> Markup {
+pub(crate) fn moment(unix_ms: u64) -> Html {
     let exact = timestamp(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ");
     html! { time datetime=(exact) { (utc(unix_ms)) } }
 }
 
 /// A remaining time, which the script counts down.
-pub(crate) fn countdown(ms: u64) -> Markup {
+pub(crate) fn countdown(ms: u64) -> Html {
     html! { span data-left=(ms) { (duration(Duration::from_millis(ms))) } }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::visit::Visit;
-use maud::Markup;
+use maud::Html;
 
 /// A page that updates live while it's open.
 pub(crate) trait Page: Send + Sync + 'static {
@@ -37,7 +37,7 @@ pub(crate) struct View {
     /// The heading. It is also the title of the browser's tab.
     pub(crate) title: String,
     /// Content that stays fixed while the page is open, such as a search form.
-    pub(crate) fixed: Markup,
+    pub(crate) fixed: Html,
     /// The parts, from top to bottom. While the page is open, the browser gets those that have changed.
     pub(crate) parts: Vec<Part>,
 }
@@ -48,12 +48,12 @@ pub(crate) struct Part {
     /// Its ID in the page. The stylesheet uses it too.
     pub(crate) id: &'static str,
     /// Its content. If it is empty, the part is not visible.
-    pub(crate) body: Markup,
+    pub(crate) body: Html,
 }
 
 impl Part {
     /// Creates a part.
-    pub(crate) fn new(id: &'static str, body: Markup) -> Self {
+    pub(crate) fn new(id: &'static str, body: Html) -> Self {
         Self { id, body }
     }
 }

@@ -10,7 +10,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::images;
 use warren_wire::v1::{self, StepProgress};
 
@@ -20,9 +20,9 @@ const TARGET: &str = "to";
 const LAST: &str = "last";
 
 /// The button, if the app has an earlier release.
-pub(super) fn button(visit: &Visit, app: &v1::App) -> Markup {
+pub(super) fn button(visit: &Visit, app: &v1::App) -> Html {
     if app.releases.len() < 2 {
-        return Markup::default();
+        return Html::default();
     }
     let address = format!("apps/{}/rollback", app.name);
     html! { p.actions { (form::action(visit, &address, "Roll back", Permission::Rollback)) } }

@@ -10,7 +10,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::cmp::Reverse;
 use warren_view::format::images;
 use warren_wire::v1::{self, StepProgress};
@@ -104,9 +104,9 @@ async fn logs(
     members: &[v1::Service],
     problems: &[v1::Problem],
     reader: &last_lines::Reader,
-) -> Markup {
+) -> Html {
     if members.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
     let mut members: Vec<_> = members.iter().collect();
     members.sort_by_key(|service| services::state(service, problems).class != "failed");
@@ -148,12 +148,12 @@ pub(super) async fn all(api: &Api) -> Result<Vec<v1::App>, Failure> {
 }
 
 /// The newest `limit` releases of these apps. Empty if there are none.
-pub(super) fn releases(title: &str, apps: &[v1::App], limit: usize) -> Markup {
+pub(super) fn releases(title: &str, apps: &[v1::App], limit: usize) -> Html {
     let all = apps.iter().flat_map(|app| app.releases.iter().map(|release| (&app.name, release)));
     let mut all: Vec<_> = all.collect();
     all.sort_by_key(|(_, release)| Reverse(release.started_unix_ms));
     if all.is_empty() {
-        return Markup::default();
+        return Html::default();
     }
 
     html! {
@@ -169,7 +169,7 @@ pub(super) fn releases(title: &str, apps: &[v1::App], limit: usize) -> Markup {
     }
 }
 
-fn release_row(app: &str, release: &v1::Release) -> Markup {
+fn release_row(app: &str, release: &v1::Release) -> Html {
     html! {
         tr {
             td {
@@ -192,7 +192,7 @@ fn release_row(app: &str, release: &v1::Release) -> Markup {
     }
 }
 
-fn changes(release: &v1::Release) -> Markup {
+fn changes(release: &v1::Release) -> Html {
     let changed = release.steps.iter().filter(|step| step.progress() != StepProgress::Unchanged);
     html! {
         @for step in changed {
@@ -206,7 +206,7 @@ fn changes(release: &v1::Release) -> Markup {
 }
 
 /// The Git sources.
-fn table(sources: &[v1::Source]) -> Markup {
+fn table(sources: &[v1::Source]) -> Html {
     html! {
         @if !sources.is_empty() {
             h2 { "Git sources" }

@@ -10,7 +10,7 @@ use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::{counted, size};
 use warren_view::overview::Overview;
 use warren_wire::v1::{self, NodeStatus, ProblemKind, ServiceStatus};
@@ -84,7 +84,7 @@ fn parts(data: &Overview) -> Vec<Part> {
 }
 
 /// The cluster's size and load. The load only covers the nodes that have reported theirs.
-fn stats(data: &Overview) -> Markup {
+fn stats(data: &Overview) -> Html {
     let cpu = Load::total(&data.nodes, |node| {
         Some(Load { used: node.usage?.cpu_milli?.into(), capacity: node.cpu_milli.into() })
     });
@@ -177,7 +177,7 @@ fn page(problem: &v1::Problem) -> String {
     }
 }
 
-fn list(problems: &[v1::Problem]) -> Markup {
+fn list(problems: &[v1::Problem]) -> Html {
     let count = counted(problems.len(), "thing");
     html! {
         p data-say={ "Problems: " (count) } { (count) " to look at." }
@@ -193,7 +193,7 @@ fn list(problems: &[v1::Problem]) -> Markup {
 }
 
 /// The all-clear message.
-fn all_clear(data: &Overview) -> Markup {
+fn all_clear(data: &Overview) -> Html {
     html! {
         p.fine data-say="No problems" { strong { "No problems." } }
         @if !data.nodes.is_empty() { p { (data.size()) } }

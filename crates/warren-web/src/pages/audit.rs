@@ -10,7 +10,7 @@ use crate::page::{Page, Part, Signal, View};
 use crate::visit::{Fields, Visit};
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_wire::v1;
 
 /// The API's page size.
@@ -118,7 +118,7 @@ async fn list(api: &Api, from: u64) -> Result<v1::ListAuditResponse, Failure> {
 }
 
 /// The link that hides what Warren does by itself, or shows it again.
-fn toggle_link(filter: Filter<'_>) -> Markup {
+fn toggle_link(filter: Filter<'_>) -> Html {
     html! {
         @if filter.only_people {
             p { "Warren's own changes are hidden. " a href="audit" { "Show everything" } }
@@ -128,7 +128,7 @@ fn toggle_link(filter: Filter<'_>) -> Markup {
     }
 }
 
-fn table(newest: &Newest<v1::AuditEntry>) -> Markup {
+fn table(newest: &Newest<v1::AuditEntry>) -> Html {
     html! {
         @if newest.is_empty() {
             p { "There are no such changes." }

@@ -11,7 +11,7 @@ use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 use warren_wire::v1;
 
@@ -89,7 +89,7 @@ fn has_gap(status: &Status) -> bool {
     matches!(status.code(), Code::OutOfRange | Code::Aborted)
 }
 
-fn table(newest: &Newest<v1::Event>) -> Markup {
+fn table(newest: &Newest<v1::Event>) -> Html {
     html! {
         @if newest.is_empty() {
             p { "Nothing has happened lately." }

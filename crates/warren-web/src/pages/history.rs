@@ -11,7 +11,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::version_change;
 use warren_view::summary::Summary;
 use warren_wire::v1::{self, RolloutOutcome};
@@ -53,7 +53,7 @@ impl Page for History {
 }
 
 /// The rollouts, newest first, each linked to its record.
-fn table(service: &str, rollouts: &[v1::Rollout]) -> Markup {
+fn table(service: &str, rollouts: &[v1::Rollout]) -> Html {
     html! {
         @if rollouts.is_empty() {
             p { "There was no rollout yet." }
@@ -70,7 +70,7 @@ fn table(service: &str, rollouts: &[v1::Rollout]) -> Markup {
     }
 }
 
-fn rollout_row(service: &str, rollout: &v1::Rollout) -> Markup {
+fn rollout_row(service: &str, rollout: &v1::Rollout) -> Html {
     let summary = Summary::of(rollout);
     html! {
         tr {
@@ -93,7 +93,7 @@ fn rollout_row(service: &str, rollout: &v1::Rollout) -> Markup {
 }
 
 /// The retained versions, newest first. Those once accepted as stable get a rollback button.
-fn versions_of(visit: &Visit, service: &str, versions: &[v1::Version]) -> Markup {
+fn versions_of(visit: &Visit, service: &str, versions: &[v1::Version]) -> Html {
     html! {
         h2 { "Versions" }
         table {
@@ -109,12 +109,7 @@ fn versions_of(visit: &Visit, service: &str, versions: &[v1::Version]) -> Markup
 }
 
 /// `previous` is the number of the previous version, if one is retained.
-fn version_row(
-    visit: &Visit,
-    service: &str,
-    version: &v1::Version,
-    previous: Option<u32>,
-) -> Markup {
+fn version_row(visit: &Visit, service: &str, version: &v1::Version, previous: Option<u32>) -> Html {
     let image = version.template.as_ref().map(|template| template.image.as_str());
 
     html! {

@@ -9,7 +9,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use warren_view::format::duration;
 use warren_wire::v1;
@@ -50,7 +50,7 @@ async fn all(api: &Api) -> Result<Vec<v1::Job>, Failure> {
     Ok(api.jobs().list_all_jobs(read(v1::ListJobsRequest::default())).await?.into_inner().jobs)
 }
 
-fn jobs(jobs: &[v1::Job]) -> Markup {
+fn jobs(jobs: &[v1::Job]) -> Html {
     if jobs.is_empty() {
         return html! { p { "There are no jobs." } };
     }
@@ -86,12 +86,12 @@ fn jobs(jobs: &[v1::Job]) -> Markup {
     }
 }
 
-fn outcome(run: &v1::Run) -> Markup {
+fn outcome(run: &v1::Run) -> Html {
     html! { (run_badge(run.status())) small { (run.detail) } }
 }
 
 /// `runs` has the oldest first.
-fn runs(runs: &[v1::Run]) -> Markup {
+fn runs(runs: &[v1::Run]) -> Html {
     if runs.is_empty() {
         return html! { p { "It hasn't run yet." } };
     }

@@ -10,7 +10,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use warren_view::format::{counted, duration, size, task_state, usage};
@@ -106,7 +106,7 @@ pub(super) fn reserved_memory(node: &v1::Node) -> String {
     format!("{} of {}", size(node.memory_reserved_bytes), size(node.memory_bytes))
 }
 
-fn headline(visit: &Visit, node: &v1::Node) -> Markup {
+fn headline(visit: &Visit, node: &v1::Node) -> Html {
     let NodeState { label, class } = state(node);
     let tasks = counted(node.tasks as usize, "task");
     let [cpu, memory] = usage(node.usage);
@@ -125,7 +125,7 @@ fn headline(visit: &Visit, node: &v1::Node) -> Markup {
     }
 }
 
-fn running(tasks: &[v1::Task]) -> Markup {
+fn running(tasks: &[v1::Task]) -> Html {
     html! {
         h2 { "Tasks" }
         @if tasks.is_empty() {
@@ -152,7 +152,7 @@ fn running(tasks: &[v1::Task]) -> Markup {
     }
 }
 
-fn about(node: &v1::Node) -> Markup {
+fn about(node: &v1::Node) -> Html {
     let labels = |labels: &BTreeMap<String, String>| {
         let pairs: Vec<String> =
             labels.iter().map(|(key, value)| format!("{key}={value}")).collect();

@@ -10,7 +10,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::counted;
 use warren_wire::v1::{self, NodeAvailability};
 
@@ -96,7 +96,7 @@ impl Action {
                 input #(MINUTES) name=(MINUTES) type="number" min="1"
                     value=(visit.fields.get(MINUTES));
             },
-            Self::Activate => Markup::default(),
+            Self::Activate => Html::default(),
         };
         Confirmation {
             title: format!("{} {}", self.verb(), node.hostname),
@@ -125,7 +125,7 @@ fn deadline(minutes: &str) -> Result<Option<u64>, Failure> {
 }
 
 /// The buttons for everything that would change the node now.
-pub(super) fn buttons(visit: &Visit, node: &v1::Node) -> Markup {
+pub(super) fn buttons(visit: &Visit, node: &v1::Node) -> Html {
     let available = Action::ALL.into_iter().filter(|action| action.is_available(node));
     html! {
         @for action in available {

@@ -11,7 +11,7 @@ use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeMap;
 use warren_view::format::counted;
 use warren_wire::v1;
@@ -40,7 +40,7 @@ impl Page for Nodes {
 
         let (found, placement) = match find_placement(visit.api(), visit.fields.get(SERVICE)).await
         {
-            Ok(None) => (Markup::default(), None),
+            Ok(None) => (Html::default(), None),
             Ok(Some(placement)) => (placement.summary(nodes.len()), Some(placement)),
             Err(failure) if failure.is_about_input() => (frame::error_message(&failure), None),
             Err(failure) => return Err(failure),
@@ -80,7 +80,7 @@ async fn find_placement(api: &Api, service: &str) -> Result<Option<Placement>, F
 }
 
 impl Placement {
-    fn summary(&self, nodes: usize) -> Markup {
+    fn summary(&self, nodes: usize) -> Html {
         let tasks = counted(self.tasks.values().sum(), "task");
         let text = format!(
             "{} has {tasks} on {} of {}.",
@@ -96,7 +96,7 @@ impl Placement {
     }
 }
 
-fn table(nodes: &[v1::Node], placement: Option<&Placement>) -> Markup {
+fn table(nodes: &[v1::Node], placement: Option<&Placement>) -> Html {
     html! {
         table {
             thead {
@@ -119,7 +119,7 @@ fn table(nodes: &[v1::Node], placement: Option<&Placement>) -> Markup {
     }
 }
 
-fn node_row(node: &v1::Node, placement: Option<&Placement>) -> Markup {
+fn node_row(node: &v1::Node, placement: Option<&Placement>) -> Html {
     let count = placement.and_then(|placement| placement.on(node));
     let NodeState { label, class } = state(node);
     html! {

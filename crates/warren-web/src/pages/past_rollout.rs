@@ -11,7 +11,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use warren_view::format::{duration, version_change};
 use warren_view::summary::Summary;
@@ -83,7 +83,7 @@ pub(super) fn facts(rollout: &v1::Rollout) -> Vec<(&'static str, String)> {
     facts.into_iter().filter(|(_, fact)| !fact.is_empty()).collect()
 }
 
-fn headline(rollout: &v1::Rollout) -> Markup {
+fn headline(rollout: &v1::Rollout) -> Html {
     let summary = Summary::of(rollout);
     let files = format!("history/{}/{}/export", rollout.service, rollout.id);
     html! {
@@ -104,7 +104,7 @@ fn headline(rollout: &v1::Rollout) -> Markup {
     }
 }
 
-fn timeline(rollout: &v1::Rollout) -> Markup {
+fn timeline(rollout: &v1::Rollout) -> Html {
     html! {
         h2 { "Timeline" }
         table {
@@ -145,7 +145,7 @@ mod tests {
             timeline: vec![event],
             ..canary()
         };
-        let text = [headline(&rollout), timeline(&rollout)].map(Markup::into_string).concat();
+        let text = [headline(&rollout), timeline(&rollout)].map(Html::into_string).concat();
         for part in [
             "<strong>Failed</strong> v2 was rolled back: 25 of 52 failed.",
             r#"<th scope="row">Image</th><td>web:v1 → web:v2</td>"#,

@@ -10,7 +10,7 @@ use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::version_change;
 use warren_view::summary::Summary;
 use warren_wire::v1;
@@ -47,7 +47,7 @@ impl Page for Rollouts {
 }
 
 /// Rollouts in progress, one row each.
-pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
+pub(super) fn table(rollouts: &[v1::Rollout]) -> Html {
     html! {
         table {
             thead { tr { th { "Service" } th { "Versions" } th { "Traffic" } th { "State" } } }
@@ -72,7 +72,7 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
     }
 }
 
-fn others(services: &[v1::Service], problems: &[v1::Problem]) -> Markup {
+fn others(services: &[v1::Service], problems: &[v1::Problem]) -> Html {
     let named = services.iter().filter_map(|service| Some((&service.spec.as_ref()?.name, service)));
     html! {
         @if !services.is_empty() {

@@ -10,7 +10,7 @@ use crate::visit::{Fields, Visit};
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::share;
 use warren_wire::v1;
 use warren_wire::web_address::{self, WebAddress};
@@ -69,7 +69,7 @@ impl Page for Routes {
 }
 
 /// The route tester, which shows the service and version that would handle a request.
-fn form(fields: &Fields) -> Markup {
+fn form(fields: &Fields) -> Html {
     let has_more = !fields.get(HEADER).is_empty() || !fields.get(CLIENT).is_empty();
     html! {
         form.search role="search" action="routes" {
@@ -90,9 +90,9 @@ fn form(fields: &Fields) -> Markup {
 }
 
 /// Runs the route tester. Empty if the form wasn't submitted.
-async fn explain(api: &Api, fields: &Fields) -> Result<Markup, Failure> {
+async fn explain(api: &Api, fields: &Fields) -> Result<Html, Failure> {
     if fields.get(ADDRESS).is_empty() {
-        return Ok(Markup::default());
+        return Ok(Html::default());
     }
 
     let bad_request = |problem: String| Failure::new(StatusCode::BAD_REQUEST, problem);
@@ -112,7 +112,7 @@ async fn explain(api: &Api, fields: &Fields) -> Result<Markup, Failure> {
     Ok(explained(&address, &response))
 }
 
-fn explained(address: &WebAddress, response: &v1::ExplainRouteResponse) -> Markup {
+fn explained(address: &WebAddress, response: &v1::ExplainRouteResponse) -> Html {
     let versions = response.versions.iter().map(|weight| match weight.per_mille {
         1_000 => format!("v{}", weight.version),
         per_mille => format!("v{} ({})", weight.version, share(per_mille)),
@@ -147,7 +147,7 @@ fn rows(services: &[v1::Service]) -> Vec<Row<'_>> {
     rows
 }
 
-fn table(rows: &[Row<'_>], certificates: &[v1::HostCertificate]) -> Markup {
+fn table(rows: &[Row<'_>], certificates: &[v1::HostCertificate]) -> Html {
     html! {
         @if rows.is_empty() {
             p {
@@ -177,7 +177,7 @@ fn table(rows: &[Row<'_>], certificates: &[v1::HostCertificate]) -> Markup {
 }
 
 /// A route's URL, as a link unless its host is a wildcard.
-fn link(route: &v1::IngressRoute, is_secure: bool) -> Markup {
+fn link(route: &v1::IngressRoute, is_secure: bool) -> Html {
     let path = if route.path == "/" { "" } else { &route.path };
     let address = format!("{}{path}", route.host);
     let scheme = if is_secure { "https" } else { "http" };
@@ -191,7 +191,7 @@ fn link(route: &v1::IngressRoute, is_secure: bool) -> Markup {
 }
 
 /// The state of a certificate. The cluster does not know that of a new route yet.
-fn state(certificate: Option<&v1::HostCertificate>) -> Markup {
+fn state(certificate: Option<&v1::HostCertificate>) -> Html {
     let Some(certificate) = certificate else { return html! { "no certificate yet" } };
     let v1::HostCertificate { secret, problem, expires_unix_ms, issuer, .. } = certificate;
     html! {

@@ -1,10 +1,10 @@
 //! The search field above a list. It also works without JavaScript: the browser opens the same page with a query.
 
 use crate::visit::Visit;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// A search field that filters the page. `name` is its query parameter.
-pub(super) fn field(visit: &Visit, name: &str, label: &str) -> Markup {
+pub(super) fn field(visit: &Visit, name: &str, label: &str) -> Html {
     html! {
         form.search role="search" action=(visit.here) {
             label for=(name) { (label) }

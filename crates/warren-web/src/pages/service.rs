@@ -12,7 +12,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use warren_view::format::{counted, duration, image_of, task_state, usage, version_change};
 use warren_view::summary::Summary;
@@ -69,7 +69,7 @@ impl Page for ServicePage {
     }
 }
 
-fn headline(visit: &Visit, service: &v1::Service, problems: &[v1::Problem]) -> Markup {
+fn headline(visit: &Visit, service: &v1::Service, problems: &[v1::Problem]) -> Html {
     let name = name_of(service);
     let ServiceState { label, class, tasks } = state(service, problems);
     let spec = service.spec.as_ref();
@@ -107,7 +107,7 @@ fn headline(visit: &Visit, service: &v1::Service, problems: &[v1::Problem]) -> M
 }
 
 /// What the service waits for. The part is empty if there is nothing.
-fn why(waits: &[v1::Wait]) -> Markup {
+fn why(waits: &[v1::Wait]) -> Html {
     html! {
         @if !waits.is_empty() {
             h2 { "Waiting for" }
@@ -138,7 +138,7 @@ fn current(all: &[v1::Task]) -> Vec<&v1::Task> {
     tasks
 }
 
-fn table(all_tasks: &[v1::Task]) -> Markup {
+fn table(all_tasks: &[v1::Task]) -> Html {
     let tasks = current(all_tasks);
     let hidden_count = tasks.len().saturating_sub(TASKS_SHOWN);
 

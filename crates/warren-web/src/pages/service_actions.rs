@@ -11,7 +11,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::counted;
 use warren_wire::v1::{self, ServiceStatus};
 
@@ -105,7 +105,7 @@ impl Action {
         let name = name_of(service);
         let choices = match self {
             Self::Scale => replicas_field(visit, service),
-            Self::Restart | Self::Delete => Markup::default(),
+            Self::Restart | Self::Delete => Html::default(),
         };
         let back = match self {
             Self::Restart | Self::Scale => format!("services/{name}"),
@@ -126,7 +126,7 @@ impl Action {
 }
 
 /// The field for the number of tasks. It has the last one that was typed, or else the current one.
-fn replicas_field(visit: &Visit, service: &v1::Service) -> Markup {
+fn replicas_field(visit: &Visit, service: &v1::Service) -> Html {
     let value = match visit.fields.get(TASKS) {
         "" => service.desired.to_string(),
         typed => typed.to_owned(),
@@ -138,7 +138,7 @@ fn replicas_field(visit: &Visit, service: &v1::Service) -> Markup {
 }
 
 /// The buttons for everything that the service allows now.
-pub(super) fn buttons(visit: &Visit, service: &v1::Service) -> Markup {
+pub(super) fn buttons(visit: &Visit, service: &v1::Service) -> Html {
     let available = Action::ALL.into_iter().filter(|action| action.is_available(service));
     html! {
         @for action in available {

@@ -9,7 +9,7 @@ use crate::page::{Page, Part, Signal, View};
 use crate::visit::Visit;
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::{counted, image_of, images, version_change};
 use warren_wire::v1::{self, ProblemKind, ProblemUrgency, ServiceStatus};
 
@@ -97,7 +97,7 @@ pub(super) fn state(service: &v1::Service, problems: &[v1::Problem]) -> ServiceS
 }
 
 /// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
-pub(super) fn table(services: &[v1::Service], problems: &[v1::Problem]) -> Markup {
+pub(super) fn table(services: &[v1::Service], problems: &[v1::Problem]) -> Html {
     if services.is_empty() {
         return html! { p { "There are no services here." } };
     }
@@ -123,7 +123,7 @@ pub(super) fn table(services: &[v1::Service], problems: &[v1::Problem]) -> Marku
     }
 }
 
-fn service_row(service: &v1::Service, problems: &[v1::Problem]) -> Markup {
+fn service_row(service: &v1::Service, problems: &[v1::Problem]) -> Html {
     let name = name_of(service);
     let state = state(service, problems);
     let (version, image) = match (&service.rollout, &service.spec) {

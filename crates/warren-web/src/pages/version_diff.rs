@@ -8,7 +8,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use warren_view::diff::{DiffLine, changed, compare};
 use warren_wire::v1;
@@ -29,7 +29,7 @@ pub(super) async fn show(
     }
 }
 
-async fn content(visit: &Visit, service: &str) -> Result<Markup, Failure> {
+async fn content(visit: &Visit, service: &str) -> Result<Html, Failure> {
     let versions = versions(visit, service).await?;
     let chosen = FIELDS.map(|(field, _)| {
         let number = visit.fields.number(field).ok();
@@ -63,7 +63,7 @@ pub(super) async fn of_rollout(visit: &Visit, rollout: &v1::Rollout) -> Option<V
 }
 
 /// The form that chooses the versions.
-fn version_picker(visit: &Visit, versions: &[v1::Version]) -> Markup {
+fn version_picker(visit: &Visit, versions: &[v1::Version]) -> Html {
     html! {
         form.search action=(visit.here) {
             @for (field, label) in FIELDS {
@@ -82,7 +82,7 @@ fn version_picker(visit: &Visit, versions: &[v1::Version]) -> Markup {
     }
 }
 
-fn page(from: &v1::Version, to: &v1::Version, lines: &[DiffLine]) -> Markup {
+fn page(from: &v1::Version, to: &v1::Version, lines: &[DiffLine]) -> Html {
     html! {
         @if lines.is_empty() {
             p { "v" (from.number) " and v" (to.number) " run the same." }
@@ -94,7 +94,7 @@ fn page(from: &v1::Version, to: &v1::Version, lines: &[DiffLine]) -> Markup {
 }
 
 /// The lines of a diff, with their signs.
-pub(super) fn diff(lines: &[DiffLine]) -> Markup {
+pub(super) fn diff(lines: &[DiffLine]) -> Html {
     html! {
         pre.diff {
             @for line in lines {

@@ -2,13 +2,13 @@
 
 use crate::api::{Api, read};
 use crate::failure::Failure;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::backups;
 use warren_view::format::size;
 use warren_wire::v1;
 
 /// The volumes of one app, or all. Empty if there are none.
-pub(super) async fn table(api: &Api, app: Option<&str>) -> Result<Markup, Failure> {
+pub(super) async fn table(api: &Api, app: Option<&str>) -> Result<Html, Failure> {
     let mut volumes = api
         .volumes()
         .list_all_volumes(read(v1::ListVolumesRequest::default()))
@@ -17,7 +17,7 @@ pub(super) async fn table(api: &Api, app: Option<&str>) -> Result<Markup, Failur
         .volumes;
     volumes.retain(|volume| app.is_none_or(|app| volume.app == app));
     if volumes.is_empty() {
-        return Ok(Markup::default());
+        return Ok(Html::default());
     }
 
     Ok(html! {
@@ -29,7 +29,7 @@ pub(super) async fn table(api: &Api, app: Option<&str>) -> Result<Markup, Failur
     })
 }
 
-fn row(volume: v1::Volume) -> Markup {
+fn row(volume: v1::Volume) -> Html {
     let status = volume.backup.unwrap_or_default();
     html! {
         tr {

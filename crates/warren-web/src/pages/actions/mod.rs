@@ -12,7 +12,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::share;
 use warren_wire::v1::{self, RolloutOutcome, RolloutPhase};
 
@@ -220,7 +220,7 @@ impl Action {
     }
 
     /// The form's fields other than the reason: the visitor's choice, and the rollout and step it applies to.
-    fn choices(self, visit: &Visit, rollout: &v1::Rollout, to: u32) -> Markup {
+    fn choices(self, visit: &Visit, rollout: &v1::Rollout, to: u32) -> Html {
         if self == Self::RollBack {
             return html! {
                 input type="hidden" name=(ROLLOUT) value=(rollout.id);
@@ -236,7 +236,7 @@ impl Action {
 }
 
 /// Lets the visitor choose how far to promote a rollout.
-fn goals(visit: &Visit, rollout: &v1::Rollout) -> Markup {
+fn goals(visit: &Visit, rollout: &v1::Rollout) -> Html {
     // `rollout.step` counts from 1, so it's also the index of the next step.
     let next_index = usize::try_from(rollout.step).unwrap_or(usize::MAX);
     let Some(next_step) = rollout.plan.get(next_index) else {
@@ -269,7 +269,7 @@ fn goals(visit: &Visit, rollout: &v1::Rollout) -> Markup {
 }
 
 /// The buttons for everything that a rollout allows now.
-pub(super) fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
+pub(super) fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Html {
     let available = Action::ALL.into_iter().filter(|action| action.is_available(rollout));
     html! {
         @for action in available {
@@ -281,7 +281,7 @@ pub(super) fn buttons(visit: &Visit, rollout: &v1::Rollout) -> Markup {
 }
 
 /// The button that returns to an earlier version of a service.
-pub(super) fn rollback_button(visit: &Visit, service: &str, version: u32) -> Markup {
+pub(super) fn rollback_button(visit: &Visit, service: &str, version: u32) -> Html {
     let action = Action::RollBack;
     let address = format!("rollouts/{service}/{}?{TO}={version}", action.name());
     form::action(visit, &address, &format!("Roll back to v{version}"), action.permission())

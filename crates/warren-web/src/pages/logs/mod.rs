@@ -13,7 +13,7 @@ use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
 use log::{LINES_SHOWN, Line, Log};
-use maud::{Markup, html};
+use maud::{Html, html};
 use reader::Reader;
 use std::collections::BTreeSet;
 use tokio::sync::Mutex;
@@ -143,7 +143,7 @@ impl Logs {
     }
 
     /// The filter form. It works without JavaScript too.
-    fn form(&self, visit: &Visit, tasks: &[v1::Task]) -> Markup {
+    fn form(&self, visit: &Visit, tasks: &[v1::Task]) -> Html {
         let Filter { search, version, node, task } = &self.filter;
         // Offer the selected version and node even if no task has them. 0 and "" stand for all.
         let versions = tasks.iter().map(|task| task.version).chain([*version]);
@@ -184,7 +184,7 @@ impl Logs {
     }
 
     /// Notes on which lines are shown and which are missing. `tasks` is the number of matching tasks.
-    fn notes(&self, tasks: usize, reader: &Reader) -> Markup {
+    fn notes(&self, tasks: usize, reader: &Reader) -> Html {
         let is_search = !self.filter.search.is_empty();
         html! {
             @for ((node, problem), tasks) in &reader.log.problems {
@@ -235,7 +235,7 @@ fn lines_per_task(total: usize, tasks: usize, max: usize) -> u32 {
 }
 
 /// The lines, newest last.
-fn lines(lines: &[Line], now_unix_ms: u64) -> Markup {
+fn lines(lines: &[Line], now_unix_ms: u64) -> Html {
     html! {
         @if !lines.is_empty() {
             ol.log {

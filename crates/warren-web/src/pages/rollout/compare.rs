@@ -1,11 +1,11 @@
 //! Compares the requests to the old and the new version of a rollout.
 
 use super::Data;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::comparison::{NOT_COUNTED, failed, has_requests, rows};
 
 /// The newest numbers of both versions side by side.
-pub(super) fn table(data: &Data) -> Markup {
+pub(super) fn table(data: &Data) -> Html {
     let old = data.rollout.from_version;
     let new = data.rollout.to_version;
     let rows = rows(&data.rollout, &data.samples);

@@ -1,11 +1,11 @@
 //! Compares the old and the new version on their busiest HTTP endpoints.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use warren_wire::{latency, percent, v1};
 
 /// One row per endpoint. Empty unless the rollout is in progress and has had requests.
-pub(super) fn table(rollout: &v1::Rollout) -> Markup {
+pub(super) fn table(rollout: &v1::Rollout) -> Html {
     let endpoints = rollout.analysis.as_ref().map_or(&[][..], |analysis| &analysis.endpoints);
     let errors = |figures: v1::RequestFigures| {
         (figures.requests > 0).then(|| percent(figures.errors as f64 / figures.requests as f64))

@@ -17,7 +17,7 @@ use crate::visit::Visit;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Duration;
 use warren_view::comparison::traffic;
 use warren_view::diff::DiffLine;
@@ -110,7 +110,7 @@ fn parts(visit: &Visit, data: &Data) -> Vec<Part> {
 }
 
 /// The headline summary: health, traffic, next step and required action.
-fn headline(visit: &Visit, data: &Data) -> Markup {
+fn headline(visit: &Visit, data: &Data) -> Html {
     let rollout = &data.rollout;
     let summary = Summary::of(rollout);
     let class = class(summary.state);
@@ -166,7 +166,7 @@ pub(super) const fn class(state: RolloutState) -> &'static str {
 }
 
 /// The traffic split as a bar, with the weights below it.
-pub(super) fn bar(rollout: &v1::Rollout) -> Markup {
+pub(super) fn bar(rollout: &v1::Rollout) -> Html {
     let new = rollout.weight_per_mille().min(1_000);
     let old = 1_000 - new;
     let width = |per_mille: u32| format!("{}.{}%", per_mille / 10, per_mille % 10);
@@ -185,7 +185,7 @@ pub(super) fn bar(rollout: &v1::Rollout) -> Markup {
 }
 
 /// The steps of the plan, with the current one marked.
-fn steps(rollout: &v1::Rollout) -> Markup {
+fn steps(rollout: &v1::Rollout) -> Html {
     let current_step = usize::try_from(rollout.step).unwrap_or(usize::MAX);
     let has_ended = rollout.has_ended();
     let class_of = |number: usize| {
@@ -218,7 +218,7 @@ fn steps(rollout: &v1::Rollout) -> Markup {
 }
 
 /// What the rollout changes, who started it and why, and what has happened since.
-fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Markup {
+fn about(rollout: &v1::Rollout, changes: &[DiffLine]) -> Html {
     let events = rollout.timeline.iter().rev().filter(|event| !ROUTINE.contains(&&*event.action));
     html! {
         @if !changes.is_empty() { h2 { "What changed" } (version_diff::diff(changes)) }

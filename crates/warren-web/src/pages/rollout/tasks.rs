@@ -1,7 +1,7 @@
 //! The tasks of a service during a rollout: one row for each slot, with the old and the new task side by side.
 
 use crate::pages::last_lines::LinesByTask;
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::format::task_state;
 use warren_view::slots::{Slot, is_faulty, is_unhealthy, rest};
 use warren_wire::v1::{self, TaskPhase};
@@ -29,7 +29,7 @@ pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a 
 }
 
 /// All slots as a table. The last lines of a dead task are right below it.
-pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, lines: &LinesByTask) -> Markup {
+pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, lines: &LinesByTask) -> Html {
     let from = rollout.from_version;
     let to = rollout.to_version;
     let service = &rollout.service;
@@ -65,7 +65,7 @@ pub(super) fn table(tasks: &[v1::Task], rollout: &v1::Rollout, lines: &LinesByTa
     }
 }
 
-fn row(slot: &Slot<'_>, rollout: &v1::Rollout) -> Markup {
+fn row(slot: &Slot<'_>, rollout: &v1::Rollout) -> Html {
     let from = rollout.from_version;
     let to = rollout.to_version;
     let (old, new) = slot.pair(rollout);
@@ -79,7 +79,7 @@ fn row(slot: &Slot<'_>, rollout: &v1::Rollout) -> Markup {
 }
 
 /// One cell of a slot's row. `version` is the one in the column header.
-fn cell(tasks: &[&v1::Task], version: u32) -> Markup {
+fn cell(tasks: &[&v1::Task], version: u32) -> Html {
     html! {
         td {
             @if tasks.is_empty() { "–" }
@@ -99,7 +99,7 @@ fn cell(tasks: &[&v1::Task], version: u32) -> Markup {
 }
 
 /// What the dead tasks of a slot have written last. `columns` is the width of the table.
-fn last_lines(slot: &Slot<'_>, lines_by_task: &LinesByTask, columns: u8) -> Markup {
+fn last_lines(slot: &Slot<'_>, lines_by_task: &LinesByTask, columns: u8) -> Html {
     let tasks_with_lines =
         slot.tasks.iter().filter_map(|task| Some((task, lines_by_task.get(&task.id)?)));
     html! {

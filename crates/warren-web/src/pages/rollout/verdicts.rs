@@ -1,11 +1,11 @@
 //! Rollout analysis results for the new version, one row per verdict.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use warren_view::verdict::MetricVerdict;
 use warren_wire::v1;
 
 /// All verdicts. Empty if Warren doesn't analyze the new version.
-pub(in crate::pages) fn table(rollout: &v1::Rollout) -> Markup {
+pub(in crate::pages) fn table(rollout: &v1::Rollout) -> Html {
     let verdicts = MetricVerdict::all(rollout);
     html! {
         @if !verdicts.is_empty() {
