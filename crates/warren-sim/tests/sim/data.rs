@@ -560,6 +560,13 @@ fn rollback_with_data_does_not_pass_over_a_later_update_unasked() {
     let refusal = cluster.request(rollback_with_data()).unwrap_err().to_string();
     assert!(refusal.contains("web was updated after release 2"), "{refusal}");
 
+    // A rollback without the data doesn't make the old snapshot any newer.
+    let plain = change(AppChange::Rollback { expect: None, to: None, with_data: false });
+    cluster.request(accepting("older-image", plain)).unwrap();
+    finish(&mut cluster);
+    let refusal = cluster.request(rollback_with_data()).unwrap_err().to_string();
+    assert!(refusal.contains("web was updated after release 2"), "{refusal}");
+
     let named = change(AppChange::Rollback { expect: None, to: Some(1), with_data: true });
     cluster.request(named).unwrap();
     assert_eq!(finish(&mut cluster), Outcome::Succeeded);

@@ -62,7 +62,9 @@ impl State {
     /// Refuses to choose the release `target` for a user who probably wants to undo a later `service update`. The
     /// snapshots of releases may be months older than those of that update.
     pub(super) fn check_no_later_update(&self, app: &App, target: u32) -> Result<(), Rejection> {
-        let Some(last) = app.releases.last() else { return Ok(()) };
+        // A rollback has no snapshots to return to.
+        let last = app.releases.iter().rfind(|release| release.restores.is_none());
+        let Some(last) = last else { return Ok(()) };
 
         for service in self.services_of(&app.name) {
             let mut rollouts = service.past.iter().chain(&service.rollout);
