@@ -325,6 +325,9 @@ impl State {
                     self.add_volume(now, name, Some(transfer.to), None, transfer.by.clone());
                 volume.app.clone_from(&item.owner.app);
                 volume.is_protected = item.owner.is_protected;
+
+                // Its snapshots only had an expiry date because it was deleted.
+                self.cancel_expiries(name);
             }
             // Its old data is no longer at its path, and has been recorded as displaced.
             Some(old) if item.path.is_some() && old.node == Some(transfer.to) => {}

@@ -3,6 +3,7 @@
 use super::backup::download_item;
 use super::draft::{Draft, STOP_TIMEOUT};
 use crate::command::Rejection;
+use crate::host_access;
 use crate::id::{CopyId, NodeId};
 use crate::objects::task::StopReason;
 use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind};
@@ -46,11 +47,13 @@ impl State {
             });
         }
 
-        let mut homes = BTreeSet::new();
         if let Some(new_name) = new_name {
             self.rename_item(&mut items, new_name)?;
         }
         self.check_trusted(&items)?;
+        self.protect_new_volumes(&mut items);
+
+        let mut homes = BTreeSet::new();
         for item in items.iter_mut().filter(|item| self.volume(&item.volume).is_some()) {
             let (_, home) = self.local_volume(&item.volume)?;
             if self.is_up(home) {
@@ -58,18 +61,7 @@ impl State {
             }
             self.check_complete(&item.volume, copies)?;
 
-            let owner = self.data_owner(&item.volume);
-            if let (Some(theirs), Some(ours)) = (&item.owner.app, &owner.app)
-                && theirs != ours
-                && !owner.has_host_access
-            {
-                let name = &item.volume;
-                return Err(Rejection::NotNow(format!(
-                    "that copy has data of the app {theirs}, but volume {name} now belongs to {ours}. To get at it, \
-                     add --as NEW"
-                )));
-            }
-            item.owner = owner;
+            self.hand_to_current_owner(item)?;
         }
 
         if source_nodes.len() > 1 || homes.len() > 1 {
@@ -137,6 +129,33 @@ impl State {
         taken.unwrap_or_default()
     }
 
+    /// Gives restored data to the owner of its volume, unless that would move it from one app to another.
+    fn hand_to_current_owner(&self, item: &mut TransferItem) -> Result<(), Rejection> {
+        let owner = self.data_owner(&item.volume);
+        if let (Some(theirs), Some(ours)) = (&item.owner.app, &owner.app)
+            && theirs != ours
+            && !owner.has_host_access
+        {
+            let name = &item.volume;
+            return Err(Rejection::NotNow(format!(
+                "that copy has data of the app {theirs}, but volume {name} now belongs to {ours}. To get at it, \
+                 add --as NEW"
+            )));
+        }
+
+        item.owner = owner;
+        Ok(())
+    }
+
+    /// Keeps deployers from restored data that needed the permission `host`, if no such service mounts it any more.
+    fn protect_new_volumes(&self, items: &mut [TransferItem]) {
+        for item in items.iter_mut().filter(|item| self.volume(&item.volume).is_none()) {
+            if host_access::owner(self, &item.volume).is_none() {
+                item.owner.is_protected |= item.owner.has_host_access;
+            }
+        }
+    }
+
     /// Keeps the files of somebody without the permission `host` out of a node's own directories.
     fn check_trusted(&self, items: &[TransferItem]) -> Result<(), Rejection> {
         for item in items.iter().filter(|item| !item.owner.has_host_access) {
@@ -174,8 +193,6 @@ impl State {
         item.volume = new_name;
         // Like any volume that a user has created, it isn't deleted with an app.
         item.owner.app = None;
-        // No service mounts it yet, so nothing else would keep deployers from its data.
-        item.owner.is_protected = item.owner.has_host_access;
         item.release = None;
         Ok(())
     }

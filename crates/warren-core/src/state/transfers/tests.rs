@@ -362,3 +362,26 @@ fn only_release_snapshots_expire_after_their_volume_is_deleted() {
         assert_eq!(site.would_expire(), cause == CopyCause::Release, "{cause:?}");
     }
 }
+
+#[test]
+fn deleted_volume_returns_with_its_protection_and_its_snapshots() {
+    let mut site = Site::new();
+    make_privileged(&mut site);
+    let id = site.start_move();
+    site.finish_move(id);
+    for copy in site.feed.state.copies_mut(&data()) {
+        copy.cause = CopyCause::Release;
+        copy.retention = Retention::Indefinite;
+    }
+    site.change(VolumeChange::Deleted).unwrap();
+    site.feed.state.stored.services.remove(&site.db);
+
+    let copies = [(data(), site.first_copy().id)].into();
+    let request =
+        TransferRequest::Restore { copies, new_name: None, to: None, accepts_loss: false };
+    let id = site.start(request).unwrap();
+    finish_restore(&mut site, id);
+
+    assert!(crate::host_access::protection(&site.feed.state, &data()).is_some());
+    assert_eq!(site.first_copy().retention, Retention::Indefinite);
+}

@@ -304,7 +304,7 @@ impl State {
         }
     }
 
-    fn cancel_expiries(&mut self, volume: &VolumeName) {
+    pub(in crate::state) fn cancel_expiries(&mut self, volume: &VolumeName) {
         for copy in self.copies_mut(volume).filter(|copy| copy.exists()) {
             copy.retention = Retention::Indefinite;
         }
