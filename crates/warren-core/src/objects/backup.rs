@@ -161,9 +161,10 @@ pub struct Upload {
     pub cleanup: Result<usize, String>,
     /// The writer of the snapshot before it, if that was asked for and has one.
     pub previous_writer: Option<String>,
-    /// Some of the catalog's snapshots that the repository doesn't have, at most [`MISSING_MAX`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub missing: Vec<ResticId>,
+    /// Some of the catalog's snapshots that the repository doesn't have, at most [`MISSING_MAX`]. Absent if the
+    /// repository couldn't be listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing: Option<Vec<ResticId>>,
 }
 
 /// How much of a repository's data a check reads.

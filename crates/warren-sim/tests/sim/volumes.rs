@@ -139,7 +139,7 @@ pub(crate) fn set_up_backups() -> Command {
 pub(crate) fn uploaded() -> TransferStep {
     TransferStep::Uploaded(Ok(Box::new(Upload {
         previous_writer: None,
-        missing: Vec::new(),
+        missing: None,
         repository_id: restic_id(),
         snapshot: restic_id(),
         size: Bytes(1),

@@ -97,7 +97,9 @@ pub fn parse_restic_report(encoded: &[u8]) -> Result<ResticReport, FieldError> {
         ResticReport::Uploaded(mut upload) => {
             upload.check = upload.check.map(|result| result.map_err(clean));
             upload.previous_writer = upload.previous_writer.map(clean);
-            upload.missing.truncate(warren_core::objects::backup::MISSING_MAX);
+            if let Some(missing) = &mut upload.missing {
+                missing.truncate(warren_core::objects::backup::MISSING_MAX);
+            }
             upload.cleanup = upload.cleanup.map_err(clean);
             ResticReport::Uploaded(upload)
         }

@@ -44,7 +44,9 @@ impl Catalog {
         }
 
         // For the same reasons, a single missing backup is only reported.
-        self.missing = upload.missing;
+        if let Some(missing) = upload.missing {
+            self.missing = missing;
+        }
 
         if let Some(last) = self.backups.last()
             && last.taken.is_far_ahead_of(backup.taken)
@@ -223,7 +225,7 @@ mod tests {
         };
         let upload = Upload {
             previous_writer: None,
-            missing: Vec::new(),
+            missing: None,
             repository_id: restic_id(0),
             snapshot: restic_id(minute),
             size: backup.size,

@@ -152,7 +152,7 @@ impl Site {
     fn upload(&mut self, id: CopyId, size: Bytes) {
         let upload = Upload {
             previous_writer: None,
-            missing: Vec::new(),
+            missing: None,
             repository_id: restic_id(),
             snapshot: format!("{:064x}", id.0).try_into().unwrap(),
             size,

@@ -194,20 +194,20 @@ impl Restic<'_> {
             check: None,
             cleanup: Ok(0),
             previous_writer,
-            missing: Vec::new(),
+            missing: None,
         })
     }
 
-    /// Those of `listed` that the repository doesn't have. If it can't be read, the check that follows says so.
-    async fn find_missing(&self, listed: &[ResticId]) -> Vec<ResticId> {
+    /// Those of `listed` that the repository doesn't have. `None` if it can't be read.
+    async fn find_missing(&self, listed: &[ResticId]) -> Option<Vec<ResticId>> {
         if listed.is_empty() {
-            return Vec::new();
+            return Some(Vec::new());
         }
         let output = self.command(&["list", "snapshots", "--no-lock"], Access::None, SHORT).await;
-        let Ok(output) = output.and_then(|output| self.check(output)) else { return Vec::new() };
+        let output = output.and_then(|output| self.check(output)).ok()?;
 
         let missing = listed.iter().filter(|id| output.lacks(id.as_str()));
-        missing.take(MISSING_MAX).cloned().collect()
+        Some(missing.take(MISSING_MAX).cloned().collect())
     }
 
     /// Checks the repository and cleans it up. The upload counts however that goes.
