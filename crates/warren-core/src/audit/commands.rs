@@ -104,7 +104,12 @@ impl AuditAction {
             Command::ChangeApp { name, change, by } => return of_app(name, change, by),
             Command::PushImage(image) => AuditAction::new(&image.by, "image push", &image.name)
                 .with(format!("id={}", image.config.digest)),
-            Command::RemoveImage { name, by, .. } => AuditAction::new(by, "image rm", name),
+            Command::RemoveImage { name, version: None, by } => {
+                AuditAction::new(by, "image rm", name)
+            }
+            Command::RemoveImage { name, version: Some(id), by } => {
+                AuditAction::new(by, "image rm", name).with(format!("id={id}"))
+            }
             command => return of_administration(command, state),
         })
     }

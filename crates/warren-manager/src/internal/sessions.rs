@@ -180,8 +180,10 @@ impl internal::sessions_server::Sessions for Sessions {
         &self,
         request: Request<internal::SyncBlobsRequest>,
     ) -> Result<Response<internal::SyncBlobsResponse>, Status> {
-        for digest in request.into_inner().digests {
-            let digest = text("digests", &digest).map_err(ApiError::from)?;
+        // Making room for one blob can delete an earlier one that only a removed image had, so this takes two passes.
+        let digests = request.into_inner().digests;
+        for digest in digests.iter().chain(&digests) {
+            let digest = text("digests", digest).map_err(ApiError::from)?;
             self.manager.blobs.fetch(&self.manager.raft, &digest).await?;
         }
         Ok(Response::new(internal::SyncBlobsResponse {}))
