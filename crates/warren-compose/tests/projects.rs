@@ -321,6 +321,13 @@ fn simple_traefik_rule_becomes_a_suggested_route() {
     let with_port = format!("{rule}, traefik.http.services.a.loadbalancer.server.port: 9000");
     assert!(notes(&with_port, "").contains("--route web=shop.example,to=9000`"));
 
+    let upper_case = format!("{rule}, traefik.http.routers.a.TLS: true");
+    assert!(notes(&upper_case, "").contains("tls=auto"));
+    let on = |name: &str| {
+        notes(&format!("{upper_case}, traefik.http.routers.a.entrypoints: {name}"), "")
+    };
+    assert!(on("websecure").contains("--route") && !on("vpn").contains("--route"));
+
     let guarded = format!("{rule}, traefik.http.routers.a.middlewares: auth");
     let two_hosts = "traefik.http.routers.a.rule: 'Host(`a.example`) || Host(`b.example`)'";
     for (labels, others) in [(&*guarded, ""), (two_hosts, ""), (rule, "p: {image: 'traefik:v3'}")] {

@@ -8,6 +8,7 @@ use warren_core::spec::{IngressRoute, Port, Protocol, Template};
 const ROUTER_PREFIX: &str = "traefik.http.routers.";
 const SERVICE_PREFIX: &str = "traefik.http.services.";
 const PORT_SUFFIX: &str = ".loadbalancer.server.port";
+const PUBLIC_ENTRY_POINTS: [&str; 4] = ["web", "websecure", "http", "https"];
 
 const NOT_READ: &str =
     "Warren doesn't read other proxies' settings: for a route, add `x-warren: {routes: [HOST]}`";
@@ -29,7 +30,9 @@ impl ServiceReader<'_, '_> {
 
         let note = if self.has_traefik() {
             OWN_TRAEFIK.to_owned()
-        } else if let Some(route) = self.route_of(name.trim_end_matches(".rule"), rule) {
+        } else if let Some(route) =
+            self.route_of(name.to_ascii_lowercase().trim_end_matches(".rule"), rule)
+        {
             format!(
                 "needs Traefik: unless another app runs one, deploy with `--route {}={route}`",
                 self.name
@@ -53,7 +56,7 @@ impl ServiceReader<'_, '_> {
     /// Without Compose's labels, Traefik makes a service of each container, and drops a router that has two of those.
     /// Any option of a service gives them all the same one, so this sets one to its default.
     fn name_traefik_service(&mut self, template: &mut Template, at: &Node) {
-        if self.node.entries("labels").any(|(name, _)| name.starts_with(SERVICE_PREFIX)) {
+        if self.node.entries("labels").any(|(name, _)| is_label(name, SERVICE_PREFIX, "")) {
             return;
         }
 
@@ -104,6 +107,22 @@ impl ServiceReader<'_, '_> {
         images.any(|image| image.split(['/', ':', '@']).any(|part| part == "traefik"))
     }
 
+    /// Whether the routers name no entry point, or have TLS on those that are public by convention.
+    fn has_usual_entry_points(&self, has_tls: bool) -> bool {
+        for (name, value) in self.node.entries("labels") {
+            if !is_label(name, ROUTER_PREFIX, ".entrypoints") {
+                continue;
+            }
+
+            let text = value.text().unwrap_or_default();
+            let is_public = text.split(',').all(|name| PUBLIC_ENTRY_POINTS.contains(&name.trim()));
+            if !has_tls || !is_public {
+                return false;
+            }
+        }
+        true
+    }
+
     /// The value of `--route` that replaces a router, which is named by the prefix of its labels. `None` unless it's
     /// the only one, and only matches a hostname. A middleware or an entry point may guard the service, or add TLS, so
     /// a route without that isn't safe to suggest.
@@ -115,10 +134,11 @@ impl ServiceReader<'_, '_> {
         let is_false = |value: &Node| value.text().as_deref() == Some("false");
         let tls_prefix = format!("{router}.tls");
         let mut labels = self.node.entries("labels");
-        let has_tls = labels.any(|(name, value)| name.starts_with(&tls_prefix) && !is_false(value));
+        let has_tls =
+            labels.any(|(name, value)| is_label(name, &tls_prefix, "") && !is_false(value));
 
         let enable = self.node.get("labels").and_then(|labels| labels.get("traefik.enable"));
-        let may_be_guarded = count(".middlewares") > 0 || (count(".entrypoints") > 0 && !has_tls);
+        let may_be_guarded = count(".middlewares") > 0 || !self.has_usual_entry_points(has_tls);
         if count(".rule") > 1 || may_be_guarded || enable.is_some_and(is_false) {
             return None;
         }
