@@ -3,6 +3,8 @@
 
 use crate::status::conditions::{self, Problems};
 use nix::sys::statvfs::statvfs;
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -51,17 +53,19 @@ pub(crate) async fn space(path: &Path) -> Option<Space> {
     Some(Space { free: disk.blocks_available() * size, total: disk.blocks() * size })
 }
 
-/// The problems of the fullest disk. The paths are usually on the same one, which mustn't be reported twice.
+/// The problems of all disks. The paths are usually on the same one, which mustn't be reported twice.
 async fn check(paths: &[PathBuf]) -> Problems {
-    let mut worst = Problems::new();
+    let mut devices = BTreeSet::new();
+    let mut found = Problems::new();
     for path in paths {
-        let Some(space) = space(path).await else { continue };
-        let found = problems(path, &space);
-        if found.len() > worst.len() {
-            worst = found;
+        let Ok(metadata) = tokio::fs::metadata(path).await else { continue };
+        if devices.insert(metadata.dev())
+            && let Some(space) = space(path).await
+        {
+            found.extend(problems(path, &space));
         }
     }
-    worst
+    found
 }
 
 /// A full disk is a second problem, so that it gets a notification even if the warning has been open for weeks.
