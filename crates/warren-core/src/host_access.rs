@@ -94,7 +94,7 @@ impl fmt::Display for HostUse {
     }
 }
 
-/// Every field of `spec` that needs the permission `host` in any cluster. [`node_mounts`] finds the rest.
+/// Every field of `spec` that needs the permission `host` in any cluster. [`protected_mounts`] finds the rest.
 #[must_use]
 pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
     // Every field is named here and below, so that a new one can't be forgotten.
@@ -144,23 +144,23 @@ pub fn version_uses(
     open: &[OpenPath],
 ) -> Vec<HostUse> {
     let mut found = uses(&service.spec, open);
-    found.extend(node_mounts(state, &service.spec.template));
+    found.extend(protected_mounts(state, &service.spec.template));
 
     if let Some(number) = version {
         if let Some(kept) = service.revisions.get(&number) {
             found.extend(template_uses(&kept.template, open));
-            found.extend(node_mounts(state, &kept.template));
+            found.extend(protected_mounts(state, &kept.template));
         }
     } else if let Some(queued) = &service.queued {
         found.extend(uses(&queued.spec, open));
-        found.extend(node_mounts(state, &queued.spec.template));
+        found.extend(protected_mounts(state, &queued.spec.template));
     }
     found
 }
 
 /// The mounts of a template whose volume needs the permission `host`, although the template doesn't show that.
 #[must_use]
-pub fn node_mounts(state: &State, template: &Template) -> Vec<HostUse> {
+pub fn protected_mounts(state: &State, template: &Template) -> Vec<HostUse> {
     let mut uses = Vec::new();
     for (i, mount) in template.mounts.iter().enumerate() {
         let names = match &mount.kind {
@@ -530,7 +530,8 @@ fn version_with(
             other == volume || other.is_of_slot(volume) || volume.is_of_slot(other)
         };
         let has_access = || {
-            !template_uses(template, open).is_empty() || !node_mounts(state, template).is_empty()
+            !template_uses(template, open).is_empty()
+                || !protected_mounts(state, template).is_empty()
         };
         volume_names(template).into_iter().any(may_share) && has_access()
     });

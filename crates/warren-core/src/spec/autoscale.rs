@@ -76,6 +76,12 @@ impl ServiceSpec {
         Some(MetricCheck { secret, ..MetricCheck::new(name, source, query) })
     }
 
+    /// The most tasks that it asks for, by itself or through its autoscaler. 0 for a mode without replicas.
+    pub(crate) fn replicas_max(&self) -> u32 {
+        let limit = self.autoscale.as_ref().map(|autoscale| autoscale.max);
+        limit.or_else(|| self.mode.replicas()).unwrap_or_default()
+    }
+
     /// Gives an autoscaled spec the number of tasks that the service has now, within its own limits. Unless `is_fixed`
     /// by a user, who may exceed them.
     pub(crate) fn keep_replicas(&mut self, current: Option<u32>, is_fixed: bool) {

@@ -153,9 +153,7 @@ impl State {
             | ChangeBaseline { .. } => Ok(Applied::Done),
             CreateService { spec, by } => self.create_service(now, *spec, by),
             UpdateService { service, expect, spec, by, cause } => {
-                let limit = spec.autoscale.as_ref().map(|limits| limits.max);
-                let replicas = limit.or_else(|| spec.mode.replicas()).unwrap_or_default();
-                self.check_network_is_unshared(service, replicas)?;
+                self.check_network_is_unshared(service, spec.replicas_max())?;
                 self.update_service(now, service, expect, *spec, by, cause)
             }
             ScaleService { service, expect, replicas, by } => {

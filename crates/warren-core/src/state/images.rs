@@ -237,8 +237,7 @@ impl State {
             let mut records = self.images().filter(|image| image.pinned() == pinned).peekable();
             if records.peek().is_some() && records.all(|image| is_removed(image)) {
                 return Err(Rejection::NotNow(format!(
-                    "{service} runs {name}, or a rollback may need it: it's that of the previous version, or of a \
-                     snapshot"
+                    "{service} runs {name}, or a rollback may need it: the previous version or a snapshot has it"
                 )));
             }
         }

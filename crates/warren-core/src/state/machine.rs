@@ -116,6 +116,12 @@ impl State {
         self.stored.nodes.values()
     }
 
+    /// Whether any node can keep networks apart, which takes containers.
+    #[must_use]
+    pub fn has_networks(&self) -> bool {
+        self.nodes().any(|node| node.facts.has_containers())
+    }
+
     /// Whether the nodes are the same as in `other`, without comparing each one. It may return a false negative.
     #[must_use]
     pub fn has_nodes_of(&self, other: &Self) -> bool {

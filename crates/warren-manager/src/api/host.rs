@@ -45,7 +45,7 @@ impl Api {
             return Ok(());
         }
         let uses = host_access::uses(spec, &self.open_paths).into_iter();
-        let uses = uses.chain(host_access::node_mounts(&self.state(), &spec.template));
+        let uses = uses.chain(host_access::protected_mounts(&self.state(), &spec.template));
         let uses = uses.chain(host_access::hostnames(state, spec, &self.open_paths));
         let uses = uses.chain(host_access::shared_network(&self.state(), &spec.name));
         let Some(first_use) = uses.chain(host_access::volumes(state, current, spec)).next() else {
@@ -70,7 +70,7 @@ impl Api {
         let template = &service.spec.template;
 
         let mut uses = host_access::uses(&service.spec, open);
-        uses.extend(host_access::node_mounts(&state, template));
+        uses.extend(host_access::protected_mounts(&state, template));
         uses.extend(host_access::shared_versions(&state, service, template, open));
         uses.extend(host_access::shared_network(&state, &service.spec.name));
         refuse(principal, "changing it", service, uses)

@@ -90,7 +90,7 @@ impl Images for Api {
             let written =
                 self.commit_as(&author, Command::PushImage(Box::new(image.clone()))).await?;
 
-            // Until now, another push could delete a layer that only an old version had. Clients then send it again.
+            // Before the commit, another push may have deleted a layer of an old version. Clients then resend it.
             if let Some(lost) = image.blobs().find(|blob| !self.manager.blobs.has(&blob.digest)) {
                 return Err(missing(&lost.digest));
             }

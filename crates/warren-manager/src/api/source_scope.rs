@@ -79,7 +79,7 @@ fn objects(state: &State, scope: &TokenScope, spec: &ServiceSpec) -> BTreeSet<Ob
 
     all.extend(spec.network.named().cloned().map(Object::Network));
     // The process runtime has no other network.
-    if spec.network.is_in_default() && state.nodes().any(|node| node.facts.has_containers()) {
+    if spec.network.is_in_default() && state.has_networks() {
         all.insert(Object::DefaultNetwork);
     }
     for mount in &template.mounts {

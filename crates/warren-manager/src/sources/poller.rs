@@ -305,7 +305,7 @@ impl SourcePoller {
         let app = source.name.to_string();
 
         // The cluster's default network has other people's services, so use one of the app's, as Compose does.
-        let has_networks = self.state().nodes().any(|node| node.facts.has_containers());
+        let has_networks = self.state().has_networks();
         let mut network = None;
         if has_networks && !source.settings.allow_host {
             network = warren_core::spec::NetworkName::parse(&format!("{app}_default")).ok();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::{Command, Placing, TaskEdge};
-use crate::host_access::{node_mounts, volumes};
+use crate::host_access::{protected_mounts, volumes};
 use crate::id::{Generation, NodeId, RevisionNumber, ServiceId};
 use crate::leader::transfers::advance;
 use crate::objects::credentials::TokenScope;
@@ -307,7 +307,7 @@ fn copy_under_a_new_name_is_as_protected_as_its_origin() {
             for kind in [shared, MountKind::VolumePerTask("peek".parse().unwrap())] {
                 let mut template = service("thief", 1).template;
                 template.mounts.push(Mount::new(kind, "/loot"));
-                assert_eq!(!node_mounts(state, &template).is_empty(), is_privileged);
+                assert_eq!(!protected_mounts(state, &template).is_empty(), is_privileged);
             }
         };
 

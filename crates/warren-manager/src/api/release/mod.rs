@@ -406,7 +406,7 @@ fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<
 
 /// Refuses what a cluster would accept, but then never start.
 fn check_runtime(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
-    if spec.network.is_scoped() && !state.nodes().any(|node| node.facts.has_containers()) {
+    if spec.network.is_scoped() && !state.has_networks() {
         let message = "an app's own network needs Docker, but all nodes have the process runtime";
         return Err(ApiError::new(Code::FailedPrecondition, message).hint("add a node with Docker"));
     }
