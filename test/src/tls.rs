@@ -27,7 +27,7 @@ impl Certificate {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut certificate = CertificateParams::new(hosts)?;
         certificate.not_after = date_time_ymd(last_year, 12, 31);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         Ok(Self { chain: certificate.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 

@@ -124,7 +124,7 @@ const QUARANTINED: &[(&str, &[&str])] = &[
         ],
     ),
     ("rustls", &["warren-wire", "warren-outbound", "warren-proxy"]),
-    ("rcgen", &["warren-wire"]),
+    ("rcgen", &["warren-wire", "warren-outbound"]),
     ("x509-parser", &["warren-wire", "warren-outbound"]),
     ("chacha20poly1305", &["warren-wire"]),
     ("maud", &["warren-web"]),

@@ -193,9 +193,28 @@ impl Order {
             return Err(self.validation_error().await);
         }
 
-        let key = Zeroizing::new(self.order.finalize().await.map_err(classify_error)?);
+        let key = self.finalize().await.map_err(classify_error)?;
         let chain = self.download().await?;
         Ok(Zeroizing::new(format!("{chain}\n{}", key.as_str())))
+    }
+
+    /// Asks for a certificate for a new P-256 key, and returns that (PEM). The library would choose P-384, which makes
+    /// each handshake several times as expensive.
+    async fn finalize(&mut self) -> Result<Zeroizing<String>, instant_acme::Error> {
+        let mut names = Vec::new();
+        let mut identifiers = self.order.identifiers();
+        while let Some(identifier) = identifiers.next().await {
+            names.push(identifier?.to_string());
+        }
+
+        let failed = |error: rcgen::Error| instant_acme::Error::Other(error.into());
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let mut params = rcgen::CertificateParams::new(names).map_err(failed)?;
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        let request = params.serialize_request(&key).map_err(failed)?;
+
+        self.order.finalize_csr(request.der()).await?;
+        Ok(Zeroizing::new(key.serialize_pem()))
     }
 
     async fn download(&mut self) -> Result<String, AcmeError> {

@@ -61,8 +61,8 @@ impl NodeKey {
     /// # Errors
     /// The OS random number generator failed.
     pub fn generate() -> Result<Self, TrustError> {
-        let pair =
-            KeyPair::generate().map_err(|error| TrustError::certificate("make a key", error))?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|error| TrustError::certificate("make a key", error))?;
         Ok(Self { pair })
     }
 

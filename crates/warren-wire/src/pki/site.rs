@@ -93,7 +93,7 @@ impl SiteCertificate {
     pub fn temporary() -> Result<Self, TrustError> {
         let failed =
             |error: rcgen::Error| TrustError::certificate("cannot create a certificate", error);
-        let key = rcgen::KeyPair::generate().map_err(failed)?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name.push(rcgen::DnType::CommonName, "Warren temporary certificate");
         let certificate = params.self_signed(&key).map_err(failed)?;
