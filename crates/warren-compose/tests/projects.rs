@@ -601,3 +601,17 @@ volumes: {{data: }}
         assert_eq!(warren_manifest::document(&plan.members[0].spec)["update"]["order"], order);
     }
 }
+
+#[test]
+fn job_without_replicas_does_not_run() {
+    let yaml = "
+services:
+  nightly: {image: app, scale: 0, x-warren: {schedule: '0 3 * * *'}}
+  seed: {image: app, deploy: {replicas: 0}}
+  web: {image: app, depends_on: {seed: {condition: service_completed_successfully}}}
+";
+    for member in plan(yaml, "").unwrap().members {
+        let is_idle = !member.runs && member.spec.job.schedule.is_none();
+        assert!(is_idle && member.after.is_empty(), "{member:?}");
+    }
+}

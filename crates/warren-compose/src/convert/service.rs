@@ -40,7 +40,10 @@ impl<'a> ServiceReader<'_, 'a> {
 
         // These two depend on everything above.
         self.set_update_order(&mut spec);
-        let spec = self.with_extensions(&spec, has_replicas)?;
+        let mut spec = self.with_extensions(&spec, has_replicas)?;
+        if is_switched_off(self.node) {
+            spec.job.schedule = None;
+        }
         self.check_network_owner(&spec);
 
         let optional = self.dependencies().find(|(_, dependency)| is_optional(dependency));
@@ -57,10 +60,11 @@ impl<'a> ServiceReader<'_, 'a> {
         let mut restarts_with = self.dependencies_where(|dependency| dependency.is_true("restart"));
         restarts_with.retain(|name| Some(name) != owner.as_ref());
 
+        let is_due = spec.job.schedule.is_none() || self.is_awaited();
         Some(Member {
             key: self.path(""),
             has_replicas,
-            runs: spec.mode == Mode::Job && (spec.job.schedule.is_none() || self.is_awaited()),
+            runs: spec.mode == Mode::Job && is_due && !is_switched_off(self.node),
             after: self.start_conditions(),
             optional: self.dependencies_where(is_optional),
             restarts_with,
@@ -79,11 +83,14 @@ impl<'a> ServiceReader<'_, 'a> {
             .unwrap_or_else(|| Image::parse("invalid").expect("it's a valid reference"))
     }
 
-    /// The entries of `depends_on`, without optional ones in a profile that isn't enabled.
+    /// The entries of `depends_on`, without optional ones in a profile that isn't enabled, and without jobs that are
+    /// switched off, for which Compose doesn't wait either.
     fn dependencies(&self) -> impl Iterator<Item = (&'a String, &'a Node)> {
-        self.node
-            .entries("depends_on")
-            .filter(|(name, _)| self.converter.declared("services", name).is_some())
+        self.node.entries("depends_on").filter(|(name, dependency)| {
+            let is_awaited = condition_of(dependency) == Condition::Completed;
+            let service = self.converter.declared("services", name);
+            service.is_some_and(|service| !(is_awaited && is_switched_off(service)))
+        })
     }
 
     /// The names in the cluster of the dependencies that match.
@@ -142,4 +149,10 @@ fn condition_of(dependency: &Node) -> Condition {
 
 fn is_optional(dependency: &Node) -> bool {
     dependency.get("required").is_some() && !dependency.is_true("required")
+}
+
+/// Whether a service has no replicas. For a job, that's how Compose's users keep it from running.
+fn is_switched_off(service: &Node) -> bool {
+    let replicas = service.find("deploy.replicas").or_else(|| service.get("scale"));
+    replicas.and_then(Node::text).is_some_and(|count| count == "0")
 }
