@@ -615,3 +615,23 @@ services:
         assert!(is_idle && member.after.is_empty(), "{member:?}");
     }
 }
+
+#[test]
+fn variables_of_the_shell_choose_the_env_file() {
+    let read = |file: &Path| match file.to_str() {
+        Some("/shop/compose.yaml") => Ok("services: {web: {image: web}}".to_owned()),
+        Some("/shop/.env") => Ok("COMPOSE_PROJECT_NAME=production".to_owned()),
+        Some("/shop/.env.staging") => Ok("COMPOSE_PROJECT_NAME=staging".to_owned()),
+        _ => Err(ErrorKind::NotFound.into()),
+    };
+
+    for (name, value, project) in [
+        ("COMPOSE_ENV_FILES", "", "production"),
+        ("COMPOSE_ENV_FILES", ".env,.env.staging", "staging"),
+        ("COMPOSE_DISABLE_ENV_FILE", "true", "shop"),
+    ] {
+        let environment = [(name.to_owned(), value.to_owned())].into();
+        let options = Options { directory: "/shop".into(), environment, ..Options::default() };
+        assert_eq!(load(&options, &read).unwrap().name, project, "{name}={value}");
+    }
+}

@@ -122,6 +122,23 @@ pub(crate) struct Loader<'a> {
     chain: Vec<String>,
 }
 
+impl Options {
+    /// The files that replace `.env`: those of `--env-file`, or else of `COMPOSE_ENV_FILES`.
+    fn chosen_env_files(&self) -> Vec<PathBuf> {
+        match self.environment.get("COMPOSE_ENV_FILES") {
+            Some(list) if self.env_files.is_empty() => {
+                list.split(',').filter(|file| !file.is_empty()).map(PathBuf::from).collect()
+            }
+            Some(_) | None => self.env_files.clone(),
+        }
+    }
+
+    fn disables_env_file(&self) -> bool {
+        let value = self.environment.get("COMPOSE_DISABLE_ENV_FILE");
+        value.is_some_and(|value| ["1", "t", "true"].contains(&&*value.to_ascii_lowercase()))
+    }
+}
+
 impl Loader<'_> {
     fn project(&mut self) -> Option<Project> {
         let options = self.options;
@@ -130,7 +147,7 @@ impl Loader<'_> {
             paths.iter().map(|path| join(&options.directory, path)).collect::<Vec<_>>()
         };
         let mut files = absolute(&options.files);
-        let env_files = absolute(&options.env_files);
+        let env_files = absolute(&options.chosen_env_files());
         let mut variables = options.environment.clone();
 
         // Read `.env` before looking for the files, because it may set `COMPOSE_FILE`.
@@ -325,6 +342,9 @@ impl Loader<'_> {
         origin: &Position,
     ) {
         let is_required = !files.is_empty();
+        if !is_required && self.options.disables_env_file() {
+            return;
+        }
         let files = if is_required { files.to_vec() } else { vec![directory.join(".env")] };
 
         let mut found = Variables::new();
