@@ -635,3 +635,15 @@ fn variables_of_the_shell_choose_the_env_file() {
         assert_eq!(load(&options, &read).unwrap().name, project, "{name}={value}");
     }
 }
+
+#[test]
+fn shell_operator_ends_a_command() {
+    for (command, expected) in [
+        ("serve 80 > /dev/null", &["serve", "80"][..]),
+        ("serve 2>&1", &["serve"]),
+        ("serve && true", &["serve"]),
+        (r#"sh -c "a && b" c\;d"#, &["sh", "-c", "a && b", "c;d"]),
+    ] {
+        assert_eq!(spec_with(&format!("command: '{command}'")).template.args, expected);
+    }
+}

@@ -89,10 +89,33 @@ fn dependencies(names: &[Node]) -> Result<Map, String> {
     Ok(pairs(names)?.into_iter().map(|(key, name)| (key, started(name))).collect())
 }
 
-/// Splits a command like a shell. Unlike for a shell, `#` starts no comment.
+/// Splits a command like a shell. As in Compose, `#` starts no comment, and an operator such as `&&` ends the command.
 pub(crate) fn split_command(line: &str) -> Option<Vec<String>> {
-    let words = shlex::split(&line.replace('#', "\0"))?;
+    let words = shlex::split(&before_operator(line).replace('#', "\0"))?;
     Some(words.iter().map(|word| word.replace('\0', "#")).collect())
+}
+
+/// The part of a command before its first shell operator that isn't quoted.
+fn before_operator(line: &str) -> &str {
+    let mut closing_quote = None;
+    let mut letters = line.char_indices();
+    while let Some((at, letter)) = letters.next() {
+        match (closing_quote, letter) {
+            (None | Some('"'), '\\') => _ = letters.next(),
+            (Some(quote), _) if letter == quote => closing_quote = None,
+            (None, '"' | '\'' | '`') => closing_quote = Some(letter),
+            (None, '(') => closing_quote = Some(')'),
+            (None, ';' | '&' | '|' | '<') => return &line[..at],
+            (None, '>') => {
+                // The 2 of `2>&1` belongs to the operator.
+                let before = &line[..at];
+                let rest = before.trim_end_matches(|letter: char| letter.is_ascii_digit());
+                return if rest.ends_with(' ') { rest } else { before };
+            }
+            _ => {}
+        }
+    }
+    line
 }
 
 fn build_context(context: &str, reader: &Reader<'_>) -> String {
