@@ -208,19 +208,12 @@ pub async fn deployed(client: &Client, app: &str) -> Result<Deployed> {
 
 /// Builds and pushes the images that a plan builds.
 pub async fn build(client: &Client, plan: &Plan) -> Result {
-    // Services may share an image, which is only built once.
-    let mut builds = BTreeMap::new();
-    for member in &plan.members {
-        if let Some(build) = &member.build {
-            builds.insert(member.spec.template.image.as_str(), build);
-        }
-    }
-
-    for (image, build) in builds {
+    for (image, build) in plan.builds() {
+        let image = image.as_str();
         let found =
             client.images().find_blobs(failover_request(v1::FindBlobsRequest::default())).await?;
         output::say(format_args!("Building {image}"));
-        docker_build(image, build, &found.into_inner().platforms).await?;
+        docker_build(image, &build, &found.into_inner().platforms).await?;
         push(client, image, image, None).await?;
     }
     Ok(())

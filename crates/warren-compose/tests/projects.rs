@@ -647,3 +647,20 @@ fn shell_operator_ends_a_command() {
         assert_eq!(spec_with(&format!("command: '{command}'")).template.args, expected);
     }
 }
+
+#[test]
+fn image_is_built_after_those_that_it_may_be_from() {
+    let yaml = "
+services:
+  app: {build: {context: app, additional_contexts: {base: 'service:base'}}}
+  base: {build: base, depends_on: [core]}
+  core: {build: core}
+";
+    let plan = plan(yaml, "").unwrap();
+    let builds = plan.builds();
+
+    let images = builds.iter().filter_map(|(image, _)| image.as_str().rsplit('/').next());
+    assert_eq!(images.collect::<Vec<_>>(), ["core", "base", "app"]);
+    let context = format!("--build-context=base=docker-image://{}", builds[1].0);
+    assert!(builds[2].1.arguments.contains(&context));
+}

@@ -1,9 +1,11 @@
 //! Converts `build` to the arguments of `docker build`.
 
-use super::{Build, Converter, label};
+use super::{Build, Converter, Member, Plan, label};
 use crate::node::Node;
+use std::collections::BTreeSet;
 use std::path::Path;
 use warren_core::objects::image::PUSHED;
+use warren_core::spec::Image;
 
 /// The keys of `build` with the flags that take their values. A list repeats its flag, and a map gives `KEY=VALUE`.
 const FLAGS: [(&str, &str); 13] = [
@@ -78,6 +80,57 @@ impl Converter<'_> {
             Some((name, _)) => Some(format!("{PUSHED}{}/{}", self.plan.app, label(name, 63))),
             None => image.map(str::to_owned),
         }
+    }
+}
+
+impl Plan {
+    /// The images to build, each once. One may be `FROM` another, so those of a service's dependencies and of its
+    /// `service:` contexts come before its own.
+    #[must_use]
+    pub fn builds(&self) -> Vec<(&Image, Build)> {
+        let mut builds = Vec::new();
+        let mut visited = BTreeSet::new();
+        for member in &self.members {
+            self.add_builds(member, &mut visited, &mut builds);
+        }
+        builds
+    }
+
+    fn add_builds<'p>(
+        &'p self,
+        member: &'p Member,
+        visited: &mut BTreeSet<&'p str>,
+        builds: &mut Vec<(&'p Image, Build)>,
+    ) {
+        if !visited.insert(&member.key) {
+            return;
+        }
+        for other in &self.members {
+            if member.after.iter().any(|(name, _)| name == other.spec.name.as_str()) {
+                self.add_builds(other, visited, builds);
+            }
+        }
+
+        let Some(mut build) = member.build.clone() else { return };
+        for argument in &mut build.arguments {
+            // Only Compose knows `service:`, so give Docker the name of that service's image.
+            if argument.starts_with("--build-context=")
+                && let Some((flag, service)) = argument.split_once("=service:")
+                && let Some(base) = self.member_called(service)
+            {
+                self.add_builds(base, visited, builds);
+                *argument = format!("{flag}=docker-image://{}", base.spec.template.image);
+            }
+        }
+
+        let image = &member.spec.template.image;
+        if builds.iter().all(|(known, _)| *known != image) {
+            builds.push((image, build));
+        }
+    }
+
+    fn member_called(&self, service: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.key.strip_prefix("services.") == Some(service))
     }
 }
 
