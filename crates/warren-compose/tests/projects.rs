@@ -664,3 +664,13 @@ services:
     let context = format!("--build-context=base=docker-image://{}", builds[1].0);
     assert!(builds[2].1.arguments.contains(&context));
 }
+
+#[test]
+fn declared_protocol_overrules_the_health_check() {
+    let check = "healthcheck: {test: 'curl http://localhost:2379/health'}";
+    let port = "{target: 2379, published: 2379, app_protocol: tcp}";
+    let spec = spec_with(&format!("{check}, ports: [{port}]"));
+
+    assert_eq!(spec.publish[0].app, Some(warren_core::spec::AppProtocol::Tcp));
+    assert_eq!(spec.template.ports, []);
+}

@@ -125,7 +125,19 @@ impl ServiceReader<'_, '_> {
         let words = self.node.items("healthcheck.test").iter().filter_map(Node::as_str);
         let urls = words.flat_map(|word| word.split("http://").skip(1));
 
-        declared.filter_map(target_of).chain(urls.filter_map(local_port)).collect()
+        let mut ports: BTreeSet<u16> = urls.filter_map(local_port).collect();
+
+        // A port that responds to HTTP/1 may speak gRPC too, so the file can overrule its health check.
+        for port in self.node.items("ports") {
+            if port.str_at("app_protocol").is_some()
+                && let Some(target) = target_of(port)
+            {
+                ports.remove(&target);
+            }
+        }
+
+        ports.extend(declared.filter_map(target_of));
+        ports
     }
 
     fn mapping(&mut self, node: &Node) -> Option<Mapping> {
