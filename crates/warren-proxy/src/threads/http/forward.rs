@@ -206,6 +206,12 @@ fn set_forwarding_headers(
 ) {
     let client = &exchange.client;
     let scheme = if client.socket_use == SocketUse::IngressHttps { "https" } else { "http" };
+
+    // A task's own reverse proxy has already described the client, and the app counts on that one hop.
+    if is_internal && is_trusted && headers.contains_key("x-forwarded-for") {
+        return;
+    }
+
     let host = headers.get(header::HOST).cloned();
     headers::forward(headers, &client.name, scheme, host, is_trusted);
 
