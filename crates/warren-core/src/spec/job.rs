@@ -121,6 +121,14 @@ impl RunSpec {
         template
     }
 
+    /// Passes the arguments to the service's own entrypoint, as `docker compose run` does, unless the run names another
+    /// one or another image. It often sets up what they need, such as a database's URL.
+    pub fn inherit_entrypoint(&mut self, base: &Template) {
+        if self.command.is_empty() && self.image.is_none() && !self.args.is_empty() {
+            self.command.clone_from(&base.command);
+        }
+    }
+
     /// A template with nothing but the run's own image, if it has one.
     #[must_use]
     pub fn image_template(&self) -> Option<Template> {

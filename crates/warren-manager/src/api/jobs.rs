@@ -135,6 +135,7 @@ impl Api {
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
 
         let mut spec = RunSpec { pinned: None, ..read(&spec)? };
+        spec.inherit_entrypoint(&base.template);
         spec.check(&base.template).map_err(|error| error.within("spec"))?;
         let attach = attach.map(|v1::Attach { tty, stdin }| Attach { tty, stdin });
         let template = spec.attached_template(&base.template, attach);
