@@ -80,7 +80,10 @@ impl TaskFiles {
         if files.is_empty() {
             return None;
         }
-        let targets = files.iter().map(|file| file.target.clone()).collect();
+
+        // Only the agent reads a file of variables. It couldn't be mounted below a read-only `/run`.
+        let mounted = files.iter().filter(|file| file.env.as_deref() != Some(ALL_VARIABLES));
+        let targets = mounted.map(|file| file.target.clone()).collect();
         Some(FileSet { dir, targets })
     }
 

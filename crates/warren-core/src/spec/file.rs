@@ -64,7 +64,8 @@ pub struct FileRef {
     #[serde(default, skip_serializing_if = "is_unset")]
     pub gid: Option<u32>,
     /// An environment variable that also gets the content, without a trailing newline. Unlike the file, it ends up on
-    /// the node's disk, in the container's configuration. With `*`, the content is a JSON object of variables.
+    /// the node's disk, in the container's configuration. With `*`, the content is a JSON object of variables, and
+    /// isn't mounted.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub env: Option<String>,
     /// Whether the content is a `.tar.gz` archive, which becomes a directory. It may unpack to 32 MiB.
