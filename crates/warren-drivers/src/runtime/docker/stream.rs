@@ -8,7 +8,7 @@ use crate::runtime::{
 };
 use bollard::container::LogOutput;
 use bollard::query_parameters::{EventsOptionsBuilder, LogsOptionsBuilder};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::time::SystemTime;
 
@@ -35,6 +35,9 @@ pub(super) async fn logs(
 
     // A final `None` flushes the unfinished lines.
     let records = records.map_ok(Some).chain(stream::iter([Ok(None)]));
+    let mut terminal = TerminalRecords::default();
+    let records =
+        records.map_ok(move |chunk| stream::iter(terminal.split(chunk)).map(Ok)).try_flatten();
     let mut partial = Partial::default();
     let lines =
         records.map_ok(move |record| stream::iter(partial.join(record)).map(Ok)).try_flatten();
@@ -49,6 +52,50 @@ pub(super) async fn logs(
 fn seconds(time: SystemTime) -> i32 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i32::try_from(since.as_secs()).unwrap_or(i32::MAX)
+}
+
+/// The engine's limit for the text of one record.
+const RECORD_BYTES: usize = 16 * 1024;
+
+/// Finds the records in the log of a container with a terminal. That has no frames, so its chunks end anywhere.
+#[derive(Default)]
+struct TerminalRecords {
+    unread: BytesMut,
+}
+
+impl TerminalRecords {
+    /// Adds a chunk, and returns the records that are complete. `None` ends the log. It's passed on, as is a frame.
+    fn split(&mut self, chunk: Option<LogOutput>) -> Vec<Option<LogOutput>> {
+        let record = |bytes: BytesMut| Some(LogOutput::Console { message: bytes.freeze() });
+        match chunk {
+            Some(LogOutput::Console { message }) => self.unread.extend_from_slice(&message),
+            None if !self.unread.is_empty() => return vec![record(self.unread.split()), None],
+            other => return vec![other],
+        }
+
+        let mut records = Vec::new();
+        while let Some(length) = record_length(&self.unread) {
+            records.push(record(self.unread.split_to(length)));
+        }
+        records
+    }
+}
+
+/// The length of the first record in `log`, if that's complete.
+fn record_length(log: &[u8]) -> Option<usize> {
+    let line_end = log.iter().position(|byte| *byte == b'\n').map(|newline| newline + 1);
+    let line = &log[..line_end.unwrap_or(log.len())];
+    if line.len() <= RECORD_BYTES {
+        return line_end;
+    }
+
+    // The records of a long line all start with the same timestamp.
+    let timestamp = line.split_inclusive(|byte| *byte == b' ').next()?;
+    let next = line[RECORD_BYTES..].windows(timestamp.len()).position(|bytes| bytes == timestamp);
+
+    // An engine that doesn't repeat it mustn't fill this process's memory.
+    let is_overlong = line.len() > 4 * RECORD_BYTES;
+    next.map(|at| RECORD_BYTES + at).or(line_end).or_else(|| is_overlong.then_some(line.len()))
 }
 
 /// The unfinished line of each stream. The engine stores a long line as records of 16 KiB.
@@ -142,6 +189,25 @@ mod tests {
         assert_eq!(line.stream, OutputStream::Stderr);
         let since = line.at.duration_since(SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(since.subsec_millis(), 500);
+    }
+
+    #[test]
+    fn log_of_a_terminal_may_be_cut_anywhere() {
+        const TIME: &str = "2026-11-21T05:00:00.5Z";
+        let long = "x".repeat(RECORD_BYTES);
+        let log = format!("{TIME} one two\r\n{TIME} {long}{TIME} end\r\n{TIME} unfinished");
+
+        for size in [7, 4096, log.len()] {
+            let mut terminal = TerminalRecords::default();
+            let mut partial = Partial::default();
+            let chunks = log.as_bytes().chunks(size).map(Bytes::copy_from_slice);
+            let chunks = chunks.map(|message| Some(LogOutput::Console { message })).chain([None]);
+
+            let records = chunks.flat_map(|chunk| terminal.split(chunk));
+            let lines = records.flat_map(|record| partial.join(record)).map(|line| line.bytes);
+            let expected = ["one two".to_owned(), format!("{long}end"), "unfinished".to_owned()];
+            assert_eq!(lines.collect::<Vec<_>>(), expected, "{size}");
+        }
     }
 
     #[test]
