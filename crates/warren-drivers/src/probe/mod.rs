@@ -64,13 +64,14 @@ impl Target<'_> {
 /// Runs a probe once. It fails if it takes longer than `timeout`.
 pub async fn probe(probe: &Probe, timeout: Duration, target: Target<'_>) -> ProbeOutcome {
     let started_at = Instant::now();
+    let mut started_command = None;
     let check = async {
         match probe {
             Probe::Http { port, path, headers } => {
                 http::check(target.port(*port), path, headers).await
             }
             Probe::Tcp { port } => tcp::check(target.port(*port)).await,
-            Probe::Exec { command } => exec::check(target, command).await,
+            Probe::Exec { command } => exec::check(target, command, &mut started_command).await,
             Probe::Grpc { port, service } => grpc::check(target.port(*port), service).await,
             Probe::None => Ok(()),
         }
@@ -79,10 +80,16 @@ pub async fn probe(probe: &Probe, timeout: Duration, target: Target<'_>) -> Prob
     let outcome = match tokio::time::timeout(timeout, check).await {
         Ok(Ok(())) => ProbeOutcome::Pass,
         Ok(Err(reason)) => ProbeOutcome::Fail(truncate(reason)),
-        Err(_) => ProbeOutcome::Fail(format!(
-            "no response within {}",
-            humantime::format_duration(timeout)
-        )),
+        Err(_) => {
+            // Otherwise, hung checks would pile up until the task has no processes or memory left.
+            if let Some(command) = &started_command {
+                command.kill().await;
+            }
+            ProbeOutcome::Fail(format!(
+                "no response within {}",
+                humantime::format_duration(timeout)
+            ))
+        }
     };
 
     let result = if outcome.passed() { "pass" } else { "fail" };

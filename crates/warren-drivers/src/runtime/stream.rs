@@ -113,4 +113,7 @@ pub trait ExecControl: Send + Sync {
     /// # Errors
     /// [`RuntimeError::Unavailable`] if the runtime disappears meanwhile.
     async fn wait(&self) -> Result<i32, RuntimeError>;
+
+    /// Tries to kill the command. Only a runtime whose commands outlive their handles has to do anything.
+    async fn kill(&self) {}
 }

@@ -1,5 +1,6 @@
 //! Runs commands inside running containers.
 
+use crate::runtime::docker::cgroup::Cgroup;
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT};
 use crate::runtime::docker::interruptions::EventLog;
 use crate::runtime::{
@@ -15,6 +16,7 @@ use bollard::query_parameters::{
     ResizeExecOptionsBuilder,
 };
 use futures::{StreamExt, TryStreamExt, future};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -48,6 +50,7 @@ pub(super) async fn exec(
     let is_command_missing = Arc::new(AtomicBool::new(false));
     let control = Control {
         client: client.clone(),
+        container: id.clone(),
         exec,
         what: what.clone(),
         tty: tty.is_some(),
@@ -198,6 +201,7 @@ fn is_missing_command_error(bytes: &[u8]) -> bool {
 #[derive(Debug)]
 struct Control {
     client: Client,
+    container: ContainerKey,
     exec: String,
     what: String,
     tty: bool,
@@ -236,6 +240,24 @@ impl ExecControl for Control {
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(POLL_BACKOFF_MAX);
+        }
+    }
+
+    /// The engine has no call for this, so it only works on the engine's machine.
+    async fn kill(&self) {
+        let call = self.client.docker.inspect_exec(&self.exec);
+        let Ok(state) = self.client.call(&self.what, READ_TIMEOUT, call).await else { return };
+        if state.running != Some(true) || Cgroup::of(&self.container, state.pid).await.is_none() {
+            return;
+        }
+
+        // The command leads a process group, which also has the children of a shell.
+        if let Some(pid) = state.pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) {
+            let killed =
+                kill_process_group(pid, Signal::KILL).or_else(|_| kill_process(pid, Signal::KILL));
+            if let Err(error) = killed {
+                tracing::debug!(%error, "command not killed");
+            }
         }
     }
 }
