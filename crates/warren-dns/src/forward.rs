@@ -2,6 +2,8 @@
 
 use crate::metrics;
 use crate::reply::Reply;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use hickory_proto::op::{LowerQuery, ResponseCode};
 use hickory_proto::rr::RecordType;
 use hickory_resolver::TokioResolver;
@@ -11,10 +13,12 @@ use hickory_resolver::net::{DnsError, NetError, NoRecords};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout per upstream. Clients retry after 5s, so a second upstream must have answered by then.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an upstream has before the next is asked too. A dead one delays each query by this much.
+const HEAD_START: Duration = Duration::from_millis(400);
 /// The overall timeout for a forwarded query.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
 /// Maximum number of queries waiting for upstreams. The resolver has room for more, so it can still answer for the
@@ -29,48 +33,44 @@ const TTL_NEGATIVE_MAX: Duration = Duration::from_hours(1);
 
 /// Sends queries to upstreams and caches their answers.
 pub(crate) struct Forwarder {
-    resolver: TokioResolver,
+    /// One for each upstream, in their order.
+    resolvers: Vec<TokioResolver>,
     permits: Semaphore,
 }
 
 impl Forwarder {
     /// Creates a forwarder for `upstreams`. Returns `None` if there are none, or if the resolver can't be built.
     pub(crate) fn new(upstreams: &[SocketAddr]) -> Option<Self> {
-        if upstreams.is_empty() {
-            return None;
+        let resolvers: Vec<_> =
+            upstreams.iter().filter_map(|upstream| resolver(*upstream)).collect();
+        (!resolvers.is_empty()).then(|| Self { resolvers, permits: Semaphore::new(QUERIES_MAX) })
+    }
+
+    /// Returns the first answer, even a negative one, or else the last error. Each upstream gets a head start over the
+    /// next, because a private server often comes before a faster public one that doesn't know its names.
+    async fn ask<'f, T, F>(&'f self, lookup: impl Fn(&'f TokioResolver) -> F) -> Result<T, NetError>
+    where
+        F: Future<Output = Result<T, NetError>>,
+    {
+        let mut lookups = FuturesUnordered::new();
+        for (position, resolver) in (0..).zip(&self.resolvers) {
+            let lookup = lookup(resolver);
+            lookups.push(async move {
+                if position > 0 {
+                    sleep(HEAD_START * position).await;
+                }
+                lookup.await
+            });
         }
 
-        let mut servers = Vec::new();
-        for upstream in upstreams {
-            let mut server = NameServerConfig::udp_and_tcp(upstream.ip());
-            for connection in &mut server.connections {
-                connection.port = upstream.port();
-            }
-            servers.push(server);
-        }
-        let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-        let mut builder =
-            TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-
-        let options = builder.options_mut();
-        options.timeout = ATTEMPT_TIMEOUT;
-        options.attempts = 1;
-        options.cache_size = CACHE_ANSWERS_MAX;
-        options.positive_max_ttl = Some(TTL_MAX);
-        options.negative_max_ttl = Some(TTL_NEGATIVE_MAX);
-        // The host's /etc/hosts doesn't apply to its containers.
-        options.use_hosts_file = ResolveHosts::Never;
-        // 0x20 encoding: a spoofed answer must also match the name's randomized case.
-        options.case_randomization = true;
-        options.max_active_requests = QUERIES_MAX;
-
-        match builder.build() {
-            Ok(resolver) => Some(Self { resolver, permits: Semaphore::new(QUERIES_MAX) }),
-            Err(error) => {
-                tracing::error!(%error, "cannot create a DNS client, refusing names outside the zone");
-                None
+        let mut last_error = NetError::NoConnections;
+        while let Some(result) = lookups.next().await {
+            match result {
+                Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return result,
+                Err(error) => last_error = error,
             }
         }
+        Err(last_error)
     }
 
     /// Answers one query from the cache or from the upstreams.
@@ -86,7 +86,8 @@ impl Forwarder {
         let start = Instant::now();
         let mut name = hickory_proto::rr::Name::clone(query.name());
         name.set_fqdn(true);
-        let lookup = timeout(QUERY_TIMEOUT, self.resolver.lookup(name, query.query_type())).await;
+        let lookup = self.ask(|resolver| resolver.lookup(name.clone(), query.query_type()));
+        let lookup = timeout(QUERY_TIMEOUT, lookup).await;
 
         let (reply, result) = match lookup {
             Ok(Ok(found)) => {
@@ -109,6 +110,31 @@ impl Forwarder {
     }
 }
 
+/// A caching client of one upstream.
+fn resolver(upstream: SocketAddr) -> Option<TokioResolver> {
+    let mut server = NameServerConfig::udp_and_tcp(upstream.ip());
+    for connection in &mut server.connections {
+        connection.port = upstream.port();
+    }
+    let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
+    let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+
+    let options = builder.options_mut();
+    options.timeout = ATTEMPT_TIMEOUT;
+    options.attempts = 1;
+    options.cache_size = CACHE_ANSWERS_MAX;
+    options.positive_max_ttl = Some(TTL_MAX);
+    options.negative_max_ttl = Some(TTL_NEGATIVE_MAX);
+    // The host's /etc/hosts doesn't apply to its containers.
+    options.use_hosts_file = ResolveHosts::Never;
+    // 0x20 encoding: a spoofed answer must also match the name's randomized case.
+    options.case_randomization = true;
+    options.max_active_requests = QUERIES_MAX;
+
+    let built = builder.build();
+    built.inspect_err(|error| tracing::error!(%upstream, %error, "cannot create a DNS client")).ok()
+}
+
 /// Resolves a hostname through `upstreams`, bypassing any cache. An empty list means that it has no addresses.
 ///
 /// # Errors
@@ -116,7 +142,8 @@ impl Forwarder {
 pub async fn addresses_of(upstreams: &[SocketAddr], host: &str) -> Result<Vec<IpAddr>, String> {
     let forwarder = Forwarder::new(upstreams).ok_or("there is no DNS server to ask")?;
     // The trailing dot prevents other names from being tried.
-    match timeout(QUERY_TIMEOUT, forwarder.resolver.lookup_ip(format!("{host}."))).await {
+    let lookup = forwarder.ask(|resolver| resolver.lookup_ip(format!("{host}.")));
+    match timeout(QUERY_TIMEOUT, lookup).await {
         Ok(Ok(found)) => Ok(found.iter().collect()),
         Ok(Err(NetError::Dns(DnsError::NoRecordsFound(_)))) => Ok(Vec::new()),
         Ok(Err(error)) => Err(error.to_string()),

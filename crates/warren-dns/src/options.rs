@@ -13,8 +13,8 @@ const DNS_PORT: u16 = 53;
 /// DNS server options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The DNS servers for names outside the zone. If there are none, such queries are refused. Two are queried at a
-    /// time, fastest first. This server's own addresses are ignored.
+    /// The DNS servers for names outside the zone. If there are none, such queries are refused. They're asked in this
+    /// order. This server's own addresses are ignored.
     pub upstreams: Vec<SocketAddr>,
     /// The number of UDP sockets per address. Use one for each core that may be busy with DNS.
     pub workers: NonZeroUsize,

@@ -588,13 +588,24 @@ async fn an_answer_too_large_for_udp_comes_over_tcp_from_end_to_end() {
 }
 
 #[tokio::test]
-async fn a_dead_upstream_does_not_slow_down_a_live_one() {
+async fn first_upstream_is_preferred() {
+    let first = Upstream::start().await;
+    let second = Upstream::start().await;
+    let dns = start_frozen(vec![first.address, second.address]).await;
+
+    for number in 0..20 {
+        dns.ask(&format!("n{number}.example."), RecordType::A).await;
+    }
+    assert_eq!(second.asked.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
+async fn dead_upstream_is_passed_over() {
     let dead = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let upstream = Upstream::start().await;
     let upstreams = vec![dead.local_addr().unwrap(), upstream.address];
-    let dns = start_frozen(upstreams).await;
+    let dns = start(options(upstreams), view()).await;
 
-    // With the clock stopped, an answer can't have waited for an upstream's timeout.
     assert_eq!(dns.addresses("www.example.").await.len(), 1);
 }
 
