@@ -22,6 +22,7 @@ mod disturbances;
 mod epoch;
 mod freezes;
 mod hazards;
+mod hostnames;
 mod image_facts;
 mod images;
 mod left_data;

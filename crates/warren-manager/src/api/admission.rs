@@ -8,7 +8,7 @@ use warren_core::State;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::service::Service;
 use warren_core::spec::{AppName, Image, ServiceSpec, Template};
-use warren_wire::status::ApiError;
+use warren_wire::status::{ApiError, Code};
 
 /// How a spec reaches the cluster.
 #[derive(Clone, Copy)]
@@ -62,6 +62,17 @@ impl Api {
             source_scope::check(state, app, spec)?;
         }
 
+        match origin {
+            Origin::Service => {
+                let app = current.and_then(|service| service.app.as_ref());
+                check_hostname(principal, state, app, spec)?;
+            }
+            Origin::Release(app) | Origin::Commit(app) => {
+                check_hostname(principal, state, Some(app), spec)?
+            }
+            Origin::Rollback | Origin::Run { .. } => {}
+        }
+
         // For every caller, access to a node needs the permission `host`.
         match origin {
             Origin::Run { service, revision, .. } => {
@@ -72,4 +83,24 @@ impl Api {
             }
         }
     }
+}
+
+/// Refuses a spec if Docker would send the tasks of one app to a container of another.
+fn check_hostname(
+    principal: &Principal,
+    state: &State,
+    app: Option<&AppName>,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
+    let Some((other, name)) = state.hostname_clash(app, spec) else { return Ok(()) };
+
+    let own = &spec.name;
+    let other = if principal.scope().is_some() { "another app" } else { other.spec.name.as_str() };
+    let message = format!(
+        "{own} and {other} are both called {name}. That's the hostname of one, so Docker would send the other's \
+         clients there"
+    );
+    let hint = "give that one a `hostname` that nothing else has, or put the two on different nodes. Some apps, such as \
+                RabbitMQ, don't find their data under a new hostname";
+    Err(ApiError::new(Code::FailedPrecondition, message).hint(hint))
 }
