@@ -5,6 +5,7 @@ mod differential;
 mod facts;
 mod habits;
 mod refusals;
+mod reports;
 mod schema;
 mod traefik;
 
