@@ -91,7 +91,9 @@ fn remembered(
 pub(crate) fn profile_dir() -> anyhow::Result<PathBuf> {
     let test = std::env::current_exe()?;
     let dir = test.parent().context("a binary has a parent directory")?;
-    let dir = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
+
+    // Cargo builds a test in `build/PACKAGE/HASH/out` below that, and links a binary into it.
+    let dir = if dir.ends_with("out") { dir.ancestors().nth(4) } else { Some(dir) };
     Ok(dir.context("cargo's target directory")?.to_path_buf())
 }
 
