@@ -553,3 +553,18 @@ fn app_only_has_the_names_that_compose_would_give_it() {
     assert!(may_name("shop", "shop_data") && may_name("my-shop", "my_shop_data"));
     assert!(!may_name("shop", "shop-admin_data") && !may_name("shop", "shop"));
 }
+
+#[test]
+fn migration_that_changed_while_switched_off_runs_once_it_is_on() {
+    let mut cluster = live(1);
+    let mut switched_off = shop(1, 2);
+    for member in &mut switched_off {
+        member.runs = false;
+        member.after.retain(|(name, _)| name.as_str() != "migrate");
+    }
+    cluster.request(deploy(switched_off)).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+
+    cluster.request(deploy(shop(1, 2))).unwrap();
+    assert!(last(&cluster).steps.iter().any(|step| step.member.runs));
+}

@@ -174,7 +174,8 @@ impl State {
         self.set_spec(now, service.id, spec.clone()).map(drop)
     }
 
-    /// Whether a job has to run: it or a dependent changes, or its last run didn't succeed.
+    /// Whether a job has to run: it or a dependent changes, or its last run didn't succeed. A version that came while
+    /// the job was switched off hasn't succeeded yet.
     fn is_due(&self, job: &Step, steps: &[Step]) -> bool {
         let name = &job.member.spec.name;
         let is_changed = |step: &Step| {
@@ -183,7 +184,9 @@ impl State {
         };
         let has_succeeded = self.service_named(name).is_some_and(|service| {
             let last = service.runs.kept.iter().rev().find(|run| run.cause.is_job());
-            last.is_some_and(|run| Some(run) == service.runs.last_success())
+            last.is_some_and(|run| {
+                Some(run) == service.runs.last_success() && run.revision >= service.current
+            })
         });
 
         let mut dependents = steps.iter().filter(|step| step.member.depends_on(name));
