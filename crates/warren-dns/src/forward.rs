@@ -10,6 +10,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError, NoRecords};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -46,28 +47,41 @@ impl Forwarder {
         (!resolvers.is_empty()).then(|| Self { resolvers, permits: Semaphore::new(QUERIES_MAX) })
     }
 
-    /// Returns the first answer, even a negative one, or else the last error. Each upstream gets a head start over the
-    /// next, because a private server often comes before a faster public one that doesn't know its names.
+    /// Asks the upstreams, each with a head start over the next. A denial only counts once those before it have failed,
+    /// because a private server often comes before a faster public one that doesn't know its names.
     async fn ask<'f, T, F>(&'f self, lookup: impl Fn(&'f TokioResolver) -> F) -> Result<T, NetError>
     where
         F: Future<Output = Result<T, NetError>>,
     {
         let mut lookups = FuturesUnordered::new();
+        let mut pending = BTreeSet::new();
         for (position, resolver) in (0..).zip(&self.resolvers) {
+            pending.insert(position);
             let lookup = lookup(resolver);
             lookups.push(async move {
                 if position > 0 {
                     sleep(HEAD_START * position).await;
                 }
-                lookup.await
+                (position, lookup.await)
             });
         }
 
         let mut last_error = NetError::NoConnections;
-        while let Some(result) = lookups.next().await {
+        let mut denials = BTreeMap::new();
+        while let Some((position, result)) = lookups.next().await {
+            pending.remove(&position);
             match result {
-                Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return result,
+                Ok(found) => return Ok(found),
+                Err(error @ NetError::Dns(DnsError::NoRecordsFound(_))) => {
+                    denials.insert(position, error);
+                }
                 Err(error) => last_error = error,
+            }
+
+            if let Some(denial) = denials.first_entry()
+                && pending.first().is_none_or(|waiting| waiting > denial.key())
+            {
+                return Err(denial.remove());
             }
         }
         Err(last_error)
