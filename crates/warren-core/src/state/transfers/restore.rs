@@ -47,11 +47,12 @@ impl State {
             });
         }
 
+        let is_renamed = new_name.is_some();
         if let Some(new_name) = new_name {
             self.rename_item(&mut items, new_name)?;
         }
         self.check_trusted(&items)?;
-        self.protect_new_volumes(&mut items);
+        self.protect_new_volumes(&mut items, is_renamed)?;
 
         let mut homes = BTreeSet::new();
         for item in items.iter_mut().filter(|item| self.volume(&item.volume).is_some()) {
@@ -148,12 +149,27 @@ impl State {
     }
 
     /// Keeps deployers from restored data that needed the permission `host`, if no such service mounts it any more.
-    fn protect_new_volumes(&self, items: &mut [TransferItem]) {
-        for item in items.iter_mut().filter(|item| self.volume(&item.volume).is_none()) {
-            if host_access::owner(self, &item.volume).is_none() {
-                item.owner.is_protected |= item.owner.has_host_access;
+    fn protect_new_volumes(
+        &self,
+        items: &mut [TransferItem],
+        is_renamed: bool,
+    ) -> Result<(), Rejection> {
+        for item in items.iter_mut().filter(|item| item.owner.has_host_access) {
+            let name = &item.volume;
+            let has_owner = !is_renamed && host_access::owner(self, name).is_some();
+            if self.volume(name).is_some() || has_owner {
+                continue;
             }
+
+            if let Some(service) = self.service_awaiting(name) {
+                return Err(Rejection::NotNow(format!(
+                    "that copy is from a service with access to its node, and a version of {service} already mounts \
+                     {name}: choose another name with --as, and mount the volume once it's restored"
+                )));
+            }
+            item.owner.is_protected = true;
         }
+        Ok(())
     }
 
     /// Keeps the files of somebody without the permission `host` out of a node's own directories.
@@ -180,14 +196,6 @@ impl State {
         };
         if self.volume(&new_name).is_some() {
             return Err(Rejection::VolumeTaken(new_name));
-        }
-        if item.owner.has_host_access
-            && let Some(service) = self.service_awaiting(&new_name)
-        {
-            return Err(Rejection::NotNow(format!(
-                "that copy is from a service with access to its node, and a version of {service} already mounts \
-                 {new_name}: choose another name, and mount the volume once it's restored"
-            )));
         }
 
         item.volume = new_name;

@@ -385,3 +385,18 @@ fn deleted_volume_returns_with_its_protection_and_its_snapshots() {
     assert!(crate::host_access::protection(&site.feed.state, &data()).is_some());
     assert_eq!(site.first_copy().retention, Retention::Indefinite);
 }
+
+#[test]
+fn protected_copy_cannot_return_to_a_name_that_a_service_waits_for() {
+    let mut site = Site::new();
+    make_privileged(&mut site);
+    site.change(VolumeChange::Forgotten).unwrap();
+    site.feed.state.stored.services.remove(&site.db);
+    site.feed.create_with(MountKind::Volume(data()), "thief", 0);
+
+    let copies = [(data(), site.first_copy().id)].into();
+    let request =
+        TransferRequest::Restore { copies, new_name: None, to: None, accepts_loss: false };
+    let refusal = site.start(request).unwrap_err().to_string();
+    assert!(refusal.contains("thief already mounts"), "{refusal}");
+}
