@@ -122,6 +122,6 @@ pub mod units;
 mod variants;
 
 pub use state::{
-    BackupStatus, Changes, Cluster, ClusterId, Doubt, EPOCH_GAP, LostGroup, LostVolume,
-    OutdatedData, PassedOver, SpaceDemand, State, next_epoch_start,
+    BackupStatus, Changes, Cluster, ClusterId, Doubt, EPOCH_GAP, HostnameClash, LostGroup,
+    LostVolume, OutdatedData, PassedOver, SpaceDemand, State, next_epoch_start,
 };

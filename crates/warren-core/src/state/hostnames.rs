@@ -4,19 +4,30 @@
 //! Warren. So a hostname means the same to every task on the node, unlike an alias.
 
 use super::State;
-use super::shared_data::may_run_on;
-use crate::objects::service::Service;
-use crate::spec::{AppName, ServiceSpec};
+use crate::spec::{AppName, ServiceName, ServiceSpec};
+
+/// A hostname of one service that's also a name of another.
+#[derive(PartialEq, Eq, Debug)]
+pub struct HostnameClash<'s> {
+    /// The name, in lower case.
+    pub name: String,
+    /// The service whose containers have it as their hostname.
+    pub holder: &'s ServiceName,
+    /// The service whose clients would get those containers.
+    pub hidden: &'s ServiceName,
+}
 
 impl State {
-    /// A service outside `app` that would hide one of the names of `spec`, or the reverse, with that name. A clash that
-    /// the service has already doesn't count.
+    /// A clash that `spec` would add with a service outside `app`. Their placement doesn't matter, since labels change.
     #[must_use]
-    pub fn hostname_clash(
-        &self,
+    pub fn hostname_clash<'s>(
+        &'s self,
         app: Option<&AppName>,
-        spec: &ServiceSpec,
-    ) -> Option<(&Service, String)> {
+        spec: &'s ServiceSpec,
+    ) -> Option<HostnameClash<'s>> {
+        if !self.has_networks() {
+            return None;
+        }
         let current = self.service_named(&spec.name);
 
         for other in self.services() {
@@ -26,35 +37,33 @@ impl State {
                 continue;
             }
 
-            let Some(name) = clash(spec, &other.spec) else { continue };
-            let is_new = current.is_none_or(|current| clash(&current.spec, &other.spec).is_none());
-            let may_share_node = self.nodes().any(|node| {
-                node.facts.has_containers()
-                    && may_run_on(spec, node)
-                    && may_run_on(&other.spec, node)
-            });
-            if is_new && may_share_node {
-                return Some((other, name));
+            let known =
+                current.map(|current| clashes(&current.spec, &other.spec)).unwrap_or_default();
+            let mut found = clashes(spec, &other.spec).into_iter();
+            if let Some(new) = found.find(|clash| !known.contains(clash)) {
+                return Some(new);
             }
         }
         None
     }
 }
 
-fn clash(a: &ServiceSpec, b: &ServiceSpec) -> Option<String> {
-    hidden_name(a, b).or_else(|| hidden_name(b, a))
+/// Those in which `other` is the holder come first, because changing `spec` can't settle them.
+fn clashes<'s>(spec: &'s ServiceSpec, other: &'s ServiceSpec) -> Vec<HostnameClash<'s>> {
+    clash(other, spec).into_iter().chain(clash(spec, other)).collect()
 }
 
-/// The hostname of `spec`, if it's also a name of `other`.
-fn hidden_name(spec: &ServiceSpec, other: &ServiceSpec) -> Option<String> {
-    let options = &spec.template.container;
+fn clash<'s>(holder: &'s ServiceSpec, hidden: &'s ServiceSpec) -> Option<HostnameClash<'s>> {
+    let options = &holder.template.container;
     if options.network_mode.is_some() {
         return None;
     }
 
     // A task with data has its service's name by default.
-    let default = spec.template.writes_data().then(|| spec.name.as_str());
-    let hostname = options.hostname.as_deref().or(default)?.to_ascii_lowercase();
-    let is_alias = other.network.aliases.iter().any(|alias| alias.as_str() == hostname);
-    (is_alias || other.name.as_str() == hostname).then_some(hostname)
+    let default = holder.template.writes_data().then(|| holder.name.as_str());
+    let name = options.hostname.as_deref().or(default)?.to_ascii_lowercase();
+
+    let is_alias = hidden.network.aliases.iter().any(|alias| alias.as_str() == name);
+    let is_hidden = is_alias || hidden.name.as_str() == name;
+    is_hidden.then_some(HostnameClash { name, holder: &holder.name, hidden: &hidden.name })
 }

@@ -73,6 +73,7 @@ pub use backups::BackupStatus;
 pub use changes::Changes;
 pub use cluster::{Cluster, ClusterId};
 pub use epoch::{EPOCH_GAP, next_epoch_start};
+pub use hostnames::HostnameClash;
 use machine::Now;
 pub use machine::State;
 pub use recovery::{Doubt, LostGroup, LostVolume, PassedOver, SpaceDemand};

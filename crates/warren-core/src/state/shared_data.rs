@@ -64,6 +64,6 @@ fn writes_to(spec: &ServiceSpec, path: &str) -> bool {
     paths.any(|own| DataRef::bind(own) == DataRef::bind(path))
 }
 
-pub(super) fn may_run_on(spec: &ServiceSpec, node: &Node) -> bool {
+fn may_run_on(spec: &ServiceSpec, node: &Node) -> bool {
     spec.placement.constraints.iter().all(|constraint| is_met(constraint, node))
 }

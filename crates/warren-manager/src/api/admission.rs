@@ -62,15 +62,19 @@ impl Api {
             source_scope::check(state, app, spec)?;
         }
 
+        // A hostname affects every task on its node.
+        let current_app = current.and_then(|service| service.app.as_ref());
         match origin {
             Origin::Service => {
-                let app = current.and_then(|service| service.app.as_ref());
-                check_hostname(principal, state, app, spec)?;
+                may_set_hostname(principal, current, spec)?;
+                check_hostname(principal, state, current_app, spec)?;
             }
             Origin::Release(app) | Origin::Commit(app) => {
-                check_hostname(principal, state, Some(app), spec)?
+                may_set_hostname(principal, current, spec)?;
+                check_hostname(principal, state, Some(app), spec)?;
             }
-            Origin::Rollback | Origin::Run { .. } => {}
+            Origin::Rollback => check_hostname(principal, state, current_app, spec)?,
+            Origin::Run { .. } => {}
         }
 
         // For every caller, access to a node needs the permission `host`.
@@ -85,6 +89,27 @@ impl Api {
     }
 }
 
+/// Refuses a new hostname without the permission `host`, unless it's the service's own name. Docker would give the
+/// service all that the node's tasks send to that name, such as a privileged task's downloads.
+fn may_set_hostname(
+    principal: &Principal,
+    current: Option<&Service>,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
+    let Some(hostname) = &spec.template.container.hostname else { return Ok(()) };
+    let before = current.and_then(|service| service.spec.template.container.hostname.as_ref());
+    if principal.may(Permission::Host) || before == Some(hostname) || hostname == spec.name.as_str()
+    {
+        return Ok(());
+    }
+
+    let message = format!(
+        "`hostname: {hostname}` needs the role host, because every task on its node would resolve it"
+    );
+    let hint = "leave it out, or have an administrator deploy it once";
+    Err(ApiError::new(Code::PermissionDenied, message).hint(hint))
+}
+
 /// Refuses a spec if Docker would send the tasks of one app to a container of another.
 fn check_hostname(
     principal: &Principal,
@@ -92,15 +117,19 @@ fn check_hostname(
     app: Option<&AppName>,
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
-    let Some((other, name)) = state.hostname_clash(app, spec) else { return Ok(()) };
+    let Some(clash) = state.hostname_clash(app, spec) else { return Ok(()) };
 
-    let own = &spec.name;
-    let other = if principal.scope().is_some() { "another app" } else { other.spec.name.as_str() };
+    let [holder, hidden] = [clash.holder, clash.hidden].map(|service| {
+        let may_see = *service == spec.name || principal.scope().is_none();
+        if may_see { service.as_str() } else { "a service of another app" }
+    });
+    let name = &clash.name;
     let message = format!(
-        "{own} and {other} are both called {name}. That's the hostname of one, so Docker would send the other's \
-         clients there"
+        "the hostname of {holder} is {name}, so Docker would send it the clients of {hidden}, which has that name too"
     );
-    let hint = "give that one a `hostname` that nothing else has, or put the two on different nodes. Some apps, such as \
-                RabbitMQ, don't find their data under a new hostname";
+    let hint = format!(
+        "give {holder} a `hostname` that nothing else has. If it files its data under that, as RabbitMQ does, rename \
+         {hidden} instead"
+    );
     Err(ApiError::new(Code::FailedPrecondition, message).hint(hint))
 }

@@ -138,8 +138,6 @@ pub(super) fn check(
         format_args!("name a service other than {app}-NAME"),
     )?;
 
-    check_container_hostname(state, app, spec)?;
-
     let has_host_port = template.ports.iter().any(|port| port.host.is_some());
     require(publish.is_empty() && !has_host_port, "publish ports: use a route")?;
     for route in routes {
@@ -175,24 +173,6 @@ pub(super) fn check(
         check_volume(state, app, &mount.kind)?;
     }
     Ok(())
-}
-
-/// Docker resolves a container's hostname for every task on its node, so a foreign one would divert other apps.
-fn check_container_hostname(
-    state: &State,
-    app: &AppName,
-    spec: &ServiceSpec,
-) -> Result<(), ApiError> {
-    let Some(hostname) = &spec.template.container.hostname else { return Ok(()) };
-
-    let current = state
-        .service_named(&spec.name)
-        .and_then(|service| service.spec.template.container.hostname.as_ref());
-    let is_own = hostname.starts_with(&format!("{app}-")) && !hostname.contains('.');
-    require(
-        is_own || current == Some(hostname),
-        format_args!("set the `hostname` {hostname}, only {app}-NAME"),
-    )
 }
 
 /// Refuses a route on a hostname that belongs to an app outside the scope, whose cookies it would get.

@@ -59,15 +59,6 @@ pub(super) fn check(state: &State, app: &AppName, spec: &ServiceSpec) -> Result<
     if !has_own_pin(&scope, state, &spec.template) {
         return refuse("an image that's pinned by its ID".to_owned());
     }
-
-    // Docker resolves it for every task on the node, so it could be another app's payment provider.
-    let current =
-        state.service_named(&spec.name).map(|service| &service.spec.template.container.hostname);
-    let hostname = &spec.template.container.hostname;
-    if hostname.as_ref().is_some_and(|name| name.contains('.')) && current != Some(hostname) {
-        return refuse("a `hostname` with a dot: put its domain in `domainname`".to_owned());
-    }
-
     match foreign_hostname(&scope, state, spec) {
         Some(host) => refuse(format!("{host}, which another app serves")),
         None => Ok(()),

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use warren_test::{testbed, wait};
 
-use super::{IMAGE, project};
+use super::{IMAGE, file, project};
 use crate::apps::fleet_with;
 use crate::apps::project::Project;
 use crate::node::SOON;
@@ -18,16 +18,25 @@ async fn hostname_cannot_hide_the_service_of_another_app() {
         shop.expect(0, "warren deploy").await?;
 
         let blog = |name: &str, hostname: &str| {
-            format!("name: blog\nservices: {{{name}: {{image: '{IMAGE}', hostname: {hostname}}}}}")
+            let services = format!("\n  {name}: {{<<: *idle, hostname: {hostname}}}");
+            file(&services).replace("name: shop", "name: blog")
         };
-        for file in [blog("store", "db"), blog("box", "other")] {
+        for (file, holder) in
+            [(blog("store", "db"), "blog-store"), (blog("box", "other"), "shop-db")]
+        {
             shop.write("blog.yaml", &file)?;
-            shop.says(1, "warren deploy --file blog.yaml", "and shop-db are both called").await?;
+            shop.says(1, "warren deploy --file blog.yaml", &format!("give {holder} a")).await?;
         }
 
+        // A rollback mustn't bring the hostname back once another app has that name.
+        shop.write("compose.yaml", &file("\n  db: {<<: *idle}"))?;
+        shop.expect(0, "warren deploy").await?;
+        shop.expect(0, "warren deploy --file blog.yaml").await?;
+        shop.says(1, "warren app rollback shop", "the hostname of shop-db is box").await?;
+
         let scoped = Project::logged_in(&fleet, "ci", "--role deployer --app blog").await?;
-        scoped.write("compose.yaml", &blog("web", "pay.example"))?;
-        scoped.says(1, "warren deploy", "only blog-NAME").await
+        scoped.write("compose.yaml", &blog("box", "pay.example"))?;
+        scoped.says(1, "warren deploy", "needs the role host").await
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
