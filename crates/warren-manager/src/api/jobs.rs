@@ -135,7 +135,10 @@ impl Api {
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
 
         let mut spec = RunSpec { pinned: None, ..read(&spec)? };
-        spec.inherit_entrypoint(&base.template);
+        // Outside a compose project, `command` usually holds the whole program, which would then run in its place.
+        if service.app.is_some() {
+            spec.inherit_entrypoint(&base.template);
+        }
         spec.check(&base.template).map_err(|error| error.within("spec"))?;
         let attach = attach.map(|v1::Attach { tty, stdin }| Attach { tty, stdin });
         let template = spec.attached_template(&base.template, attach);
