@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use bollard::{API_DEFAULT_VERSION, Docker};
+use bollard::{ClientVersion, Docker};
 
 use super::namespace::Namespace;
 use super::{HUB, NotHere, processes, tool};
@@ -181,7 +181,10 @@ impl Engine {
     pub fn client(&self) -> anyhow::Result<Docker> {
         let socket = self.socket();
         let socket = socket.to_str().context("a path of plain letters")?;
-        Ok(Docker::connect_with_unix(socket, REQUEST_S_MAX, API_DEFAULT_VERSION)?)
+
+        // The engine may not be up yet, so there's no negotiating. Every engine of the tests has Docker 20.10's API.
+        let version = ClientVersion { major_version: 1, minor_version: 41 };
+        Ok(Docker::connect_with_unix(socket, REQUEST_S_MAX, &version)?)
     }
 
     pub(super) fn leave_standing(&mut self) {

@@ -55,6 +55,7 @@ impl Engine {
         let scope = scope();
         let runtime = open(Options::Docker(DockerOptions::new(scope.clone()))).await?;
         let docker = Docker::connect_with_unix_defaults().unwrap();
+        let docker = docker.negotiate_version().await.unwrap();
         let network = network(&*runtime).await?;
         let image = format!("warren-test-{}:v1", scope.cluster);
         let engine = Self { docker, scope, network, image };
