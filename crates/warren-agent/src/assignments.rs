@@ -160,6 +160,7 @@ pub(crate) mod tests {
     pub(crate) fn task(id: u64, want: Want) -> Assignment {
         Assignment {
             is_scoped: false,
+            app_names: [].into(),
             smoke: Default::default(),
             watches_mounts: false,
             next_image: None,

@@ -291,8 +291,6 @@ impl TaskRunner {
             return Err(moot());
         };
 
-        let gateway = self.membership.gateway();
-        let dns = Dns { servers: vec![gateway], search: vec![self.membership.zone.clone()] };
         let mut template = assignment.template.clone();
         template.container.extra_hosts.extend(self.task_files.gate.pass(assignment).await?);
         template.env.extend(self.task_files.variables(assignment).await?);
@@ -303,12 +301,22 @@ impl TaskRunner {
             image,
             network: self.network.clone(),
             address: assignment.address,
-            dns: if self.resolver { dns } else { Dns::default() },
+            dns: if self.resolver { self.dns(assignment) } else { Dns::default() },
             files: self.task_files.files(assignment),
             existing: assignment.existing.clone(),
             copies: assignment.copies.clone(),
         };
         call("creating the container", self.runtime.create(&spec)).await
+    }
+
+    /// Call this after passing the scope gate, or the traffic view may lack the task's own service.
+    fn dns(&self, assignment: &Assignment) -> Dns {
+        let view = Arc::clone(&self.task_files.gate.traffic.borrow());
+        Dns {
+            servers: vec![self.membership.gateway()],
+            search: vec![self.membership.zone.clone()],
+            reserved_names: view.reserved_names(&assignment.name, &assignment.app_names),
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::state::State;
 use crate::time::millis;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,9 @@ pub struct Assignment {
     /// Whether its service has a [`Scope`](crate::traffic::Scope), which must be in effect before the task starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scoped: bool,
+    /// See [`State::names_in_release`]. The traffic view lacks those of services that a release has yet to create.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub app_names: BTreeSet<String>,
     /// Set if the task belongs to a run. The node then starts it at most once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunTerms>,
@@ -145,6 +148,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
         existing: state.existing_volumes(task),
         copies: state.mounted_copies(task),
         is_scoped: service.spec.network.is_scoped(),
+        app_names: service.app.as_ref().map(|app| state.names_in_release(app)).unwrap_or_default(),
         run: run.map(|run| RunTerms {
             timeout: run.timeout(),
             is_attached: run.attach.is_some(),
@@ -153,7 +157,7 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
     })
 }
 
-/// A digest of the task, revision, restart policy, checks, [`Want`] and volumes of all assignments. If the
+/// A digest of the task, revision, restart policy, checks, [`Want`], volumes and names of all assignments. If the
 /// digests of manager and node differ, the two have diverged. The rest of an assignment never changes.
 ///
 /// It's the XOR of a SHA-256 per assignment, so that the leader can update it with [`toggle`]. That detects accidents,
@@ -185,6 +189,11 @@ pub fn toggle(digest: [u8; 32], assignment: &Assignment) -> [u8; 32] {
     for name in &assignment.existing {
         hash.update(name.as_str());
         hash.update([0]);
+    }
+    for name in &assignment.app_names {
+        // Not 0, so that it can't pass for a volume's name.
+        hash.update([1]);
+        hash.update(name);
     }
 
     let hash: [u8; 32] = hash.finalize().into();
@@ -255,6 +264,7 @@ mod tests {
             want,
             run: None,
             is_scoped: false,
+            app_names: [].into(),
             smoke: Default::default(),
             next_image: None,
             watches_mounts: false,

@@ -17,6 +17,7 @@ const ATTEMPTS: u32 = 3;
 fn assignment(task: u64) -> Assignment {
     Assignment {
         is_scoped: false,
+        app_names: [].into(),
         smoke: Default::default(),
         next_image: None,
         watches_mounts: false,

@@ -1,10 +1,15 @@
-//! Keeps a container's hostname from hiding another app's service.
+//! Keeps a container's hostname from hiding a service.
 //!
 //! All tasks of a node are in one Docker network, and Docker's resolver answers for their hostnames before it asks
-//! Warren. So a hostname means the same to every task on the node, unlike an alias.
+//! Warren. So each container reserves the names of services: see [`TrafficView::reserved_names`]. That only covers the
+//! names that exist when it's created, in one spelling, so clashes between apps are also refused unless an
+//! administrator has chosen the hostname.
+//!
+//! [`TrafficView::reserved_names`]: crate::traffic::TrafficView::reserved_names
 
 use super::State;
 use crate::spec::{AppName, ServiceName, ServiceSpec};
+use std::collections::BTreeSet;
 
 /// A hostname of one service that's also a name of another.
 #[derive(PartialEq, Eq, Debug)]
@@ -17,16 +22,49 @@ pub struct HostnameClash<'s> {
     pub hidden: &'s ServiceName,
 }
 
-impl State {
-    /// A clash that `spec` would add with a service outside `app`. Their placement doesn't matter, since labels change.
+impl HostnameClash<'_> {
+    /// Whether the hostname is just its service's name, which any deployer can give a container.
     #[must_use]
-    pub fn hostname_clash<'s>(
+    pub fn is_own_name(&self) -> bool {
+        self.holder.as_str() == self.name
+    }
+}
+
+impl State {
+    /// The names and aliases of the services in an app's last release, including those that it hasn't created yet. An
+    /// alias that's a hostname with capitals is also listed as it's written.
+    #[must_use]
+    pub fn names_in_release(&self, app: &AppName) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        let Some(release) = self.stored.apps.get(app).and_then(|app| app.releases.last()) else {
+            return names;
+        };
+
+        for step in &release.steps {
+            let ServiceSpec { name, template, network, .. } = &step.member.spec;
+            names.insert(name.to_string());
+            names.extend(network.aliases.iter().map(ToString::to_string));
+
+            // Only Docker can resolve any other hostname, such as the container ID of an adopted service.
+            if let Some(hostname) = &template.container.hostname
+                && names.contains(&hostname.to_ascii_lowercase())
+            {
+                names.insert(hostname.clone());
+            }
+        }
+        names
+    }
+
+    /// The clashes that `spec` would add with services outside `app`. Placement doesn't matter, since labels change.
+    #[must_use]
+    pub fn hostname_clashes<'s>(
         &'s self,
         app: Option<&AppName>,
         spec: &'s ServiceSpec,
-    ) -> Option<HostnameClash<'s>> {
+    ) -> Vec<HostnameClash<'s>> {
+        let mut added = Vec::new();
         if !self.has_networks() {
-            return None;
+            return added;
         }
         let current = self.service_named(&spec.name);
 
@@ -39,12 +77,10 @@ impl State {
 
             let known =
                 current.map(|current| clashes(&current.spec, &other.spec)).unwrap_or_default();
-            let mut found = clashes(spec, &other.spec).into_iter();
-            if let Some(new) = found.find(|clash| !known.contains(clash)) {
-                return Some(new);
-            }
+            let found = clashes(spec, &other.spec).into_iter();
+            added.extend(found.filter(|clash| !known.contains(clash)));
         }
-        None
+        added
     }
 }
 

@@ -1,11 +1,61 @@
 //! Networks: which tasks may connect to each other, and what a name means to the task that asks (ADR-034).
 
 use super::traffic_view::{Scope, TrafficView};
-use crate::spec::{NetworkName, ServiceName};
+use crate::spec::{Alias, NetworkName, ServiceName};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+
+/// The maximum number of [`TrafficView::reserved_names`]. Each one is stored with every container.
+const RESERVED_NAMES_MAX: usize = 1024;
+
+impl TrafficView {
+    /// The names that a task of `service` must look up in Warren's DNS, even if a container on its node has one as its
+    /// hostname. Docker would answer with that container's address, whatever its app, readiness or traffic weight.
+    ///
+    /// Up to a limit, these are: `app_names`, the names in its networks, the names of all other services, and their
+    /// aliases with a dot, which may be public names. In that order, so that a stranger can't crowd out what it needs.
+    #[must_use]
+    pub fn reserved_names(
+        &self,
+        service: &ServiceName,
+        app_names: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        let own_scope = self.services.get(service).and_then(|service| service.scope.as_ref());
+        let is_neighbour = |other: &Scope| {
+            own_scope.is_some_and(|own| {
+                other.network.named().any(|name| own.network.networks.contains(name))
+            })
+        };
+
+        let mut near_names = Vec::new();
+        let mut far_names = Vec::new();
+        let mut domains = Vec::new();
+        for (name, other) in &self.services {
+            let aliases =
+                other.scope.iter().flat_map(|scope| &scope.network.aliases).map(Alias::as_str);
+            if other.scope.as_deref().is_some_and(is_neighbour) {
+                near_names.push(name.as_str());
+                near_names.extend(aliases);
+            } else {
+                // Warren wouldn't answer for its other aliases, so reserving one would only hide a hostname.
+                far_names.push(name.as_str());
+                domains.extend(aliases.filter(|alias| alias.contains('.')));
+            }
+        }
+
+        let own_names = app_names.iter().map(String::as_str);
+        let mut reserved = BTreeSet::new();
+        for name in own_names.chain(near_names).chain(far_names).chain(domains) {
+            if reserved.len() == RESERVED_NAMES_MAX {
+                break;
+            }
+            reserved.insert(name.to_owned());
+        }
+        reserved
+    }
+}
 
 /// Resolves aliases for the task that asks.
 #[derive(Clone, Debug, Default)]
@@ -134,7 +184,8 @@ mod tests {
                 internal: false,
             };
             let app = name.split('-').next().map(|app| app.parse().unwrap());
-            let scope = Some(Arc::new(Scope { app, network, addresses: vec![address(last)] }));
+            let scope = Scope { app, network, addresses: vec![address(last)] };
+            let scope = Some(Arc::new(scope));
             (name.parse().unwrap(), Arc::new(ServiceTraffic { scope, ..ServiceTraffic::default() }))
         });
         TrafficView { services: services.collect(), ..TrafficView::default() }
@@ -156,6 +207,25 @@ mod tests {
         assert_eq!(resolved(0, "search"), Some("blog-db"));
         assert_eq!(resolved(3, "db"), Some("wiki-db"));
         assert_eq!([resolved(0, "github.com"), resolved(0, "wiki"), resolved(9, "db")], [None; 3]);
+    }
+
+    #[test]
+    fn stranger_can_neither_crowd_out_reserved_names_nor_hide_a_hostname() {
+        let domains: Vec<_> =
+            (0..RESERVED_NAMES_MAX).map(|number| format!("{number}.example")).collect();
+        let many: Vec<_> = domains.iter().map(String::as_str).chain(["rabbit"]).collect();
+        let view = view(&[
+            ("blog-web", &["blog_net"], &many),
+            ("shop-web", &["edge"], &[]),
+            ("wiki-db", &["edge"], &["store"]),
+        ]);
+
+        let names = view.reserved_names(&"shop-web".parse().unwrap(), &["Cache".to_owned()].into());
+        assert_eq!(names.len(), RESERVED_NAMES_MAX);
+        for name in ["Cache", "store", "wiki-db", "blog-web", "0.example"] {
+            assert!(names.contains(name), "{name}");
+        }
+        assert!(!names.contains("rabbit"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Container specs and state.
 
 use crate::runtime::Labels;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -18,6 +18,8 @@ pub struct Dns {
     pub servers: Vec<Ipv4Addr>,
     /// The search domains for names without dots.
     pub search: Vec<String>,
+    /// Names that only `servers` may answer for, even if another container has one as its hostname.
+    pub reserved_names: BTreeSet<String>,
 }
 
 /// Files on the host that a task may read. Below `dir`, each file has the same path as in the task.

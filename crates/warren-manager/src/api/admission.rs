@@ -4,10 +4,10 @@
 
 use super::{Api, scoped, source_scope};
 use crate::access::{Permission, Principal};
-use warren_core::State;
 use warren_core::id::RevisionNumber;
 use warren_core::objects::service::Service;
 use warren_core::spec::{AppName, Image, ServiceSpec, Template};
+use warren_core::{HostnameClash, State};
 use warren_wire::status::{ApiError, Code};
 
 /// How a spec reaches the cluster.
@@ -89,8 +89,8 @@ impl Api {
     }
 }
 
-/// Refuses a new hostname without the permission `host`, unless it's the service's own name. Docker would give the
-/// service all that the node's tasks send to that name, such as a privileged task's downloads.
+/// Refuses a new hostname without the permission `host`, unless it's the service's own name. Docker resolves it for
+/// every container that hasn't reserved that name, so the service could capture a privileged task's downloads.
 fn may_set_hostname(
     principal: &Principal,
     current: Option<&Service>,
@@ -104,20 +104,30 @@ fn may_set_hostname(
     }
 
     let message = format!(
-        "`hostname: {hostname}` needs the role host, because every task on its node would resolve it"
+        "`hostname: {hostname}` needs the role host, because other tasks on its node would resolve it"
     );
     let hint = "leave it out, or have an administrator deploy it once";
     Err(ApiError::new(Code::PermissionDenied, message).hint(hint))
 }
 
-/// Refuses a spec if Docker would send the tasks of one app to a container of another.
+/// Refuses a spec if Docker could send the tasks of one app to a container of another.
 fn check_hostname(
     principal: &Principal,
     state: &State,
     app: Option<&AppName>,
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
-    let Some(clash) = state.hostname_clash(app, spec) else { return Ok(()) };
+    // An administrator's apps may all have `hostname: db`, as long as their containers reserve that name. Those that are
+    // running haven't reserved one that's new to their app.
+    let is_reserved = |name: &String| {
+        app.is_some_and(|app| state.app(app).is_err() || state.names_in_release(app).contains(name))
+    };
+    let is_refused = |clash: &&HostnameClash<'_>| {
+        let is_exposed = *clash.hidden == spec.name && !is_reserved(&clash.name);
+        is_exposed || clash.is_own_name() || !principal.may(Permission::Host)
+    };
+    let clashes = state.hostname_clashes(app, spec);
+    let Some(clash) = clashes.iter().find(is_refused) else { return Ok(()) };
 
     let [holder, hidden] = [clash.holder, clash.hidden].map(|service| {
         let may_see = *service == spec.name || principal.scope().is_none();
@@ -125,7 +135,7 @@ fn check_hostname(
     });
     let name = &clash.name;
     let message = format!(
-        "the hostname of {holder} is {name}, so Docker would send it the clients of {hidden}, which has that name too"
+        "the hostname of {holder} is {name}, so Docker could send it the clients of {hidden}, which has that name too"
     );
     let hint = format!(
         "give {holder} a `hostname` that nothing else has. If it files its data under that, as RabbitMQ does, rename \

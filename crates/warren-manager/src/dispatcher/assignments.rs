@@ -60,6 +60,15 @@ pub(crate) fn affected(
         affected.entry(task.node).or_default().insert(task.id);
     }
 
+    // Every task knows the names in its app.
+    for app in
+        changes.apps.iter().filter(|app| old.names_in_release(app) != new.names_in_release(app))
+    {
+        for task in new.services_of(app).flat_map(|service| new.all_tasks_of(service.id)) {
+            affected.entry(task.node).or_default().insert(task.id);
+        }
+    }
+
     // A release asks for images before it changes their services.
     let members = changes.apps.iter().flat_map(|app| new.services_of(app));
     let members = members.map(|member| &member.id);

@@ -35,6 +35,7 @@ pub fn parse(assignment: internal::TaskAssignment) -> Result<Assignment, FieldEr
         is_scoped: assignment.is_scoped,
         watches_mounts: assignment.watches_mounts,
         next_image: assignment.next_image.map(|next| decode("next_image", &next)).transpose()?,
+        app_names: assignment.app_names.iter().cloned().collect(),
         existing: existing.collect::<Result<_, _>>()?,
         copies,
         run: assignment.run.map(|run| decode("run", &run)).transpose()?,
@@ -69,6 +70,7 @@ pub fn render(assignment: &Assignment) -> internal::TaskAssignment {
         watches_mounts: assignment.watches_mounts,
         next_image: assignment.next_image.as_ref().map(encode),
         copies: assignment.copies.iter().map(|(name, id)| (name.to_string(), id.0)).collect(),
+        app_names: assignment.app_names.iter().cloned().collect(),
         existing_volumes: assignment.existing.iter().map(ToString::to_string).collect(),
     }
 }

@@ -325,6 +325,7 @@ fn body(
             ipv4_address: Some(spec.address.to_string()),
             ..Default::default()
         }),
+        links: Some(super::options::reserving_links(&spec.dns)),
         ..Default::default()
     };
 

@@ -1,6 +1,6 @@
 //! Translates a template's container options to the engine's API.
 
-use crate::runtime::{ContainerSpec, Labels};
+use crate::runtime::{ContainerSpec, Dns, Labels};
 use bollard::models::{
     ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, HostConfigCgroupnsModeEnum,
     ResourcesUlimits,
@@ -87,6 +87,20 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
     set_logging(logging, host);
 }
 
+/// The links that make Docker's resolver forward a container's queries for its reserved names.
+///
+/// The resolver answers for the hostnames of all containers in the network, and can't be told not to. But a link hides
+/// any other record of its name from the container that has it, and if its target doesn't exist, the query is
+/// forwarded. Links match case-sensitively, and can't be changed later.
+pub(super) fn reserving_links(dns: &Dns) -> Vec<String> {
+    // Neither a container's name nor its hostname can have a space, so nobody can become this target.
+    const NO_TARGET: &str = "ask warren";
+
+    // Docker refuses a link with a second colon, and no client looks up a name that has one.
+    let names = dns.reserved_names.iter().filter(|name| !name.contains(':'));
+    names.map(|name| format!("{NO_TARGET}:{name}")).collect()
+}
+
 /// Fills `/etc/resolv.conf` and `/etc/hosts`.
 fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostConfig) {
     let options = &spec.template.container;
@@ -99,13 +113,8 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
         // Put Warren's server first. It refuses foreign names to a task with its own servers, so Docker tries those.
         servers = [texts(&spec.dns.servers), servers].concat();
 
-        // Docker only passes the host's search domains on if it's given none, so add them to Warren's.
-        if search.is_empty() && !spec.dns.search.is_empty() {
-            let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-            search = search_domains(&resolv_conf);
-        }
-        search.retain(|domain| !spec.dns.search.contains(domain));
-        search = [spec.dns.search.clone(), search].concat();
+        let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        search = search_list(&spec.dns.search, search, &resolv_conf);
 
         // Set one option to its default, just so that the host's options aren't inherited. If they included `ndots`,
         // even `ndots:0`, Docker's resolver would stop forwarding names without a dot.
@@ -129,6 +138,16 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
     host.dns_search = Some(search);
     host.dns_options = Some(resolver_options);
     host.extra_hosts = Some(hosts);
+}
+
+/// The cluster's search domains, followed by the task's own or else those in the host's `resolv_conf`.
+fn search_list(cluster: &[String], mut own: Vec<String>, resolv_conf: &str) -> Vec<String> {
+    // Docker only passes the host's search domains on if it's given none, so add them to Warren's.
+    if own.is_empty() && !cluster.is_empty() {
+        own = search_domains(resolv_conf);
+    }
+    own.retain(|domain| !cluster.contains(domain));
+    [cluster, &own].concat()
 }
 
 /// The search list in the contents of a `resolv.conf`. The last `search` or `domain` line wins, as in resolv.conf(5).
@@ -220,6 +239,18 @@ fn texts(values: &[impl ToString]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn search_domains_of_the_host_are_extended() {
+        let cluster = ["warren".to_owned()];
+        let host = "search corp.test warren\n";
+
+        assert_eq!(search_list(&cluster, Vec::new(), host), ["warren", "corp.test"]);
+        assert_eq!(
+            search_list(&cluster, vec!["own.test".to_owned()], host),
+            ["warren", "own.test"]
+        );
+    }
 
     #[test]
     fn last_search_line_of_the_host_counts() {

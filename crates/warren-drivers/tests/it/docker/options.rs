@@ -313,7 +313,11 @@ async fn limits_log_options_and_resolvers_are_applied() {
         spec.template.resources.memory = Some(Bytes::from_mib(32));
         spec.template.resources.cpus = Some(MilliCpu(250));
         spec.template.resources.pids = Some(40);
-        spec.dns = Dns { servers: vec![engine.network.gateway], search: vec!["warren".to_owned()] };
+        spec.dns = Dns {
+            servers: vec![engine.network.gateway],
+            search: vec!["warren".to_owned()],
+            ..Dns::default()
+        };
         let id = bench.run(&spec).await.unwrap();
         let host = host_config(engine, &id).await;
         assert_eq!((host.memory, host.memory_swap), (Some(32 << 20), Some(32 << 20)));

@@ -84,6 +84,7 @@ proptest! {
             healthy_deadline: Duration::from_secs(30),
             smoke: Default::default(),
             watches_mounts: false,
+            app_names: existing.iter().map(ToString::to_string).collect(),
             next_image: None,
             copies: existing.iter().map(|name| (name.clone(), warren_core::id::CopyId(slot))).collect(),
             name, template, restart, address, want, existing,
