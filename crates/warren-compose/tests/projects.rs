@@ -666,11 +666,10 @@ services:
 }
 
 #[test]
-fn declared_protocol_overrules_the_health_check() {
+fn health_check_does_not_make_its_port_http() {
     let check = "healthcheck: {test: 'curl http://localhost:2379/health'}";
-    let port = "{target: 2379, published: 2379, app_protocol: tcp}";
-    let spec = spec_with(&format!("{check}, ports: [{port}]"));
+    let spec = spec_with(&format!("{check}, ports: ['2379:2379']"));
 
     assert_eq!(spec.publish[0].app, Some(warren_core::spec::AppProtocol::Tcp));
-    assert_eq!(spec.template.ports, []);
+    assert_eq!(spec.template.ports[0].name.as_ref().unwrap().as_str(), "tcp-http-2379");
 }

@@ -15,6 +15,11 @@ const RANDOM_PORT: &str =
     "opens no port, because a random one is useless in a cluster: write PUBLISHED:TARGET";
 const ROUTED_PORT: &str = "leaves port 80 to the routes, so this port only gets the requests of a route that points to it";
 
+/// The prefix of the names of ports that are proxied as HTTP/1.
+const HTTP: &str = "http";
+/// The prefix of the names of ports whose bytes pass unchanged, but whose pages and requests are checked.
+const TCP_WITH_HTTP: &str = "tcp-http";
+
 /// One port in the long form. The loader splits a range into single ports, which have the same position.
 struct Mapping {
     /// Absent for all addresses.
@@ -49,6 +54,7 @@ impl ServiceReader<'_, '_> {
         let mut http_candidates: BTreeSet<u16> =
             exposed_ports.filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).collect();
         let http_ports = self.http_ports();
+        let checked_ports = self.ports_in_health_check();
 
         // Loading expanded each range into single ports. Group them by their position in the file to rebuild it.
         for entry in self.node.items("ports").chunk_by(|one, next| one.at == next.at) {
@@ -85,7 +91,9 @@ impl ServiceReader<'_, '_> {
                     Protocol::Tcp if http_ports.contains(&target) => AppProtocol::Http,
                     Protocol::Tcp => AppProtocol::Tcp,
                 };
-                if app == AppProtocol::Http {
+                if app == AppProtocol::Http
+                    || (app == AppProtocol::Tcp && checked_ports.contains(&target))
+                {
                     http_candidates.insert(target);
                 }
                 let port = PublishedPort::new(published, TargetPort::Number(target));
@@ -97,7 +105,7 @@ impl ServiceReader<'_, '_> {
             }
         }
 
-        self.name_http_ports(&mut spec.template, http_candidates, &http_ports);
+        self.name_http_ports(&mut spec.template, http_candidates, &http_ports, &checked_ports);
     }
 
     /// Whether an entry of `ports` asks for port 80, which all routes share. It's usually the web port that the
@@ -115,29 +123,21 @@ impl ServiceReader<'_, '_> {
         published == Some(HTTP_PORT) && is_plain && self.has_routes()
     }
 
-    /// The ports that carry HTTP according to `app_protocol`, a route, or a URL in the health check. Other ports stay
-    /// TCP, because guessing wrong would break them.
+    /// The ports that carry HTTP according to `app_protocol` or a route. Other ports stay TCP, because guessing wrong
+    /// would break them.
     fn http_ports(&self) -> BTreeSet<u16> {
         let is_http = |port: &&Node| {
             port.str_at("app_protocol") == Some("http") || self.yields_to_route(port)
         };
-        let declared = self.node.items("ports").iter().filter(is_http);
+        self.node.items("ports").iter().filter(is_http).filter_map(target_of).collect()
+    }
+
+    /// The ports that the health check calls with an `http://` URL. They respond to HTTP, but may also speak gRPC, as
+    /// etcd's does, or be a forward proxy.
+    fn ports_in_health_check(&self) -> BTreeSet<u16> {
         let words = self.node.items("healthcheck.test").iter().filter_map(Node::as_str);
         let urls = words.flat_map(|word| word.split("http://").skip(1));
-
-        let mut ports: BTreeSet<u16> = urls.filter_map(local_port).collect();
-
-        // A port that responds to HTTP/1 may speak gRPC too, so the file can overrule its health check.
-        for port in self.node.items("ports") {
-            if port.str_at("app_protocol").is_some()
-                && let Some(target) = target_of(port)
-            {
-                ports.remove(&target);
-            }
-        }
-
-        ports.extend(declared.filter_map(target_of));
-        ports
+        urls.filter_map(local_port).collect()
     }
 
     fn mapping(&mut self, node: &Node) -> Option<Mapping> {
@@ -169,6 +169,7 @@ impl ServiceReader<'_, '_> {
         template: &mut Template,
         mut candidates: BTreeSet<u16>,
         http_ports: &BTreeSet<u16>,
+        checked_ports: &BTreeSet<u16>,
     ) {
         // A route without a port of its own goes to the only one that there is.
         if self.has_routes() && candidates.is_empty() {
@@ -177,11 +178,19 @@ impl ServiceReader<'_, '_> {
         let is_routed = self.has_routes() && candidates.len() == 1;
 
         for container in candidates {
-            let is_host_port = template.ports.iter().any(|port| port.container == container);
-            if !is_host_port && (is_routed || http_ports.contains(&container)) {
-                let name = http_name(container);
-                template.ports.push(Port { name, container, protocol: Protocol::Tcp, host: None });
+            if template.ports.iter().any(|port| port.container == container) {
+                // It's a host port.
+                continue;
             }
+
+            let name = if is_routed || http_ports.contains(&container) {
+                port_name(HTTP, container)
+            } else if checked_ports.contains(&container) {
+                port_name(TCP_WITH_HTTP, container)
+            } else {
+                continue;
+            };
+            template.ports.push(Port { name, container, protocol: Protocol::Tcp, host: None });
         }
     }
 }
@@ -209,7 +218,11 @@ pub(super) fn bypass_proxy_between_peers(members: &mut [Member]) {
 
         // This fails if a route or a setting needs the name.
         let mut spec = member.spec.clone();
-        spec.template.ports.retain(|port| port.name != http_name(port.container));
+        spec.template.ports.retain(|port| {
+            [HTTP, TCP_WITH_HTTP]
+                .iter()
+                .all(|prefix| port.name != port_name(prefix, port.container))
+        });
         if let Ok(spec) = spec.checked() {
             member.spec = spec;
         }
@@ -222,8 +235,8 @@ fn as_release_member(member: &Member) -> app::Member {
     app::Member { after: after.collect(), ..app::Member::new(member.spec.clone()) }
 }
 
-fn http_name(port: u16) -> Option<PortName> {
-    PortName::parse(&format!("http-{port}")).ok()
+fn port_name(prefix: &str, port: u16) -> Option<PortName> {
+    PortName::parse(&format!("{prefix}-{port}")).ok()
 }
 
 /// Adds the next port of an entry. It starts a new range if it speaks another protocol than the one before it.

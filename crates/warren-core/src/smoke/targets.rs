@@ -80,7 +80,7 @@ pub(crate) fn served_ports(spec: &ServiceSpec, template: &Template) -> BTreeSet<
     }
 
     for port in template.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
-        if port.host.is_some() || AppProtocol::of(port).has_requests() {
+        if port.host.is_some() || AppProtocol::of(port).has_requests() || port.is_tcp_with_http() {
             ports.insert(port.container);
         }
     }
@@ -149,13 +149,19 @@ fn front_pages(spec: &ServiceSpec, template: &Template) -> Vec<Page> {
     let mut of_ports = Vec::new();
     for published in &spec.publish {
         let Some(port) = published.target_in(template) else { continue };
-        of_ports.extend(page_of_port(published.port, port, published.app_in(template)));
+        let is_known_http =
+            template.ports.iter().any(|own| own.container == port && own.is_tcp_with_http());
+        let mut protocol = published.app_in(template);
+        if protocol == AppProtocol::Tcp && is_known_http {
+            protocol = AppProtocol::Http;
+        }
+        of_ports.extend(page_of_port(published.port, port, protocol));
     }
     for port in &template.ports {
         let protocol = AppProtocol::of(port);
         if let Some(host) = port.host {
             of_ports.extend(page_of_port(host, port.container, protocol));
-        } else if protocol == AppProtocol::Http {
+        } else if protocol == AppProtocol::Http || port.is_tcp_with_http() {
             of_ports.push(Page::front(port.container, localhost(port.container)));
         }
     }

@@ -247,7 +247,9 @@ impl ServiceSpec {
     /// address.
     #[must_use]
     pub fn is_proxied(&self) -> bool {
-        let has_http = self.template.ports.iter().any(|port| AppProtocol::of(port).has_requests());
+        let mut ports = self.template.ports.iter();
+        let has_http =
+            ports.any(|port| AppProtocol::of(port).has_requests() || port.is_tcp_with_http());
         let is_virtual = self.address != AddressMode::Tasks && has_http;
         !self.publish.is_empty() || !self.routes.is_empty() || is_virtual
     }

@@ -24,6 +24,7 @@ pub enum Protocol {
 #[serde(deny_unknown_fields)]
 pub struct Port {
     /// The port's name, for routes and SRV queries. `http…`, `grpc…` and `h2c…` also tell Warren that it carries HTTP.
+    /// `tcp-http…` is plain TCP whose pages and requests are checked too.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub name: Option<PortName>,
     /// The port in the container.
@@ -39,6 +40,13 @@ pub struct Port {
 }
 
 impl Port {
+    /// Whether the port's name says that it responds to HTTP/1, but may speak other protocols too. Its bytes pass
+    /// unchanged, and it's checked like one of the usual web ports.
+    pub(crate) fn is_tcp_with_http(&self) -> bool {
+        let name = self.name.as_ref().map_or("", PortName::as_str);
+        self.protocol == Protocol::Tcp && name.starts_with("tcp-http")
+    }
+
     /// Whether the port's name says that it's encrypted, as in `https`, `https-admin` or `grpc-tls`.
     pub(super) fn speaks_tls(&self) -> bool {
         let words = self.name.as_ref().map_or("", PortName::as_str).split('-');

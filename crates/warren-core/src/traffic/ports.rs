@@ -81,7 +81,8 @@ impl<'s> Ports<'s> {
             // whose tasks are processes.
             let mut published = PublishedPort::of_task(&port, address.into());
             let app = published.app_in(&self.spec.template);
-            if is_auto && !app.has_requests() && !self.web_ports.contains(&port.container) {
+            let is_web = port.is_tcp_with_http() || self.web_ports.contains(&port.container);
+            if is_auto && !app.has_requests() && !is_web {
                 continue;
             }
 
