@@ -35,8 +35,7 @@ impl AppProtocol {
         matches!(self, Self::Http | Self::Http2)
     }
 
-    /// The protocol that the name of a port stands for. Warren never guesses it from the first bytes of a connection,
-    /// because some servers speak first.
+    /// The protocol that a port's name stands for. Warren can't detect it in general, because some servers speak first.
     pub(crate) fn of(port: &Port) -> Self {
         let name = port.name.as_ref().map_or("", PortName::as_str);
         let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));

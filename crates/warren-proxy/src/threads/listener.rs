@@ -6,7 +6,7 @@ use super::reason::Reason;
 use super::worker::{Job, Worker};
 use super::{http, ingress, proxy_protocol, tcp};
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
+use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::spec::{AppProtocol, Protocol, ProxyProtocol};
 use warren_wire::internal::SocketUse;
 
 /// Backoff after a failed accept, which means the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// How long to wait for HTTP/2's preface, which clients send at once. A client that stays silent is served as HTTP/1,
+/// whose idle timeout then applies.
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Accepts connections on one socket and distributes them round-robin. If each thread accepted its own, one could end
 /// up with most of them.
@@ -130,7 +134,7 @@ async fn serve(
     let Some(route) = routes.find(address, Protocol::Tcp) else {
         return worker.log(&port, &Entry::closed(peer, Reason::NotPublished));
     };
-    let app = route.app;
+    let mut app = route.app;
     let proxy_mode = route.port.options.proxy_protocol;
     let is_trusted = route.trusts(peer.ip());
     // Release the routes now, because the connection may long outlive them.
@@ -143,6 +147,13 @@ async fn serve(
             Ok(Ok(source)) if is_trusted => client = source.unwrap_or(peer),
             _ => return worker.log(&port, &Entry::closed(peer, Reason::BadRequest)),
         }
+    }
+
+    // Routed ports are HTTP/1, but other services may call them with gRPC, so pass HTTP/2 through as TCP. That bypasses
+    // no guard, because virtual addresses have none.
+    let is_internal = matches!(address.ip(), IpAddr::V4(to) if VIRTUAL_POOL.contains(&to));
+    if app == AppProtocol::Http && is_internal && opens_with_http2(&stream).await {
+        app = AppProtocol::Tcp;
     }
 
     match app {
@@ -159,4 +170,12 @@ async fn serve(
             tcp::serve(&worker, &port, client, stream, sends_header).await;
         }
     }
+}
+
+/// Whether a client starts with the connection preface of HTTP/2 (RFC 9113, section 3.4). Consumes nothing.
+/// Clients write the preface in one piece, so the first read is enough.
+async fn opens_with_http2(stream: &TcpStream) -> bool {
+    let mut method = [0; 4];
+    let _ = timeout(PREFACE_TIMEOUT, stream.peek(&mut method)).await;
+    method == *b"PRI "
 }
