@@ -21,7 +21,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 ///
 /// The task has the image, variables, secrets and volumes of the service's stable version, or of a newer one that has
 /// changed its data, and gets no traffic. As with `docker compose run`, the command is passed to the entrypoint
-/// that its app sets, or else to the image's. The exit code is that of the command.
+/// that its compose file sets, or else to the image's. The exit code is that of the command.
 ///
 /// The command is stopped on Ctrl-C, or 30 seconds after this client is gone.
 #[derive(Args, Debug)]

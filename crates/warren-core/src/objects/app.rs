@@ -70,6 +70,10 @@ pub struct Member {
     /// The hostname that it had under Compose, unless its file has one. RabbitMQ and others file their data under it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted_hostname: Option<String>,
+    /// Whether its spec's `command` is a compose file's `entrypoint`, which also wraps one-off commands. In a manifest,
+    /// that's usually the whole program.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_entrypoint: bool,
 }
 
 /// When a dependency counts.
@@ -405,6 +409,7 @@ impl Member {
             optional: Vec::new(),
             home: None,
             adopted_hostname: None,
+            has_entrypoint: false,
             added_routes: Vec::new(),
         }
     }

@@ -135,8 +135,9 @@ impl Api {
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
 
         let mut spec = RunSpec { pinned: None, ..read(&spec)? };
-        // Outside a compose project, `command` usually holds the whole program, which would then run in its place.
-        if service.app.is_some() {
+        // Only keep a compose `entrypoint`. A manifest's `command` is usually the whole program, and would run instead
+        // of the caller's.
+        if state.is_entrypoint(&service, &base.template.command) {
             spec.inherit_entrypoint(&base.template);
         }
         spec.check(&base.template).map_err(|error| error.within("spec"))?;

@@ -48,6 +48,20 @@ impl State {
         self.services().filter(move |service| service.app.as_ref() == Some(app))
     }
 
+    /// Whether `command` is an `entrypoint` that a compose file has given `service`. It isn't if it came from a manifest
+    /// or from `service update`.
+    #[must_use]
+    pub fn is_entrypoint(&self, service: &Service, command: &[String]) -> bool {
+        let Some(app) = service.app.as_ref().and_then(|name| self.stored.apps.get(name)) else {
+            return false;
+        };
+
+        let steps = app.releases.iter().filter_map(|release| release.step(&service.spec.name));
+        let mut members = steps.map(|(_, step)| &step.member);
+        let latest = members.rfind(|member| member.spec.template.command == command);
+        latest.is_some_and(|member| member.has_entrypoint)
+    }
+
     /// The routes that an app's next release has to repeat, because they came from `--route`. That excludes those of a
     /// release that was rolled back, and those that somebody has since removed from their service.
     #[must_use]

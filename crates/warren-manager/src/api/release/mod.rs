@@ -105,7 +105,7 @@ impl Api {
             );
         }
 
-        let mut members = parse_members(&request.members, &versions)?;
+        let mut members = parse_members(&request, &versions)?;
         adoption::carry_over(&state, &app, request.adoption.as_ref(), &mut members)?;
         let node = pin_to_node(&state, &app, &request.node_id, &mut members)?;
         let site =
@@ -439,15 +439,19 @@ pub(super) fn response(applied: &Applied) -> v1::ReleaseResponse {
     v1::ReleaseResponse { number, changed }
 }
 
-fn parse_members(members: &[v1::Member], versions: &Versions) -> Result<Vec<Member>, ApiError> {
-    collect_all(members.iter().enumerate().map(|(index, member)| {
+fn parse_members(
+    request: &v1::ReleaseRequest,
+    versions: &Versions,
+) -> Result<Vec<Member>, ApiError> {
+    collect_all(request.members.iter().enumerate().map(|(index, member)| {
         let given = member.spec.clone().unwrap_or_default();
-        let parsed = parse_member(member, &given, versions);
+        let parsed = parse_member(request, member, &given, versions);
         parsed.map_err(|error| with_context(&given.name, error.below(&format!("members[{index}]"))))
     }))
 }
 
 fn parse_member(
+    request: &v1::ReleaseRequest,
     member: &v1::Member,
     given: &v1::ServiceSpec,
     versions: &Versions,
@@ -465,9 +469,12 @@ fn parse_member(
         member.after.iter().map(|(name, when)| Ok((text("after", name)?, text("after", when)?)));
     let after = after.collect::<Result<_, ApiError>>()?;
     let external_volumes = parse_external_volumes(&member.external_volumes)?;
+    let is_compose = !request.project.is_empty();
+    let has_entrypoint = is_compose && !spec.template.command.is_empty();
 
     Ok(Member {
         spec,
+        has_entrypoint,
         after,
         external_volumes,
         added_routes: parse_list("added_routes", &member.added_routes, ROUTES_MAX)?,
