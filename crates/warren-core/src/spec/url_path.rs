@@ -63,7 +63,15 @@ pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
         return true;
     }
 
-    let mut segments = segments.filter(|segment| !name_of(segment).chars().all(is_ignored));
+    // So could tabs and line breaks, which URL parsers drop (WHATWG URL Standard, section 4.4), and IIS's `%u002e`.
+    if decoded_twice.contains(['\t', '\n', '\r']) || has_unicode_escape(&decoded_twice) {
+        return true;
+    }
+
+    // ASP.NET removes a cookieless session, such as `(S(id))`.
+    let is_session = |segment: &str| segment.starts_with('(') && segment.ends_with("))");
+    let mut segments = segments
+        .filter(|segment| !name_of(segment).chars().all(is_ignored) && !is_session(segment));
     for name in fold(start).split(['/', '\\']).filter(|name| !name_of(name).chars().all(is_ignored))
     {
         // Skip front controllers such as `index.php`.
@@ -73,6 +81,11 @@ pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
         }
     }
     true
+}
+
+fn has_unicode_escape(path: &str) -> bool {
+    let is_code = |rest: &str| rest.bytes().take(4).filter(u8::is_ascii_hexdigit).count() == 4;
+    path.split("%u").skip(1).any(is_code)
 }
 
 /// A segment without its `;parameters`.
@@ -193,6 +206,25 @@ mod tests {
         }
         assert!(may_be_below("/admin", "/admin.php"));
         assert!(!may_be_below("/admin.css", "/admin.php"));
+    }
+
+    #[test]
+    fn line_breaks_and_the_escapes_of_iis_do_not_hide_a_path() {
+        for path in [
+            "/ad%09min",
+            "/ad%0Amin/x",
+            "/%256%091dmin",
+            "/%09/x/admin",
+            "/x/.%09./admin",
+            "/%u0061dmin",
+            "/%2525u0061dmin",
+            "/(S(1))/admin",
+        ] {
+            assert!(may_be_below(&normalize(path), "/admin"), "{path}");
+        }
+        for path in ["/100%25up", "/(S(1))/shop"] {
+            assert!(!may_be_below(&normalize(path), "/admin"), "{path}");
+        }
     }
 
     #[test]
