@@ -76,7 +76,7 @@ impl ServiceSpec {
         Some(MetricCheck { secret, ..MetricCheck::new(name, source, query) })
     }
 
-    /// The most tasks that it asks for, by itself or through its autoscaler. 0 for a mode without replicas.
+    /// The maximum number of replicas, whether fixed or set by its autoscaler. 0 for a mode without replicas.
     pub(crate) fn replicas_max(&self) -> u32 {
         let limit = self.autoscale.as_ref().map(|autoscale| autoscale.max);
         limit.or_else(|| self.mode.replicas()).unwrap_or_default()

@@ -16,10 +16,8 @@ fn descriptor(body: &str, kind: &str) -> Value {
 
 /// A public key, and a bundle in which it signs [`DIGEST`].
 fn signed_bundle() -> (String, String) {
-    let (key, random) = (
-        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-        SystemRandom::new(),
-    );
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let random = SystemRandom::new();
     let pair =
         EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &key.serialize_der(), &random);
     let payload =

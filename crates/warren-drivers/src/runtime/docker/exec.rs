@@ -243,7 +243,7 @@ impl ExecControl for Control {
         }
     }
 
-    /// The engine has no call for this, so it only works on the engine's machine.
+    /// Docker's API can't kill an exec, so this signals the process itself. It does nothing if Docker runs elsewhere.
     async fn kill(&self) {
         let call = self.client.docker.inspect_exec(&self.exec);
         let Ok(state) = self.client.call(&self.what, READ_TIMEOUT, call).await else { return };
