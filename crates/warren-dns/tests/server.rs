@@ -766,6 +766,37 @@ mod real_time {
     use super::*;
 
     #[tokio::test]
+    async fn slow_upstream_overrules_the_denial_of_the_next() {
+        let private = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let public = Upstream::start().await;
+        let dns = start(options(vec![private.local_addr().unwrap(), public.address]), view()).await;
+
+        // The private server only answers once the public one has denied the name.
+        let answer_late = async {
+            let mut packet = [0; 1500];
+            let (length, client) = private.recv_from(&mut packet).await.unwrap();
+            while public.asked.load(Ordering::Relaxed) == 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+
+            let query = Message::from_vec(&packet[..length]).unwrap();
+            let name = query.queries[0].name().clone();
+            let mut answer = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
+            answer.add_queries(query.queries);
+            answer.add_answer(Record::from_rdata(
+                name,
+                300,
+                RData::A(A(Ipv4Addr::new(10, 0, 0, 7))),
+            ));
+            private.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
+        };
+
+        let (addresses, ()) = tokio::join!(dns.addresses("ldap.example."), answer_late);
+        assert_eq!(addresses, [Ipv4Addr::new(10, 0, 0, 7)]);
+    }
+
+    #[tokio::test]
     async fn a_task_that_its_own_agent_finds_unready_leaves_at_once() {
         answers_follow_readiness_within(Duration::from_secs(1)).await;
     }

@@ -118,4 +118,40 @@ mod tests {
         let added: Vec<_> = full.difference(&low).map(|problem| problem.kind).collect();
         assert_eq!(added, [NodeProblemKind::DiskFull]);
     }
+
+    /// Tests that need root to mount a tmpfs.
+    mod needs_host {
+        use super::*;
+        use nix::mount::{MsFlags, mount, umount};
+
+        /// A filesystem without any free space.
+        struct FullDisk(tempfile::TempDir);
+
+        impl FullDisk {
+            fn mount() -> Self {
+                let dir = tempfile::tempdir().unwrap();
+                mount(Some("disk"), dir.path(), Some("tmpfs"), MsFlags::empty(), Some("size=64k"))
+                    .unwrap();
+                let disk = Self(dir);
+                std::fs::write(disk.0.path().join("filler"), vec![0; 64 * 1024]).unwrap();
+                disk
+            }
+        }
+
+        impl Drop for FullDisk {
+            fn drop(&mut self) {
+                let _ = umount(self.0.path());
+            }
+        }
+
+        #[tokio::test]
+        async fn each_full_disk_is_reported_once() {
+            let disks = [FullDisk::mount(), FullDisk::mount()];
+            let [data, docker] = disks.each_ref().map(|disk| disk.0.path().to_owned());
+
+            let found = check(&[data.join("filler"), data, docker]).await;
+            let warnings = found.iter().filter(|problem| problem.kind == NodeProblemKind::DiskLow);
+            assert_eq!(warnings.count(), 2, "{found:?}");
+        }
+    }
 }

@@ -105,6 +105,51 @@ async fn fill() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A follower makes room by deleting the layers of removed images, and a new image may reuse one of those.
+#[tokio::test]
+async fn follower_keeps_a_reused_layer_when_it_makes_room() {
+    let test = concat!(module_path!(), "::follower_keeps_a_reused_layer_when_it_makes_room");
+    testbed::or_skip(test, Box::pin(reuse_layer()).await);
+}
+
+async fn reuse_layer() -> anyhow::Result<()> {
+    const LAYER_BYTES: u64 = 7_000_000;
+
+    let plan = Plan { engines: Engines::Plain, ..Plan::machines(3) };
+    let fleet = Fleet::build(plan, 3, &["--image-space", "17Mi"]).await?;
+    let dockerfile =
+        "FROM scratch AS a\nCOPY a /\nFROM scratch AS b\nCOPY b /\nFROM a AS c\nCOPY c /\n";
+    let project = Project::new(&fleet, &[("Dockerfile", dockerfile)])?;
+    let noise = format!("for name in a b c; do head -c {LAYER_BYTES} /dev/urandom >$name; done");
+    project.expect(0, &noise).await?;
+
+    let push = |name: &str| {
+        format!("docker build -t {name} --target {name} . && warren image push {name}")
+    };
+    let layers_on = |index: usize| -> anyhow::Result<usize> {
+        let files = fleet.node(index).data_dir().join("images").read_dir()?;
+        let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
+        Ok(sizes.filter(|size| *size >= LAYER_BYTES).count())
+    };
+
+    project.expect(0, &push("a")).await?;
+    project.expect(0, &push("b")).await?;
+    wait::until("every manager has both layers", SOON, async || {
+        for index in 0..3 {
+            ensure!(layers_on(index)? == 2, "manager {index} doesn't");
+        }
+        Ok(())
+    })
+    .await?;
+    project.expect(0, "warren image rm a").await?;
+    project.expect(0, "warren image rm b").await?;
+
+    project.expect(0, &push("c")).await?;
+    let complete = (0..3).filter(|index| layers_on(*index).is_ok_and(|count| count == 2));
+    ensure!(complete.count() >= 2, "the push succeeded before a majority had its layers");
+    Ok(())
+}
+
 mod nightly {
     use super::*;
     use crate::node::tasks;

@@ -14,6 +14,18 @@ async fn stranded_nodes_are_named_and_can_return() {
     Box::pin(strand()).await.unwrap();
 }
 
+#[tokio::test]
+async fn dead_manager_is_removed_with_one_command() -> anyhow::Result<()> {
+    let mut managers = three_managers_with(&[QUICK_DETECTION]).await?;
+    managers[2].crash()?;
+    has_status(&managers[0], "m3", "down").await?;
+
+    managers[0].ok(&["node", "rm", "m3", "--force", "--yes"]).await?;
+    let nodes = managers[0].ok(&["node", "ls"]).await?;
+    ensure!(!nodes.contains("m3"), "{nodes}");
+    Ok(())
+}
+
 async fn strand() -> anyhow::Result<()> {
     let mut old = three_managers_with(&[QUICK_DETECTION]).await?;
     let mut away = [("w1", joined(&old[0], "worker", "w1").await?), ("m3", old.remove(2))];

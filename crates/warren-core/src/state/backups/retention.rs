@@ -236,6 +236,17 @@ mod tests {
     }
 
     #[test]
+    fn missing_backup_stays_reported_if_the_next_listing_fails() {
+        let mut catalog = Catalog::default();
+        add(&mut catalog, HOUR, LARGE, "shop");
+        catalog.missing = vec![restic_id(HOUR)];
+
+        // This upload has no listing.
+        add(&mut catalog, 2 * HOUR, LARGE, "shop");
+        assert_eq!(catalog.missing, [restic_id(HOUR)]);
+    }
+
+    #[test]
     fn a_year_of_nightly_backups_thins_out() {
         let mut catalog = Catalog::default();
         for day in 0..365 {
