@@ -8,7 +8,8 @@
 //! [`TrafficView::reserved_names`]: crate::traffic::TrafficView::reserved_names
 
 use super::State;
-use crate::spec::{AppName, ServiceName, ServiceSpec};
+use crate::objects::service::Service;
+use crate::spec::{AppName, ServiceName, ServiceSpec, Template};
 use std::collections::BTreeSet;
 
 /// A hostname of one service that's also a name of another.
@@ -75,9 +76,8 @@ impl State {
                 continue;
             }
 
-            let known =
-                current.map(|current| clashes(&current.spec, &other.spec)).unwrap_or_default();
-            let found = clashes(spec, &other.spec).into_iter();
+            let known = current.map(|current| clashes(&current.spec, other)).unwrap_or_default();
+            let found = clashes(spec, other).into_iter();
             added.extend(found.filter(|clash| !known.contains(clash)));
         }
         added
@@ -85,21 +85,60 @@ impl State {
 }
 
 /// Those in which `other` is the holder come first, because changing `spec` can't settle them.
-fn clashes<'s>(spec: &'s ServiceSpec, other: &'s ServiceSpec) -> Vec<HostnameClash<'s>> {
-    clash(other, spec).into_iter().chain(clash(spec, other)).collect()
+fn clashes<'s>(spec: &'s ServiceSpec, other: &'s Service) -> Vec<HostnameClash<'s>> {
+    let mut found = Vec::from_iter(clash(&other.spec, &other.spec.template, spec));
+
+    // Rollbacks aren't checked, and any deployer can prepare one that brings its service's name back as the hostname.
+    // One that an administrator has given another hostname is trusted.
+    if other.spec.template.container.hostname.is_none() {
+        for revision in other.revisions.values() {
+            let earlier = clash(&other.spec, &revision.template, spec);
+            found.extend(earlier.filter(HostnameClash::is_own_name));
+        }
+    }
+
+    found.extend(clash(spec, &spec.template, &other.spec));
+    found
 }
 
-fn clash<'s>(holder: &'s ServiceSpec, hidden: &'s ServiceSpec) -> Option<HostnameClash<'s>> {
-    let options = &holder.template.container;
+/// The clash if `holder` runs `template`.
+fn clash<'s>(
+    holder: &'s ServiceSpec,
+    template: &Template,
+    hidden: &'s ServiceSpec,
+) -> Option<HostnameClash<'s>> {
+    let options = &template.container;
     if options.network_mode.is_some() {
         return None;
     }
 
     // A task with data has its service's name by default.
-    let default = holder.template.writes_data().then(|| holder.name.as_str());
+    let default = template.writes_data().then(|| holder.name.as_str());
     let name = options.hostname.as_deref().or(default)?.to_ascii_lowercase();
 
     let is_alias = hidden.network.aliases.iter().any(|alias| alias.as_str() == name);
     let is_hidden = is_alias || hidden.name.as_str() == name;
     is_hidden.then_some(HostnameClash { name, holder: &holder.name, hidden: &hidden.name })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::spec::MountKind;
+    use crate::state::tests::Feed;
+
+    #[test]
+    fn hostname_that_a_rollback_would_bring_back_clashes() {
+        let mut feed = Feed::cluster();
+        feed.node("m1");
+        let cache = feed.create_with(MountKind::Volume("data".parse().unwrap()), "cache", 1);
+        feed.state.service_mut(cache).unwrap().spec.template.mounts.clear();
+
+        let mut spec = crate::spec::tests::service("shop-cache", 1);
+        spec.network.aliases.insert("cache".parse().unwrap());
+        assert!(!feed.state.hostname_clashes(None, &spec).is_empty());
+
+        let options = &mut feed.state.service_mut(cache).unwrap().spec.template.container;
+        options.hostname = Some("box".to_owned());
+        assert_eq!(feed.state.hostname_clashes(None, &spec), []);
+    }
 }
