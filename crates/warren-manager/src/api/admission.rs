@@ -117,8 +117,8 @@ fn check_hostname(
     app: Option<&AppName>,
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
-    // An administrator's apps may all have `hostname: db`, as long as their containers reserve that name. Those that are
-    // running haven't reserved one that's new to their app.
+    // An administrator's apps may all have `hostname: db`, as long as their containers reserve that name. Those that
+    // are running haven't reserved one that's new to their app.
     let is_reserved = |name: &String| {
         app.is_some_and(|app| state.app(app).is_err() || state.names_in_release(app).contains(name))
     };

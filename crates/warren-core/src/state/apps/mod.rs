@@ -48,8 +48,8 @@ impl State {
         self.services().filter(move |service| service.app.as_ref() == Some(app))
     }
 
-    /// Whether `command` is an `entrypoint` that a compose file has given `service`. It isn't if it came from a manifest
-    /// or from `service update`.
+    /// Whether `command` is an `entrypoint` that a compose file has given `service`. It isn't if it came from a
+    /// manifest or from `service update`.
     #[must_use]
     pub fn is_entrypoint(&self, service: &Service, command: &[String]) -> bool {
         let Some(app) = service.app.as_ref().and_then(|name| self.stored.apps.get(name)) else {
