@@ -6,6 +6,7 @@ use crate::id::{Generation, NodeId, RevisionNumber, ServiceId, Slot};
 use crate::leader::schedules;
 use crate::leader::transfers::advance;
 use crate::objects::backup::ResticId;
+use crate::objects::notification::{Channel, ChannelKind};
 use crate::objects::run::RunOutcome;
 use crate::objects::secret::StoredContent;
 use crate::objects::service::Service;
@@ -459,4 +460,21 @@ fn recovery_takes_linked_volumes_from_one_pause() {
     let chosen: Vec<_> = groups[0].volumes.iter().map(|volume| volume.copy).collect();
     assert_eq!(chosen, [Some(complete); 2]);
     assert_eq!(groups[0].volumes[0].passed_over[0].doubt, Doubt::Incomplete);
+}
+
+#[test]
+fn drill_does_not_notify_the_channels_of_the_real_cluster() {
+    let mut site = Site::created_at(minute(0));
+    let channel = Channel {
+        kind: ChannelKind::Ntfy,
+        host: "ntfy.example".to_owned(),
+        destination: StoredContent(Vec::new()),
+        delivered: None,
+        failure: None,
+    };
+    site.feed.state.stored.notifications.channels.insert("phone".parse().unwrap(), channel);
+
+    let change = Box::new(BackupChange::BeginDrill);
+    site.feed.apply(Command::ChangeBackups { change, by: Actor::warren() }).unwrap();
+    assert!(site.feed.state.stored.notifications.channels.is_empty());
 }
