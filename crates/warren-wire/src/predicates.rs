@@ -61,3 +61,20 @@ impl v1::Task {
         }
     }
 }
+
+impl v1::Service {
+    /// Its current rollout, unless that's only on probation.
+    #[must_use]
+    pub fn active_rollout(&self) -> Option<&v1::Rollout> {
+        self.rollout.as_ref().filter(|rollout| rollout.probation.is_none())
+    }
+}
+
+impl v1::RequestAnalysis {
+    /// What its numbers count: `request` or `connection`.
+    #[must_use]
+    pub fn unit(&self) -> &'static str {
+        let mut figures = self.new_figures.iter().chain(&self.stable_figures);
+        if figures.any(|figures| figures.are_connections) { "connection" } else { "request" }
+    }
+}
