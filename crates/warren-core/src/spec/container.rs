@@ -37,7 +37,7 @@ const SYSCTLS: [&str; 6] =
 #[serde(default)]
 pub struct ContainerOptions {
     /// The container's hostname. By default its ID, unless it writes to a volume or a bind mount. Then it's `SERVICE`
-    /// for the first task and `task2-SERVICE` for the second, so that the name lasts as long as the data.
+    /// for the first task and `2-SERVICE` for the second, so that the name lasts as long as the data.
     #[serde(skip_serializing_if = "is_unset")]
     pub hostname: Option<String>,
     /// The container's NIS domain name, which `hostname --fqdn` appends to its hostname.

@@ -230,6 +230,15 @@ impl ServiceName {
         Self(DASHBOARD.to_owned())
     }
 
+    /// The default hostname of this service's task in `slot`, if it has data. Docker's is the container's ID, but
+    /// RabbitMQ and others file their data under the hostname, and the slot's next container would start empty.
+    #[must_use]
+    pub fn default_hostname(&self, slot: Slot) -> String {
+        // The number comes first, because no service can have such a name and hide the task from its peers.
+        let name = if slot.0 == 1 { self.to_string() } else { format!("{slot}-{self}") };
+        format!("{name:.63}").trim_end_matches('-').to_owned()
+    }
+
     /// Whether it is the service of the dashboard.
     #[must_use]
     pub fn is_dashboard(&self) -> bool {

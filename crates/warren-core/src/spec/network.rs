@@ -47,6 +47,12 @@ impl NetworkSettings {
         self.networks.iter().filter(|name| name.as_str() != DEFAULT_NETWORK)
     }
 
+    /// Whether its tasks may connect to those of `other`.
+    pub(crate) fn reaches(&self, other: &Self) -> bool {
+        let shares_named = self.named().any(|name| other.networks.contains(name));
+        shares_named || (self.is_in_default() && other.is_in_default())
+    }
+
     pub(super) fn check(&self) -> Checked {
         at_most("networks", self.networks.len(), NAMES_MAX)?;
         at_most("aliases", self.aliases.len(), NAMES_MAX)?;

@@ -1,6 +1,6 @@
 //! Networks: which tasks may connect to each other, and what a name means to the task that asks (ADR-034).
 
-use super::traffic_view::{Scope, TrafficView};
+use super::traffic_view::{Scope, ServiceTraffic, TrafficView};
 use crate::spec::{Alias, NetworkName, ServiceName};
 use ipnet::Ipv4Net;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,9 +45,13 @@ impl TrafficView {
             }
         }
 
+        // Reserving a generated hostname would hide its container.
+        let other_names = near_names.into_iter().chain(far_names).chain(domains);
+        let other_names = other_names.filter(|name| !is_like_generated_hostname(name));
+
         let own_names = app_names.iter().map(String::as_str);
         let mut reserved = BTreeSet::new();
-        for name in own_names.chain(near_names).chain(far_names).chain(domains) {
+        for name in own_names.chain(other_names) {
             if reserved.len() == RESERVED_NAMES_MAX {
                 break;
             }
@@ -55,6 +59,14 @@ impl TrafficView {
         }
         reserved
     }
+}
+
+/// Whether `name` could be a hostname that only Docker resolves: a container's short ID, or the
+/// [`ServiceName::default_hostname`] of a slot after the first.
+fn is_like_generated_hostname(name: &str) -> bool {
+    let is_id = name.len() == 12 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let has_slot = name.split_once('-').is_some_and(|(slot, _)| slot.parse::<u32>().is_ok());
+    (is_id || has_slot) && !name.contains('.')
 }
 
 /// Resolves aliases for the task that asks.
@@ -69,6 +81,30 @@ pub(super) struct Aliases {
 struct AliasTarget {
     service: ServiceName,
     scope: Arc<Scope>,
+    alias: Alias,
+    /// The service that has the alias as its real name, if there is one.
+    namesake: Option<Arc<ServiceTraffic>>,
+}
+
+impl AliasTarget {
+    /// Whether the alias applies to `caller`. Outside its app, it mustn't take over a name that has a meaning already,
+    /// or a neighbour in a shared network could intercept that traffic.
+    fn applies_to(&self, caller: &Scope) -> bool {
+        if caller.app.is_some() && self.scope.app == caller.app {
+            return true;
+        }
+
+        // It may be a public domain. Only the role `host` can give one to a service without an app, so trust those.
+        if self.alias.as_str().contains('.') {
+            return caller.app.is_none() && self.scope.app.is_none();
+        }
+
+        let hides_service = self.namesake.as_ref().is_some_and(|namesake| match &namesake.scope {
+            Some(scope) => caller.network.reaches(&scope.network),
+            None => caller.network.is_in_default(),
+        });
+        !hides_service && !is_like_generated_hostname(self.alias.as_str())
+    }
 }
 
 impl Aliases {
@@ -80,8 +116,16 @@ impl Aliases {
             for network in scope.network.named() {
                 let names = all.names.entry(network.clone()).or_default();
                 for alias in &scope.network.aliases {
+                    let as_name = ServiceName::parse(alias.as_str()).ok();
+                    let namesake = as_name.and_then(|name| view.services.get(&name)).cloned();
+
                     let targets = names.entry(alias.as_str().into()).or_default();
-                    targets.push(AliasTarget { service: name.clone(), scope: Arc::clone(scope) });
+                    targets.push(AliasTarget {
+                        service: name.clone(),
+                        scope: Arc::clone(scope),
+                        alias: alias.clone(),
+                        namesake,
+                    });
                 }
             }
         }
@@ -93,15 +137,16 @@ impl Aliases {
         self.callers.get(&caller).is_some_and(|scope| scope.network.internal)
     }
 
-    /// The service that `alias` stands for. One of the caller's own app wins. An alias with a dot only counts there, or
-    /// a neighbour in a shared network could intercept the caller's traffic to any domain.
+    /// The service that `alias` stands for. One of the caller's own app wins.
     pub(super) fn resolve(&self, caller: Ipv4Addr, alias: &[u8]) -> Option<&ServiceName> {
         let caller = self.callers.get(&caller)?;
         let networks = caller.network.named().filter_map(|network| self.names.get(network));
         let found = networks.filter_map(|names| names.get(alias)).flatten();
-        let (is_foreign, name) =
-            found.map(|target| (target.scope.app != caller.app, &target.service)).min()?;
-        (!is_foreign || !alias.contains(&b'.')).then_some(name)
+
+        let targets = found.filter(|target| target.applies_to(caller));
+        let best =
+            targets.min_by_key(|target| (target.scope.app != caller.app, &target.service))?;
+        Some(&best.service)
     }
 }
 
@@ -167,8 +212,8 @@ impl Isolation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::id::Slot;
     use crate::spec::NetworkSettings;
-    use crate::traffic::ServiceTraffic;
 
     fn address(last: u8) -> Ipv4Addr {
         [10, 210, 0, last].into()
@@ -207,6 +252,36 @@ mod tests {
         assert_eq!(resolved(0, "search"), Some("blog-db"));
         assert_eq!(resolved(3, "db"), Some("wiki-db"));
         assert_eq!([resolved(0, "github.com"), resolved(0, "wiki"), resolved(9, "db")], [None; 3]);
+    }
+
+    #[test]
+    fn neighbour_can_take_neither_a_service_name_nor_a_hostname() {
+        let second_task = ServiceName::parse("bank-db").unwrap().default_hostname(Slot(2));
+        assert!(ServiceName::parse(&second_task).is_err());
+
+        let taken = ["bank-db", &second_task, "5d5c6ed38530"];
+        let view = view(&[
+            ("proxy-web", &["bank_net", "edge"], &[]),
+            ("bank-db", &["bank_net"], &[]),
+            ("shop-web", &["edge"], &[&taken[..], &["2fauth", "wiki"]].concat()),
+            ("wiki", &["wiki_net"], &[]),
+            ("d5c6ed385305", &["edge"], &[]),
+        ]);
+        let aliases = Aliases::new(&view);
+        let resolved = |caller, name: &str| {
+            aliases.resolve(address(caller), name.as_bytes()).map(ServiceName::as_str)
+        };
+
+        for name in taken {
+            assert_eq!([resolved(0, name), resolved(2, name)], [None, Some("shop-web")], "{name}");
+        }
+        // The proxy can't reach the service `wiki`, so that doesn't get in the alias's way.
+        assert_eq!([resolved(0, "2fauth"), resolved(0, "wiki")], [Some("shop-web"); 2]);
+
+        let reserved = view.reserved_names(&"proxy-web".parse().unwrap(), &BTreeSet::new());
+        for hostname in [second_task.as_str(), "5d5c6ed38530", "d5c6ed385305"] {
+            assert!(!reserved.contains(hostname), "{hostname}");
+        }
     }
 
     #[test]

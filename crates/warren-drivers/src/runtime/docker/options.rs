@@ -204,17 +204,11 @@ fn device_mapping(device: Device) -> DeviceMapping {
     }
 }
 
-/// The default hostname of a task with data. Docker's is the container's ID, but RabbitMQ and others file their data
-/// under the hostname, and the slot's next container would start empty.
+/// The default hostname of a task with data.
 fn stable_hostname(spec: &ContainerSpec) -> Option<String> {
     let Labels { service, slot, .. } = &spec.labels;
-    if slot.is_run() || !spec.template.writes_data() {
-        return None;
-    }
-
-    // The number comes first, because `db-2` may be the name of another service.
-    let name = if slot.0 == 1 { service.to_string() } else { format!("task{slot}-{service}") };
-    Some(format!("{name:.63}").trim_end_matches('-').to_owned())
+    let has_data = !slot.is_run() && spec.template.writes_data();
+    has_data.then(|| service.default_hostname(*slot))
 }
 
 fn gpu_request(gpus: Gpus) -> DeviceRequest {
