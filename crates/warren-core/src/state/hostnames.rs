@@ -8,7 +8,6 @@
 //! [`TrafficView::reserved_names`]: crate::traffic::TrafficView::reserved_names
 
 use super::State;
-use crate::objects::service::Service;
 use crate::spec::{AppName, ServiceName, ServiceSpec, Template};
 use std::collections::BTreeSet;
 
@@ -69,36 +68,68 @@ impl State {
         }
         let current = self.service_named(&spec.name);
 
-        for other in self.services() {
-            let is_own =
-                other.spec.name == spec.name || (app.is_some() && other.app.as_ref() == app);
-            if is_own || other.deleting {
+        for other in self.name_holders() {
+            if other.spec.name == spec.name || (app.is_some() && other.app == app) {
                 continue;
             }
 
-            let known = current.map(|current| clashes(&current.spec, other)).unwrap_or_default();
-            let found = clashes(spec, other).into_iter();
+            let known = current.map(|current| other.clashes(&current.spec)).unwrap_or_default();
+            let found = other.clashes(spec).into_iter();
             added.extend(found.filter(|clash| !known.contains(clash)));
         }
         added
     }
+
+    /// The specs of all services, and those that wait in a queue or a release. Nothing checks those when they start.
+    fn name_holders(&self) -> Vec<NameHolder<'_>> {
+        let mut holders = Vec::new();
+        for service in self.services().filter(|service| !service.deleting) {
+            let app = service.app.as_ref();
+            let earlier = service.revisions.values().map(|revision| &revision.template).collect();
+            holders.push(NameHolder { app, spec: &service.spec, earlier });
+
+            if let Some(queued) = &service.queued {
+                holders.push(NameHolder { app, spec: &queued.spec, earlier: Vec::new() });
+            }
+        }
+
+        for app in self.apps() {
+            let Some(release) = app.active_release() else { continue };
+            for step in &release.steps {
+                let spec = &step.member.spec;
+                holders.push(NameHolder { app: Some(&app.name), spec, earlier: Vec::new() });
+            }
+        }
+        holders
+    }
 }
 
-/// Those in which `other` is the holder come first, because changing `spec` can't settle them.
-fn clashes<'s>(spec: &'s ServiceSpec, other: &'s Service) -> Vec<HostnameClash<'s>> {
-    let mut found = Vec::from_iter(clash(&other.spec, &other.spec.template, spec));
+/// A spec whose names and hostname are taken.
+struct NameHolder<'s> {
+    app: Option<&'s AppName>,
+    spec: &'s ServiceSpec,
+    /// The templates that a rollback could bring back.
+    earlier: Vec<&'s Template>,
+}
 
-    // Rollbacks aren't checked, and any deployer can prepare one that brings its service's name back as the hostname.
-    // One that an administrator has given another hostname is trusted.
-    if other.spec.template.container.hostname.is_none() {
-        for revision in other.revisions.values() {
-            let earlier = clash(&other.spec, &revision.template, spec);
-            found.extend(earlier.filter(HostnameClash::is_own_name));
+impl<'s> NameHolder<'s> {
+    /// Its clashes with `spec`. Those over its own hostname come first, because changing `spec` can't settle them.
+    fn clashes(&self, spec: &'s ServiceSpec) -> Vec<HostnameClash<'s>> {
+        let own = self.spec;
+        let mut found = Vec::from_iter(clash(own, &own.template, spec));
+
+        // Rollbacks aren't checked, and any deployer can prepare one that brings its service's name back as the
+        // hostname. One that an administrator has given another hostname is trusted.
+        let hostname = own.template.container.hostname.as_deref();
+        if hostname.is_none_or(|hostname| hostname == own.name.as_str()) {
+            for template in &self.earlier {
+                found.extend(clash(own, template, spec).filter(HostnameClash::is_own_name));
+            }
         }
-    }
 
-    found.extend(clash(spec, &spec.template, &other.spec));
-    found
+        found.extend(clash(spec, &spec.template, own));
+        found
+    }
 }
 
 /// The clash if `holder` runs `template`.
@@ -112,7 +143,7 @@ fn clash<'s>(
         return None;
     }
 
-    // A task with data has its service's name by default.
+    // The first task with data has its service's name by default. No service can take the hostname of a later one.
     let default = template.writes_data().then(|| holder.name.as_str());
     let name = options.hostname.as_deref().or(default)?.to_ascii_lowercase();
 
@@ -123,7 +154,7 @@ fn clash<'s>(
 
 #[cfg(test)]
 mod tests {
-    use crate::spec::MountKind;
+    use crate::spec::{MountKind, NetworkMode};
     use crate::state::tests::Feed;
 
     #[test]
@@ -135,6 +166,12 @@ mod tests {
 
         let mut spec = crate::spec::tests::service("shop-cache", 1);
         spec.network.aliases.insert("cache".parse().unwrap());
+        assert!(!feed.state.hostname_clashes(None, &spec).is_empty());
+
+        // Any deployer may set these two.
+        let options = &mut feed.state.service_mut(cache).unwrap().spec.template.container;
+        options.hostname = Some("cache".to_owned());
+        options.network_mode = Some(NetworkMode::None);
         assert!(!feed.state.hostname_clashes(None, &spec).is_empty());
 
         let options = &mut feed.state.service_mut(cache).unwrap().spec.template.container;

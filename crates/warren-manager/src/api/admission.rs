@@ -67,6 +67,7 @@ impl Api {
         match origin {
             Origin::Service => {
                 may_set_hostname(principal, current, spec)?;
+                may_add_domain(principal, current, spec)?;
                 check_hostname(principal, state, current_app, spec)?;
             }
             Origin::Release(app) | Origin::Commit(app) => {
@@ -108,6 +109,34 @@ fn may_set_hostname(
     );
     let hint = "leave it out, or have an administrator deploy it once";
     Err(ApiError::new(Code::PermissionDenied, message).hint(hint))
+}
+
+/// Refuses a new alias with a dot without the permission `host`, unless the service is in an app, which confines it.
+/// Otherwise it applies to all of its neighbours without an app, and could capture a privileged task's downloads.
+fn may_add_domain(
+    principal: &Principal,
+    current: Option<&Service>,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
+    if principal.may(Permission::Host) || current.is_some_and(|service| service.app.is_some()) {
+        return Ok(());
+    }
+
+    // In another network, an old alias would reach new callers, so it counts as new.
+    let before = current.map(|service| &service.spec.network);
+    let admitted = before.filter(|before| spec.network.networks.is_subset(&before.networks));
+
+    for alias in &spec.network.aliases {
+        let is_known = admitted.is_some_and(|admitted| admitted.aliases.contains(alias));
+        if alias.as_str().contains('.') && !is_known {
+            let message = format!(
+                "the alias {alias} needs the role host, because other services would resolve it instead of that domain"
+            );
+            let hint = "use an alias without a dot, or have an administrator add it";
+            return Err(ApiError::new(Code::PermissionDenied, message).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a spec if Docker could send the tasks of one app to a container of another.

@@ -63,6 +63,42 @@ async fn hostname_cannot_hide_the_service_of_another_app() {
     testbed::or_skip(test, Box::pin(run).await);
 }
 
+#[tokio::test]
+async fn names_of_other_services_cannot_be_captured() {
+    const SHOP: &str = "
+  web: {<<: *idle, command: sh -c 'echo orders >/index.html; exec httpd -f -h /'}
+  front: {<<: *idle}
+";
+    const LATER: &str = "
+  gate: {<<: *idle}
+  cache: {<<: *idle, depends_on: {gate: {condition: service_completed_successfully}}}
+";
+    let test = concat!(module_path!(), "::names_of_other_services_cannot_be_captured");
+    let run = async {
+        let fleet = fleet_with(1, &[IMAGE]).await?;
+        let shop = project(&fleet, SHOP)?;
+        shop.expect(0, "warren deploy").await?;
+
+        let deployer = Project::logged_in(&fleet, "eve", "--role deployer").await?;
+        let create = |name: &str, flags: &str| {
+            let in_network = "--set 'networks=[shop_default]' --stop-timeout 0s --min-ready 0s";
+            format!("warren service create {name} --image {IMAGE} {in_network} {flags} -- sleep 1d")
+        };
+        deployer.expect(0, &create("thief", "--set 'aliases=[shop-web]'")).await?;
+        shop.says(0, "warren service exec shop-front -- fetch shop-web 80", "orders").await?;
+
+        let mirror = create("mirror", "--set 'aliases=[packages.example]'");
+        deployer.says(1, &mirror, "needs the role host").await?;
+
+        // This release has yet to create the service with the alias `cache`.
+        shop.write("compose.yaml", &file(&format!("{SHOP}{LATER}")))?;
+        shop.expect(0, "warren deploy --detach").await?;
+        let cache = create("cache", "--mount type=volume,source=data,target=/data");
+        deployer.says(1, &cache, "the hostname of cache is cache").await
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
+
 /// nginx only resolves its backend when it starts. Here it's created first, because the backend waits for a job.
 #[tokio::test]
 async fn backend_with_a_hostname_stays_reachable_through_updates() {
