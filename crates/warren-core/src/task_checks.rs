@@ -233,6 +233,8 @@ impl Service {
             timeout: timings.smoke,
             withholds: !is_only_choice,
             may_migrate: rollout.data.exists(),
+            // Only a task that serves files a report.
+            replaces_running: old.is_some_and(|old| self.has_report(old.number, rollout.id)),
         };
         SmokeTest {
             rollout: Some(rollout.id),

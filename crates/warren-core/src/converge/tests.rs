@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::id::Slot;
+use crate::smoke::Trial;
 use crate::spec::{
     HealthCheck, Image, Mount, MountKind, Port, PortName, Probe, Protocol, RestartCondition,
     RestartPolicy, ServiceName, Template, VolumeName,
@@ -515,6 +516,35 @@ fn restart_condition_decides_whether_an_exit_is_final() {
     assert_eq!(after(RestartCondition::OnFailure, 1), TaskPhase::Running);
     assert_eq!(after(RestartCondition::Never, 0), TaskPhase::Completed);
     assert_eq!(after(RestartCondition::Never, 1), TaskPhase::Failed);
+}
+
+#[test]
+fn successor_of_a_running_worker_may_only_exit_once_it_was_healthy() {
+    let phase_after_exit = |check, replaces_running, has_passed| {
+        let mut node = Node::new([1]);
+        node.edit(1, |assignment| {
+            let Template { health, readiness, .. } = &mut assignment.template;
+            let own = if check == Check::Health { health } else { readiness };
+            *own = Some(HealthCheck::new(Probe::Tcp { port: 80 }));
+            assignment.restart.condition = RestartCondition::Never;
+            assignment.smoke.trial = Some(Trial { replaces_running, ..Trial::default() });
+        });
+        node.settle();
+
+        if has_passed {
+            let memory = node.memories.get_mut(&TaskId(1)).unwrap();
+            memory.record_check(memory.run().unwrap(), check, true, String::new());
+        }
+        node.crash(1, 0);
+        node.settle();
+        node.status(1).phase
+    };
+
+    for check in [Check::Health, Check::Readiness] {
+        assert_eq!(phase_after_exit(check, true, false), TaskPhase::Failed);
+        assert_eq!(phase_after_exit(check, true, true), TaskPhase::Completed);
+        assert_eq!(phase_after_exit(check, false, false), TaskPhase::Completed);
+    }
 }
 
 #[test]

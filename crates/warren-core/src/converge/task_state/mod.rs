@@ -492,9 +492,11 @@ impl TaskState {
 
     /// Decides what follows when the task's container exits on its own: a restart, or the final phase.
     fn handle_exit(&mut self, assignment: &Assignment, mut cause: Cause, now: Tick) {
-        if cause.kind == ExitKind::Finished && assignment.smoke.expects_server() {
+        if cause.kind == ExitKind::Finished
+            && let Some(why) = self.why_unfinished(assignment)
+        {
             cause.kind = ExitKind::Failed;
-            cause.message += ", but a server must keep running in the foreground";
+            cause.message = format!("{}, but {why}", cause.message);
         }
 
         let Cause { code, out_of_memory, kind, message } = cause;
@@ -553,6 +555,22 @@ impl TaskState {
             phase,
             TaskEnd { code, out_of_memory, timed_out, message, ..TaskEnd::default() },
         );
+    }
+
+    /// Why an exit with 0 is a failure of a new version, if it is one.
+    fn why_unfinished(&self, assignment: &Assignment) -> Option<&'static str> {
+        if assignment.smoke.expects_server() {
+            return Some("a server must keep running in the foreground");
+        }
+
+        // Only judge the successor of a running task, because one-off commands often inherit a check that they never
+        // pass, from their image or a YAML anchor.
+        let would_complete = assignment.restart.condition != RestartCondition::Any;
+        let has_quit_early = would_complete
+            && assignment.smoke.replaces_running()
+            && self.checks.has_never_passed(&assignment.template);
+        has_quit_early
+            .then_some("its health check never passed (a one-off command should have none)")
     }
 
     /// Some workers exit with 0 after each batch, to be restarted. That's no crash loop, so it uses up no attempts.

@@ -284,3 +284,31 @@ volumes: {empty: }
     };
     testbed::or_skip(test, Box::pin(run).await);
 }
+
+/// Both services have the check, as if from a shared anchor, but only the worker has ever passed it.
+#[tokio::test]
+async fn worker_that_quits_before_it_is_healthy_is_rolled_back() {
+    const SERVICES: &str = "
+  worker:
+    <<: *idle
+    command: sh -c '$WORK'
+    healthcheck: &check {test: 'test -e /working', interval: 1s}
+  assets: {<<: *idle, command: 'busybox echo $VERSION', healthcheck: *check}
+";
+    const WORK: &str = "WORK=echo >/working; exec sleep 1d";
+    let test = concat!(module_path!(), "::worker_that_quits_before_it_is_healthy_is_rolled_back");
+    let run = async {
+        let fleet = fleet_with(1, &[IMAGE]).await?;
+        let shop = project(&fleet, SERVICES)?;
+        for version in [1, 2] {
+            shop.write(".env", &format!("{WORK}\nVERSION={version}"))?;
+            shop.says(0, "warren deploy", "exited with 0").await?;
+        }
+
+        shop.write(".env", "WORK=exit 0\nVERSION=2")?;
+        shop.says(ROLLED_BACK, "warren deploy", "its health check never passed").await?;
+        shop.expect(0, "warren service exec shop-worker -- busybox ls /working").await?;
+        Ok(())
+    };
+    testbed::or_skip(test, Box::pin(run).await);
+}
