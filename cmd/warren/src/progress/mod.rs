@@ -16,7 +16,7 @@ use crate::task_output;
 use std::collections::BTreeSet;
 use warren_core::units::counted;
 use warren_view::format::image;
-use warren_wire::v1::{self, DesiredState, ServiceStatus, TaskPhase};
+use warren_wire::v1::{self, DesiredState, RollbackCause, ServiceStatus, TaskPhase};
 
 /// The state that a command waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -156,10 +156,31 @@ async fn until_reached(
                 return Err(Error::new(Exit::Failed, message).hint(stuck_hint(name, snapshot)));
             }
             GoalStatus::InProgress => {
-                display.show(lines(name, snapshot, goal, output::is_verbose()))
+                if let (Goal::Settled { .. }, Some(service)) = (goal, &snapshot.service) {
+                    check_not_refused(client, name, service).await?;
+                }
+                display.show(lines(name, snapshot, goal, output::is_verbose()));
             }
         }
     }
+}
+
+/// Fails if a hook has refused the service's first version. Its tasks keep running, but it will never be accepted.
+async fn check_not_refused(client: &Client, name: &str, service: &v1::Service) -> Result {
+    if service.stable_version != 0 || service.rollout.is_some() {
+        return Ok(());
+    }
+
+    // The watch reports it if the cluster can't be reached.
+    let Ok(last) = crate::rollout::latest(client, name).await else { return Ok(()) };
+    if !last.has_ended() || last.failure() != RollbackCause::Hook {
+        return Ok(());
+    }
+
+    let hint = format!(
+        "it keeps running, since it has no earlier version; see `warren rollout status {name}`"
+    );
+    Err(Error::new(Exit::Failed, format!("{name}: {}", last.reason)).hint(hint))
 }
 
 fn success_message(name: &str, snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {

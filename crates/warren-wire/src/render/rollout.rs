@@ -320,8 +320,15 @@ impl Sources<'_> {
     /// tasks, which only the leader knows.
     fn weight(&self, service: &Service, rollout: &Rollout) -> Option<Weight> {
         if let Some(end) = &rollout.end {
-            let is_completed = end.outcome == Outcome::Completed;
-            return Some(if is_completed { Weight::FULL } else { Weight::ZERO });
+            if end.outcome == Outcome::Completed {
+                return Some(Weight::FULL);
+            }
+
+            // A first version that has failed keeps serving, since there's nothing to return to.
+            let is_left_running = end.outcome == Outcome::Failed && service.current == rollout.to;
+            if !is_left_running {
+                return Some(Weight::ZERO);
+            }
         }
         if let Some(weight) = service.split.weight_of(rollout.to) {
             return Some(weight);

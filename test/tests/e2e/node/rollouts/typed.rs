@@ -101,6 +101,21 @@ async fn heard(sink: &Sink) -> anyhow::Result<()> {
     Ok(())
 }
 
+#[tokio::test]
+async fn first_version_that_a_gate_refuses_shows_its_traffic() -> anyhow::Result<()> {
+    let node = Node::start(Runtime::Process).await?;
+    let web = crate::node::web_manifest("v1").await?;
+    // The node may not call this address.
+    let hook = "{on: post_promote, url: 'http://127.0.0.1:1/'}";
+    let file = format!("{web}update: {{min_ready: 0s, hooks: [{hook}]}}\n");
+    let said = node.command_with_input(&["apply", "-f", "-"], &file).await?;
+    ensure!(said.code == Some(1) && said.talk.contains("post_promote failed"), "{said:#?}");
+
+    let ended = node.json(&["rollout", "status", "web"]).await?;
+    ensure!(ended["outcome"] == "failed" && ended["weight_per_mille"] == 1000, "{ended}");
+    Ok(())
+}
+
 // req: D40
 #[tokio::test]
 async fn watching_one_step_reports_its_result() {
