@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use warren_core::command::{Command, RolloutAction};
 use warren_core::id::{RevisionNumber, TaskId};
+use warren_core::node_problem::NodeProblemKind;
 use warren_core::objects::app::{Condition, Member, Outcome};
 use warren_core::objects::service::Service;
 use warren_core::rollout::{self, Back, Pause, Rollout};
@@ -124,6 +125,20 @@ fn crashes_after_a_restart_of_the_databases_node_are_excused() {
                 shop.is_accepted_for_good();
             }
         }
+    }
+}
+
+#[test]
+fn network_fault_that_only_hurts_the_new_tasks_is_excused() {
+    for (seed, strategy) in (0..).zip(STRATEGIES) {
+        let mut shop = Shop::in_release(strategy, 3, seed);
+        shop.cluster.report_node_problems(&[NodeProblemKind::NoMasquerading]);
+        shop.fault("errors:v2=100%");
+        shop.cluster.advance(secs(60));
+
+        shop.fault("errors:v2=0%");
+        shop.cluster.report_node_problems(&[]);
+        shop.is_accepted_for_good();
     }
 }
 

@@ -92,6 +92,33 @@ fn consent_lapses_with_an_update_that_is_cancelled_before_it_starts() {
 }
 
 #[test]
+fn new_image_may_still_convert_its_data_as_it_stops() {
+    let release = |tag, setting: &str| {
+        let mut db = db(&json!({}));
+        db["env"] = json!({ "CONVERTS_AT": "stop", "SETTING": setting });
+        member(db, tag, &[])
+    };
+    let mut cluster = cluster_after(&[deploy(vec![release(1, "old")])]);
+    cluster.set_behaviour(RevisionNumber(2), Behaviour::NeverReady);
+    cluster.request(deploy(vec![release(2, "old")])).unwrap();
+    cluster.advance(secs(30));
+
+    // This is no rollback, so nothing would watch the new task while it stops.
+    let service = db_id(&cluster);
+    let current = std::sync::Arc::clone(cluster.state().service(service).unwrap());
+    let mut spec = current.spec.clone();
+    spec.template = release(1, "other").spec.template;
+    let update = Command::UpdateService {
+        service,
+        expect: current.generation,
+        spec: Box::new(spec),
+        by: by(),
+        cause: String::new(),
+    };
+    assert_eq!(refused_hazards(&mut cluster, update), "interrupts-migration:db,older-image:db");
+}
+
+#[test]
 fn database_is_not_restarted_under_a_migration_job() {
     let job = json!({ "name": "migrate", "image": "shop", "mode": "job", "args": ["true"] });
     let members = |tag| {

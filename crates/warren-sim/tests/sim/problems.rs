@@ -5,10 +5,15 @@ use crate::releases::{deploy, finish, last, member};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
+use warren_core::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use warren_core::objects::app::{Member, Outcome};
 use warren_core::objects::service::Service;
-use warren_core::problems::{Connections, Facts, Impact, Problem, ProblemKind, Urgency};
+use warren_core::problems::{
+    CertificateFacts, Connections, Facts, Impact, Problem, ProblemKind, Urgency,
+};
 use warren_core::release_phase::{Hold, ReleasePhase, Verdict};
+use warren_core::report::Report;
+use warren_core::time::WallTime;
 use warren_sim::{Behaviour, Cluster};
 
 const V1: RevisionNumber = RevisionNumber(1);
@@ -42,17 +47,20 @@ fn service<'c>(cluster: &'c Cluster, name: &str) -> &'c Service {
     cluster.state().service_named(&name.parse().unwrap()).unwrap()
 }
 
-fn problems_as(cluster: &Cluster, is_leader: bool) -> Vec<Problem> {
-    let facts = Facts {
+fn facts<'c>(cluster: &'c Cluster, report: &'c Report) -> Facts<'c> {
+    Facts {
         state: cluster.state(),
         observed: cluster.observed(),
-        report: &cluster.report_now(),
-        is_leader,
+        report,
+        is_leader: true,
         now: cluster.now(),
         wall: cluster.wall(),
         certificates: &[],
-    };
-    facts.problems(&Connections::default())
+    }
+}
+
+fn problems_as(cluster: &Cluster, is_leader: bool) -> Vec<Problem> {
+    Facts { is_leader, ..facts(cluster, &cluster.report_now()) }.problems(&Connections::default())
 }
 
 fn problems(cluster: &Cluster) -> Vec<Problem> {
@@ -244,4 +252,58 @@ fn release_is_not_live_while_a_service_has_no_ready_task() {
     lose_readiness(&mut cluster, "cache", V1);
     assert_eq!(kinds(&cluster), [ProblemKind::TasksMissing]);
     assert_eq!(phase(&cluster).verdict(&problems(&cluster)), Verdict::Open);
+}
+
+#[test]
+fn release_is_not_live_with_an_expired_certificate() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    assert_eq!(verdict(&mut cluster), Verdict::Live);
+
+    let web = service(&cluster, "web");
+    let certificates = &[CertificateFacts {
+        host: "shop.example".parse().unwrap(),
+        services: vec![web.spec.name.clone()],
+        expires: Some(WallTime(cluster.wall().0 - 1)),
+        failure: "its renewal failed".to_owned(),
+        is_ordering: false,
+    }];
+
+    // A token that's limited to the app only gets the problems of its services.
+    let report = cluster.report_now();
+    let found = Facts { certificates, ..facts(&cluster, &report) }.problems_of(&[web]);
+    assert_eq!(phase(&cluster).verdict(&found), Verdict::Broken);
+}
+
+#[test]
+fn failing_requests_are_a_problem_of_the_service_and_name_the_host() {
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    assert_eq!(verdict(&mut cluster), Verdict::Live);
+
+    let node = cluster.state().nodes().next().unwrap();
+    let mut observed = cluster.observed().clone();
+    observed.nodes.get_mut(&node.id).unwrap().problems = vec![NodeProblem {
+        subject: Subject::Service("web".parse().unwrap()),
+        ..NodeProblem::new(NodeProblemKind::FailingRequests, "most requests fail")
+    }];
+
+    let report = cluster.report_now();
+    let facts = Facts { observed: &observed, ..facts(&cluster, &report) };
+    let found = facts.problems(&Connections::default());
+    let [problem] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(problem.kind, ProblemKind::FailingRequests);
+    assert_eq!(problem.text, format!("On {}, most requests fail.", node.facts.hostname));
+}
+
+#[test]
+fn release_says_that_data_has_no_backups() {
+    let app = "shop".parse().unwrap();
+    let mut cluster = in_release(&json!({}), Behaviour::Healthy);
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert!(cluster.state().unprotected_data(&app).is_empty());
+
+    let mounts = json!([{ "volume": "data", "target": "/data" }]);
+    let mut with_db = members(2, &json!({}));
+    with_db.push(member(json!({ "name": "db", "image": "pg", "mounts": mounts }), 1, &[]));
+    cluster.request(deploy(with_db)).unwrap();
+    assert!(cluster.state().unprotected_data(&app).concat().contains("warren backup setup"));
 }
