@@ -333,6 +333,10 @@ fn success_message(end: &v1::Rollout, final_version: u32) -> String {
 
     let image =
         image(if final_version == end.to_version { &end.to_image } else { &end.from_image });
+    if end.has_exited {
+        return format!("{name}: v{final_version} ({image}) exited with 0, so no task is running");
+    }
+
     let after = span(end.duration_ms);
     let acceptance = explain::acceptance(end);
     let kept = kept_tasks_note(end, final_version);

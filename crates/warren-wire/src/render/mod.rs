@@ -119,6 +119,12 @@ impl Sources<'_> {
         if is_short { v1::ServiceStatus::Pending } else { v1::ServiceStatus::Unspecified }
     }
 
+    /// Whether all of its tasks have exited with 0 for good. Only the leader knows.
+    fn has_completed(&self, service: &Service) -> bool {
+        let report = self.report.services.get(&service.id);
+        report.is_some_and(|report| report.status == ServiceStatus::Completed)
+    }
+
     fn unplanned(&self, service: &Service) -> ServiceReport {
         let count = |wanted: &dyn Fn(&Task) -> bool| {
             let tasks = self.state.tasks_of(service.id).filter(|task| wanted(task));

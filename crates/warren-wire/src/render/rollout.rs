@@ -137,6 +137,7 @@ impl Sources<'_> {
             data_restored: rollout.data.undo == Undo::Restored,
             volumes: snapshots.map(|(name, step)| self.release_volume(name, step)).collect(),
             data_hold: self.data_hold(service, rollout).unwrap_or_default(),
+            has_exited: rollout.to == service.current && self.has_completed(service),
             probation: Self::probation(rollout),
             probation_status: probation_status(rollout).into(),
             metrics: metrics(service, rollout),
@@ -265,6 +266,7 @@ impl Sources<'_> {
             .is_none_or(|abort| matches!(abort.trigger, Trigger::Manual | Trigger::Reverted));
         let is_down = self.replicas(service) > 0
             && !service.spec.is_one_off()
+            && !self.has_completed(service)
             && self.ready(service, |revision| revision == service.current) == 0;
         if is_requested && is_down {
             return RolloutOutcome::Unspecified;
