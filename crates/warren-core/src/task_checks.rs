@@ -227,14 +227,15 @@ impl Service {
         // Warren can't see whether a task is migrating a database elsewhere.
         let hurries = replaces_all && self.spec.stops_first() && !rollout.data.is_elsewhere;
         let old_start = old.map(|old| old.start_time);
+        // Only a task that serves files a report.
+        let was_running = old.is_some_and(|old| self.has_report(old.number, rollout.id));
         let trial = Trial {
             hurries_after: if hurries { old_start.map(|time| time * 2) } else { None },
             baseline,
             timeout: timings.smoke,
             withholds: !is_only_choice,
             may_migrate: rollout.data.exists(),
-            // Only a task that serves files a report.
-            replaces_running: old.is_some_and(|old| self.has_report(old.number, rollout.id)),
+            replaces_worker: was_running && !self.spec.is_one_off(),
         };
         SmokeTest {
             rollout: Some(rollout.id),

@@ -26,8 +26,6 @@ pub(super) struct Results {
     failing: bool,
     was_healthy: bool,
     readiness: Option<bool>,
-    /// Whether the readiness check has passed in this run.
-    was_ready: bool,
     /// The ports that have accepted a connection.
     open: BTreeSet<u16>,
 }
@@ -106,10 +104,7 @@ impl Results {
                 self.failing = false;
                 self.was_healthy |= passes;
             }
-            Check::Readiness => {
-                self.readiness = Some(passes);
-                self.was_ready |= passes;
-            }
+            Check::Readiness => self.readiness = Some(passes),
             Check::Port(port) if passes => {
                 self.open.insert(port);
             }
@@ -125,12 +120,6 @@ impl Results {
     /// Whether the health check has passed in this run.
     pub(super) const fn was_healthy(&self) -> bool {
         self.was_healthy
-    }
-
-    /// Whether the task has checks of its own, and none has passed in this run. Readiness counts, because that's what a
-    /// compose file's `healthcheck` becomes.
-    pub(super) fn has_never_passed(&self, template: &Template) -> bool {
-        self.has_own(template) && !self.was_healthy && !self.was_ready
     }
 
     /// Whether the task must be restarted.

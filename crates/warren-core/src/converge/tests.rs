@@ -519,32 +519,23 @@ fn restart_condition_decides_whether_an_exit_is_final() {
 }
 
 #[test]
-fn successor_of_a_running_worker_may_only_exit_once_it_was_healthy() {
-    let phase_after_exit = |check, replaces_running, has_passed| {
+fn successor_of_a_running_worker_fails_if_it_exits_with_0_on_trial() {
+    let phase_after_exit = |trial: Option<Trial>| {
         let mut node = Node::new([1]);
         node.edit(1, |assignment| {
-            let Template { health, readiness, .. } = &mut assignment.template;
-            let own = if check == Check::Health { health } else { readiness };
-            *own = Some(HealthCheck::new(Probe::Tcp { port: 80 }));
             assignment.restart.condition = RestartCondition::Never;
-            assignment.smoke.trial = Some(Trial { replaces_running, ..Trial::default() });
+            assignment.smoke.trial.clone_from(&trial);
         });
         node.settle();
-
-        if has_passed {
-            let memory = node.memories.get_mut(&TaskId(1)).unwrap();
-            memory.record_check(memory.run().unwrap(), check, true, String::new());
-        }
         node.crash(1, 0);
         node.settle();
         node.status(1).phase
     };
 
-    for check in [Check::Health, Check::Readiness] {
-        assert_eq!(phase_after_exit(check, true, false), TaskPhase::Failed);
-        assert_eq!(phase_after_exit(check, true, true), TaskPhase::Completed);
-        assert_eq!(phase_after_exit(check, false, false), TaskPhase::Completed);
-    }
+    let of_worker = Trial { replaces_worker: true, ..Trial::default() };
+    assert_eq!(phase_after_exit(Some(of_worker)), TaskPhase::Failed);
+    assert_eq!(phase_after_exit(Some(Trial::default())), TaskPhase::Completed);
+    assert_eq!(phase_after_exit(None), TaskPhase::Completed);
 }
 
 #[test]

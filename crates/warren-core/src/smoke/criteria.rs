@@ -72,8 +72,9 @@ pub struct Trial {
     pub withholds: bool,
     /// Whether its image is new, and has data that it may convert before it serves.
     pub may_migrate: bool,
-    /// Whether an old task was running and healthy when the rollout began, which a one-off command seldom is.
-    pub replaces_running: bool,
+    /// Whether the task has to keep running: an old task was running and healthy when the rollout began, and the spec
+    /// doesn't say that it's a one-off command.
+    pub replaces_worker: bool,
     /// From what age a task that keeps failing gets a quick verdict, because nothing else serves meanwhile. Absent if
     /// there's no hurry.
     pub hurries_after: Option<Duration>,
@@ -116,9 +117,9 @@ impl SmokeTest {
         self.trial.is_some() && self.ports != PortRule::None
     }
 
-    /// Whether the task is a new version of a service that was running. See [`Trial::replaces_running`].
-    pub(crate) fn replaces_running(&self) -> bool {
-        self.trial.as_ref().is_some_and(|trial| trial.replaces_running)
+    /// Whether the task is a new version of a service that was running. See [`Trial::replaces_worker`].
+    pub(crate) fn replaces_worker(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.replaces_worker)
     }
 
     /// Whether the `finding` on a report is about a particular closed port, rather than a page or any port at all.

@@ -563,14 +563,11 @@ impl TaskState {
             return Some("a server must keep running in the foreground");
         }
 
-        // Only judge the successor of a running task, because one-off commands often inherit a check that they never
-        // pass, from their image or a YAML anchor.
+        // Only judge the successor of a running task, because a one-off command looks like a worker in every other way.
         let would_complete = assignment.restart.condition != RestartCondition::Any;
-        let has_quit_early = would_complete
-            && assignment.smoke.replaces_running()
-            && self.checks.has_never_passed(&assignment.template);
-        has_quit_early
-            .then_some("its health check never passed (a one-off command should have none)")
+        (would_complete && assignment.smoke.replaces_worker()).then_some(
+            "the old version kept running (give a one-off command `restart: \"no\"` and no health check)",
+        )
     }
 
     /// Some workers exit with 0 after each batch, to be restarted. That's no crash loop, so it uses up no attempts.

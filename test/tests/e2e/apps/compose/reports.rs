@@ -285,29 +285,39 @@ volumes: {empty: }
     testbed::or_skip(test, Box::pin(run).await);
 }
 
-/// Both services have the check, as if from a shared anchor, but only the worker has ever passed it.
+/// `assets` has the check as if from a shared anchor, and never passes it.
 #[tokio::test]
-async fn worker_that_quits_before_it_is_healthy_is_rolled_back() {
+async fn worker_that_quits_after_an_update_is_rolled_back() {
     const SERVICES: &str = "
-  worker:
+  checked:
     <<: *idle
-    command: sh -c '$WORK'
+    command: sh -c '$CHECKED'
     healthcheck: &check {test: 'test -e /working', interval: 1s}
+  plain: {<<: *idle, command: sh -c '$PLAIN'}
   assets: {<<: *idle, command: 'busybox echo $VERSION', healthcheck: *check}
 ";
-    const WORK: &str = "WORK=echo >/working; exec sleep 1d";
-    let test = concat!(module_path!(), "::worker_that_quits_before_it_is_healthy_is_rolled_back");
+    const WORK: &str = "echo >/working; exec sleep 1d";
+    let test = concat!(module_path!(), "::worker_that_quits_after_an_update_is_rolled_back");
     let run = async {
         let fleet = fleet_with(1, &[IMAGE]).await?;
         let shop = project(&fleet, SERVICES)?;
+        let working = format!("CHECKED={WORK}\nPLAIN={WORK}");
         for version in [1, 2] {
-            shop.write(".env", &format!("{WORK}\nVERSION={version}"))?;
+            shop.write(".env", &format!("{working}\nVERSION={version}"))?;
             shop.says(0, "warren deploy", "exited with 0").await?;
         }
 
-        shop.write(".env", "WORK=exit 0\nVERSION=2")?;
-        shop.says(ROLLED_BACK, "warren deploy", "its health check never passed").await?;
-        shop.expect(0, "warren service exec shop-worker -- busybox ls /working").await?;
+        for worker in ["checked", "plain"] {
+            let quits = format!("{}=exit 0", worker.to_uppercase());
+            shop.write(".env", &format!("{working}\nVERSION=2\n{quits}"))?;
+            shop.says(ROLLED_BACK, "warren deploy", "the old version kept running").await?;
+            let look = format!("warren service exec shop-{worker} -- busybox ls /working");
+            shop.expect(0, &look).await?;
+        }
+
+        // A command that had finished may finish again, but then it isn't live.
+        let update = "warren service update shop-assets --env AGAIN=1";
+        shop.says(0, update, "exited with 0, so no task is running").await?;
         Ok(())
     };
     testbed::or_skip(test, Box::pin(run).await);
