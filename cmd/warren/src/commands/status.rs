@@ -103,7 +103,7 @@ fn table(overview: &Overview) -> String {
         None if cluster.leader_id.is_empty() => "none: you cannot change anything now".into(),
         None => cluster.leader_id.clone(),
     };
-    let name = if cluster.name.is_empty() { &cluster.id } else { &cluster.name };
+    let name = &cluster.display_name;
     let nodes_up = overview.nodes.iter().filter(|node| node.status() != NodeStatus::Down);
 
     let mut text = output::pairs(&[

@@ -40,9 +40,7 @@ impl Clusters for Api {
         &self,
         request: Request<v1::GetCallerRequest>,
     ) -> RpcResult<v1::GetCallerResponse> {
-        let state = self.state();
-        let id = state.cluster().map(|cluster| cluster.id.to_string());
-        let cluster = state.name().map(ToString::to_string).or(id).unwrap_or_default();
+        let cluster = self.state().display_name();
         let caller = v1::GetCallerResponse { cluster, ..caller::describe(&principal(&request)) };
         let response = std::future::ready(Ok(caller));
         self.call("GetCaller", CALL_TIMEOUT, response).await
@@ -234,6 +232,7 @@ impl Api {
         v1::GetClusterResponse {
             id: cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default(),
             name: snapshot.state.name().map(ToString::to_string).unwrap_or_default(),
+            display_name: snapshot.state.display_name(),
             epoch: cluster.map_or(0, |cluster| cluster.epoch),
             zone: cluster.map(|cluster| cluster.zone.clone()).unwrap_or_default(),
             trusted_proxies: snapshot
