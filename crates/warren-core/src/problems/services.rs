@@ -83,10 +83,8 @@ impl Facts<'_> {
 
         let (kind, impact) = classify(report, is_moving);
         let mut text = format!("{what}: {ready} of {} ready.", counted(desired, "task"));
-        if kind == ProblemKind::TasksFailed
-            && let Some(how) = self.last_failure(service)
-        {
-            text += &format!(" The last one ended with: {how}.");
+        if let Some(reason) = self.reason(service, report, kind) {
+            text += &format!(" {reason}");
         }
 
         let urgency = if is_explained {
@@ -117,6 +115,34 @@ impl Facts<'_> {
         let pending =
             Problem { urgency: Urgency::Resolved, impact: Impact::Unsettled, ..problem(text) };
         (report.ready > 0).then_some(pending)
+    }
+
+    /// Why a service is missing tasks, as a sentence.
+    fn reason(
+        &self,
+        service: &Service,
+        report: &ServiceReport,
+        kind: ProblemKind,
+    ) -> Option<String> {
+        let crash = if kind == ProblemKind::CrashLooping { self.last_crash(service) } else { None };
+        if kind != ProblemKind::TasksMissing
+            && let Some(how) = crash.or_else(|| self.last_failure(service))
+        {
+            return Some(format!("The last one ended with: {}.", how.trim_end_matches('.')));
+        }
+
+        // What one task waits for says more than what the whole rollout does.
+        let wait = report.waits.iter().min_by_key(|wait| wait.slot.is_none())?;
+        Some(format!("Reason: {}.", wait.reason.to_string().trim_end_matches('.')))
+    }
+
+    /// How a task that its node keeps restarting has last exited.
+    fn last_crash(&self, service: &Service) -> Option<&str> {
+        let live = self.state.tasks_of(service.id).filter(|task| task.is_live());
+        let crashed = live
+            .filter_map(|task| self.observed.tasks.get(&task.id))
+            .filter(|seen| !seen.last_exit.is_empty());
+        Some(&crashed.max_by_key(|seen| seen.exits.times().last())?.last_exit)
     }
 
     fn last_failure(&self, service: &Service) -> Option<&str> {

@@ -196,6 +196,8 @@ async fn unchanged_deploy_fails_while_the_app_keeps_crashing() -> anyhow::Result
     wait::until("the same deploy fails", super::SOON, async || {
         let said = node.command(&deploy).await?;
         ensure!(said.code == Some(1) && said.talk.contains("keep crashing"), "{said:?}");
+        let check = node.command(&["status", "--check"]).await?;
+        ensure!(format!("{check:?}").contains("The last one ended with: exit code 3"), "{check:?}");
         Ok(())
     })
     .await
