@@ -96,7 +96,7 @@ enum Command {
     /// Temporarily block rollouts
     #[command(subcommand)]
     Freeze(freeze::Freeze),
-    /// Add machines, back up and restore
+    /// Add machines, upgrade, back up and restore
     #[command(subcommand)]
     Cluster(cluster::Cluster),
     /// Manage access tokens

@@ -1,4 +1,4 @@
-//! `warren __machine`, which `warren node add` and `warren login` run over SSH.
+//! `warren __machine`, which `warren node add`, `warren login` and `warren cluster upgrade` run over SSH.
 
 use crate::client::ClientArgs;
 use crate::commands::Run;
@@ -8,6 +8,7 @@ use crate::output;
 use crate::ssh::{Member, Report};
 use clap::Args;
 use std::net::Ipv4Addr;
+use warren_core::feature_level::FeatureLevel;
 use warren_core::objects::node::Role;
 use warren_node::NodeFiles;
 use warren_node::doctor::Access;
@@ -25,6 +26,7 @@ pub struct Machine {
 impl Run for Machine {
     async fn run(self, client: &ClientArgs) -> Result {
         let config = node_config(&settings(&self.node, client, |name| std::env::var(name).ok())?)?;
+        warren_node::check_format(&config.data_dir)?;
         let files = match NodeFiles::read(&config.data_dir) {
             Ok(files) => Some(files),
             // A node whose files are damaged must not pass for a new machine.
@@ -36,6 +38,7 @@ impl Run for Machine {
         let access = Access::read(&config, member, &self.peer).await;
         let report = Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: FeatureLevel::OURS.0,
             data_dir: config.data_dir.display().to_string(),
             address: access.address,
             port: config.listen.port(),

@@ -3,6 +3,7 @@
 //! Everything for one server shares a multiplexed connection, which stays open for a minute. So a passphrase or a
 //! security key is asked for once, and a series of commands doesn't pay for a handshake each.
 
+pub mod binary;
 mod report;
 mod server;
 
@@ -43,6 +44,8 @@ const SSH_FAILED: i32 = 255;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// The timeout for a command. The slowest ones install Docker or upload the binary.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// The timeout for reading the user's configuration, which may run commands.
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of a command's output is read.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// The longest path for a control socket: macOS allows 103 bytes, and `ssh` first appends 17.
@@ -62,6 +65,16 @@ pub fn destination(text: &str) -> Result<String, String> {
     // `ssh` itself only takes a port in a URL.
     let has_port = text.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     Ok(if has_port { format!("ssh://{text}") } else { text.to_owned() })
+}
+
+/// The hostname or address that `ssh` connects to for `destination`, which may be an alias. `None` if it can't tell.
+pub async fn hostname(destination: &str) -> Option<String> {
+    let mut command = Command::new("ssh");
+    command.args(["-G", "--", destination]).stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(CONFIG_TIMEOUT, command.output()).await.ok()?.ok()?;
+
+    let config = String::from_utf8_lossy(&output.stdout);
+    config.lines().find_map(|line| line.strip_prefix("hostname ")).map(str::to_owned)
 }
 
 /// A connection to a server.

@@ -9,6 +9,9 @@ use warren_core::cluster::known_managers::KnownManager;
 pub struct Report {
     /// The version of the binary that made the report.
     pub version: String,
+    /// That binary's feature level. 0 if it doesn't say.
+    #[serde(default)]
+    pub feature_level: u32,
     /// The node's data directory.
     pub data_dir: String,
     /// The address at which other nodes reach it.

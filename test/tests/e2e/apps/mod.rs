@@ -31,6 +31,7 @@ mod sources;
 mod ssh;
 mod stock;
 mod tags;
+mod upgrade;
 mod visitors;
 mod volumes;
 

@@ -14,13 +14,14 @@ pub mod restore;
 pub mod rotate_ca;
 pub mod token;
 pub mod update;
+pub mod upgrade;
 
 use crate::client::ClientArgs;
 use crate::commands::Run;
 use crate::error::Result;
 use clap::Subcommand;
 
-/// Add machines, back up and restore
+/// Add machines, upgrade, back up and restore
 #[derive(Subcommand, Debug)]
 pub enum Cluster {
     Info(info::Info),
@@ -33,6 +34,7 @@ pub enum Cluster {
     #[cfg(node)]
     Leave(leave::Leave),
     RotateCa(rotate_ca::RotateCa),
+    Upgrade(upgrade::Upgrade),
     RaiseLevel(raise_level::RaiseLevel),
     Backup(backup::Backup),
     #[cfg(node)]
@@ -53,6 +55,7 @@ impl Run for Cluster {
             #[cfg(node)]
             Self::Init(_) => Ok(()),
             Self::RotateCa(command) => Box::pin(command.run(client)).await,
+            Self::Upgrade(command) => Box::pin(command.run(client)).await,
             Self::RaiseLevel(command) => Box::pin(command.run(client)).await,
             Self::Backup(command) => Box::pin(command.run(client)).await,
             #[cfg(node)]

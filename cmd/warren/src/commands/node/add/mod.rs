@@ -1,6 +1,5 @@
 //! `warren node add`. Every step first checks whether it's still needed, so the command can be repeated.
 
-mod binary;
 mod firewall;
 mod packages;
 mod restore;
@@ -11,7 +10,7 @@ use crate::commands::cluster::token::JoinAs;
 use crate::commands::{Run, confirm, login};
 use crate::error::{Error, Exit, Result};
 use crate::output;
-use crate::ssh::{self, Member, Report, Server};
+use crate::ssh::{self, Member, Report, Server, binary};
 use clap::Args;
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -87,8 +86,7 @@ impl Run for Add {
         let server = Server::connect(&self.destination).await?;
         let system = packages::System::examine(&server).await?;
 
-        let binary =
-            binary::provide(&server, &system, self.binary.as_deref(), &self.settings()).await?;
+        let binary = binary::provide(&server, self.binary.as_deref(), &self.settings()).await?;
         let result = match goal {
             Goal::Create(name) => {
                 Box::pin(self.create(client, &server, &system, &binary, &name)).await
@@ -161,7 +159,9 @@ impl Add {
         let report = server.report(binary, &self.settings()).await?;
         if let Some(member) = &report.member {
             refuse_known_cluster(host, member)?;
-            output::say(format_args!("{host} already has a cluster, so this only logs in"));
+            output::say(format_args!(
+                "{host} already has a cluster, so it keeps its binary, and this only logs in"
+            ));
             resume(server, &report).await?;
         } else {
             packages::install_missing(server, system, self.yes).await?;
@@ -192,7 +192,9 @@ impl Add {
 
         let member = if let Some(member) = &report.member {
             cluster.check_member(host, member).await?;
-            output::say(format_args!("{host} has joined before, so its settings stay as they are"));
+            output::say(format_args!(
+                "{host} has joined before, so its binary and settings stay as they are"
+            ));
             resume(server, &report).await?;
             member.node.clone()
         } else {

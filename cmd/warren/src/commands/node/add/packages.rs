@@ -26,7 +26,7 @@ const NEEDS: [Need; 3] = [
 /// What a server runs.
 pub(super) struct System {
     /// As `uname -m` prints it.
-    pub(super) architecture: String,
+    architecture: String,
     found: Vec<String>,
 }
 
