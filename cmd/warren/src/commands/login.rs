@@ -76,7 +76,10 @@ impl Run for Login {
                 Err(error) => last_error = Error::new(Exit::Unreachable, error),
             }
         }
-        Err(last_error)
+        Err(last_error.hint(
+            "if there was no response, a firewall may block that port: open it on the managers. With SSH access, \
+             `warren login USER@HOST` needs no open port",
+        ))
     }
 }
 
@@ -164,7 +167,7 @@ async fn verify_and_save(client: &ClientArgs, name: &str, context: Context) -> R
     contexts.contexts.insert(name.to_owned(), context);
     contexts.current = Some(name.to_owned());
     contexts.save()?;
-    output::say(format_args!("commands now use cluster {}, as {name}", cluster.id));
+    output::say(format_args!("commands now use cluster {}, as {name}", cluster.display_name));
     Ok(())
 }
 

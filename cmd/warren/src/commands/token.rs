@@ -1,10 +1,14 @@
 //! `warren token`
 
-use crate::client::{ClientArgs, change, request};
+use crate::client::contexts::SshHost;
+use crate::client::{Client, ClientArgs, change, request};
 use crate::commands::Run;
 use crate::error::Result;
 use crate::output::{self, Format, OutputArgs};
+use crate::ssh;
 use clap::{Args, Subcommand};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use warren_core::time::millis;
 use warren_wire::v1;
@@ -55,8 +59,12 @@ pub struct Create {
 }
 
 impl Run for Create {
-    async fn run(self, client: &ClientArgs) -> Result {
-        let client = client.connect().await?;
+    async fn run(self, args: &ClientArgs) -> Result {
+        let client = args.connect().await?;
+        // Find these first: the token is only shown once, so nothing may fail after it's created.
+        let logins = args.selected_context()?.map(|context| context.ssh).unwrap_or_default();
+        let managers = outside_addresses(&client, &logins).await?;
+
         let message = v1::CreateAccessTokenRequest {
             name: self.name.clone(),
             roles: self.roles,
@@ -65,19 +73,74 @@ impl Run for Create {
             lifetime_ms: millis(self.lifetime),
         };
         let response = client.clusters().create_access_token(change(message)?).await?.into_inner();
+        let response = v1::CreateAccessTokenResponse { managers, ..response };
 
         if self.quiet && self.output.output == Format::Table {
             return output::line(&response.token);
         }
-        output::print(self.output.output, &response, |response| {
-            let managers = response.managers.join(" ");
-            let until = output::moment(response.expires_unix_ms);
-            format!(
-                "For {}, until {until}. It is not shown again:\n\n    {}\n\nTo use it elsewhere:\n\n    warren login {managers}\n",
-                self.name, response.token
-            )
-        })
+        output::print(self.output.output, &response, |response| instructions(&self.name, response))
     }
+}
+
+/// The managers' addresses for a machine outside the cluster. Among themselves they may use a private network, and then
+/// the host of an SSH login is the better guess.
+async fn outside_addresses(client: &Client, logins: &[SshHost]) -> Result<Vec<String>> {
+    let cluster =
+        client.clusters().get_cluster(request(v1::GetClusterRequest {})).await?.into_inner();
+
+    let mut addresses = Vec::new();
+    for manager in cluster.managers {
+        let mut address = manager.address;
+        if let Ok(own) = address.parse::<SocketAddr>()
+            && is_private(own.ip())
+            && let Some(login) = logins.iter().find(|login| login.node == manager.node_id)
+            && let Some(host) = ssh::hostname(&login.destination).await
+        {
+            let port = own.port();
+            address = if host.contains(':') {
+                format!("[{host}]:{port}")
+            } else {
+                format!("{host}:{port}")
+            };
+        }
+        addresses.push(address);
+    }
+    Ok(addresses)
+}
+
+const fn is_private(address: IpAddr) -> bool {
+    match address {
+        // The second range is RFC 6598's 100.64.0.0/10, which Tailscale uses.
+        IpAddr::V4(address) => {
+            address.is_private() || matches!(address.octets(), [100, 64..128, _, _])
+        }
+        IpAddr::V6(address) => address.is_unique_local(),
+    }
+}
+
+/// All that a colleague or a CI runner needs to use a new token.
+fn instructions(name: &str, response: &v1::CreateAccessTokenResponse) -> String {
+    let token = &response.token;
+    let until = output::moment(response.expires_unix_ms);
+    let managers = response.managers.join(" ");
+    let mut text = format!(
+        "For {name}, until {until}. It is not shown again:\n\n    {token}\n\n\
+         To use it elsewhere, run this and paste the token:\n\n    warren login {managers}\n\n\
+         In CI, that command reads it from the secret WARREN_ACCESS_TOKEN. The workflow for GitHub \
+         Actions\nin the compose guide also needs this variable:\n\n    WARREN_MANAGERS={managers}\n"
+    );
+
+    let ports: BTreeSet<_> =
+        response.managers.iter().filter_map(|address| Some(address.rsplit_once(':')?.1)).collect();
+    for port in ports {
+        text += &format!(
+            "\nThat machine must reach port {port}, which has TLS and needs a token.\nIf a firewall \
+             blocks it, run one of these on each manager, and check your provider's too:\n\n    \
+             sudo ufw allow {port}/tcp\n    \
+             sudo firewall-cmd --permanent --add-port={port}/tcp && sudo firewall-cmd --add-port={port}/tcp\n"
+        );
+    }
+    text
 }
 
 /// List access tokens

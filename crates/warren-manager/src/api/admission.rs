@@ -45,7 +45,9 @@ impl Api {
                     return Err(scoped::denied("change a service outside a release"));
                 }
                 Origin::Release(app) | Origin::Commit(app) => {
-                    scoped::check(&scope, state, app, spec)?;
+                    let current =
+                        current.filter(|service| !service.deleting).map(|service| &service.spec);
+                    scoped::check(&scope, state, app, current, spec)?;
                 }
                 Origin::Rollback => scoped::check_hostnames(&scope, state, spec)?,
                 Origin::Run { image: Some(image), .. } => {

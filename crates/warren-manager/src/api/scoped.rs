@@ -2,6 +2,7 @@
 
 use super::images::is_valid_resolution;
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 use warren_core::State;
 use warren_core::objects::credentials::TokenScope;
 use warren_core::objects::volume_copy::DataOwner;
@@ -101,11 +102,12 @@ pub(super) fn has_own_pin(scope: &TokenScope, state: &State, template: &Template
         || own.images().any(|image| image.pinned() == *pinned)
 }
 
-/// Checks one service of `app`.
+/// Checks one service of `app`. `current` is its spec so far, whose ports and routes the token may keep.
 pub(super) fn check(
     scope: &TokenScope,
     state: &State,
     app: &AppName,
+    current: Option<&ServiceSpec>,
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
     // Every field is named, so that a new one needs a decision. The permission `host` covers the rest of the template.
@@ -113,7 +115,7 @@ pub(super) fn check(
         name,
         template,
         update,
-        publish,
+        publish: _,
         routes,
         network,
         volume_settings,
@@ -138,12 +140,8 @@ pub(super) fn check(
         format_args!("name a service other than {app}-NAME"),
     )?;
 
-    let has_host_port = template.ports.iter().any(|port| port.host.is_some());
-    require(publish.is_empty() && !has_host_port, "publish ports: use a route")?;
-    for route in routes {
-        let is_own = |host| scope.hosts.iter().any(|own| own.covers(host));
-        require(is_own(&route.host), format_args!("route {}", route.host))?;
-    }
+    check_ports(current, spec)?;
+    check_routes(scope, current, spec)?;
     check_hostnames(scope, state, spec)?;
 
     require(!network.is_in_default(), "join the default network: name one of the app's own")?;
@@ -171,6 +169,56 @@ pub(super) fn check(
     check_images(scope, state, template)?;
     for mount in &template.mounts {
         check_volume(state, app, &mount.kind)?;
+    }
+    Ok(())
+}
+
+/// Refuses a port unless somebody with more permissions has given it to the service exactly like this. Any change could
+/// open it to more clients, or take another port from the nodes.
+fn check_ports(current: Option<&ServiceSpec>, spec: &ServiceSpec) -> Result<(), ApiError> {
+    let hint = "use a route, or have an administrator deploy this change once";
+    for port in &spec.publish {
+        // Unless the entry says, the tasks' ports decide between TCP and UDP.
+        let transport = |spec: &ServiceSpec| port.app_in(&spec.template).transport();
+        let is_kept = |current: &ServiceSpec| {
+            current.publish.contains(port) && transport(current) == transport(spec)
+        };
+        if !current.is_some_and(is_kept) {
+            return Err(denied(format_args!(
+                "publish ports or change them, such as {}",
+                port.port
+            ))
+            .hint(hint));
+        }
+    }
+
+    // A host port goes wherever its tasks do. The token may scale them anyway.
+    let in_place = current.filter(|current| {
+        discriminant(&current.mode) == discriminant(&spec.mode)
+            && current.placement == spec.placement
+    });
+    for port in &spec.template.ports {
+        if let Some(host) = port.host
+            && !in_place.is_some_and(|current| current.template.ports.contains(port))
+        {
+            return Err(
+                denied(format_args!("publish ports or move them, such as {host}")).hint(hint)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a route unless the token has its hostname, or the service already has that very route.
+fn check_routes(
+    scope: &TokenScope,
+    current: Option<&ServiceSpec>,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
+    for route in &spec.routes {
+        let is_own = scope.hosts.iter().any(|own| own.covers(&route.host));
+        let is_kept = current.is_some_and(|current| current.routes.contains(route));
+        require(is_own || is_kept, format_args!("route {}", route.host))?;
     }
     Ok(())
 }
@@ -231,4 +279,33 @@ fn check_volume(state: &State, app: &AppName, kind: &MountKind) -> Result<(), Ap
         app.may_name(name) && may_use_all && !has_foreign_data,
         format_args!("use the volume {name}"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use warren_core::spec::{Mode, Port, Protocol, PublishedPort, TargetPort};
+
+    #[test]
+    fn port_may_only_be_kept_exactly() {
+        let mut given = ServiceSpec::new("shop-web".parse().unwrap(), Image::parse("web").unwrap());
+        let port = |container, host| Port { name: None, container, protocol: Protocol::Tcp, host };
+        given.template.ports = vec![port(80, None), port(81, Some(8081))];
+        given.publish = vec![PublishedPort::new(8080, TargetPort::Number(80))];
+        given.publish[0].address = Some([127, 0, 0, 1].into());
+        assert!(check_ports(None, &given).is_err());
+
+        let allows = |change: fn(&mut ServiceSpec)| {
+            let mut spec = given.clone();
+            change(&mut spec);
+            check_ports(Some(&given), &spec).is_ok()
+        };
+        assert!(allows(|spec| spec.mode = Mode::Replicated { replicas: 2 }));
+        assert!(allows(|spec| spec.publish.clear()));
+        assert!(!allows(|spec| spec.publish[0].address = None));
+        assert!(!allows(|spec| spec.publish[0].count = 2));
+        assert!(!allows(|spec| spec.template.ports[0].protocol = Protocol::Udp));
+        assert!(!allows(|spec| spec.template.ports[1].host = Some(8082)));
+        assert!(!allows(|spec| spec.mode = Mode::Global));
+    }
 }

@@ -34,6 +34,7 @@ mod tags;
 mod upgrade;
 mod visitors;
 mod volumes;
+mod workflow;
 
 use anyhow::Context as _;
 use warren_test::fleet::Fleet;

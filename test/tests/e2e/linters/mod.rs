@@ -57,7 +57,9 @@ fn workflow_passes_actionlint() {
     let test = concat!(module_path!(), "::workflow_passes_actionlint");
     let files = tree::files();
     let paths = files.iter().map(|file| file.path.as_str());
-    let workflows: Vec<_> = paths.filter(|path| path.starts_with(".github/workflows/")).collect();
+    let is_workflow =
+        |path: &&str| path.starts_with(".github/workflows/") || path.contains("/github-");
+    let workflows: Vec<_> = paths.filter(is_workflow).collect();
     passes(test, "actionlint", &workflows);
 }
 
