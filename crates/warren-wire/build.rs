@@ -48,6 +48,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         // A spec takes 5 KB, and the future of a call holds several copies of its request.
         .boxed(".warren.v1.UpdateServiceRequest.seen")
+        // Few lines of a log have one.
+        .boxed(".warren.v1.LogsResponse.request")
         .skip_debug(SILENT);
 
     for file in descriptors.file.iter().filter(|file| file.package() == "warren.v1") {

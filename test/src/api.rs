@@ -5,6 +5,7 @@ use std::path::Path;
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 use warren_wire::v1::events_client::EventsClient;
+use warren_wire::v1::nodes_client::NodesClient;
 use warren_wire::v1::rollouts_client::RolloutsClient;
 use warren_wire::v1::services_client::ServicesClient;
 use warren_wire::v1::tasks_client::TasksClient;
@@ -20,6 +21,8 @@ pub struct Api {
     pub rollouts: RolloutsClient<Channel>,
     /// The client for events.
     pub events: EventsClient<Channel>,
+    /// The client for nodes.
+    pub nodes: NodesClient<Channel>,
     /// The client for tasks.
     pub tasks: TasksClient<Channel>,
 }
@@ -33,6 +36,7 @@ impl Api {
             services: ServicesClient::new(channel.clone()),
             rollouts: RolloutsClient::new(channel.clone()),
             events: EventsClient::new(channel.clone()),
+            nodes: NodesClient::new(channel.clone()),
             tasks: TasksClient::new(channel),
         }
     }

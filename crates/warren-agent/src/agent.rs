@@ -3,6 +3,7 @@
 use crate::blobs::Managers;
 use crate::cache::Cache;
 use crate::connection::{Connection, ConnectionEvent};
+use crate::history::History;
 use crate::log_archive::LogArchive;
 use crate::prober::{PROBE_RESULTS_QUEUED, ProbeResult};
 use crate::published::{Acked, Published, Publisher};
@@ -41,6 +42,7 @@ pub struct Agent {
     pub(crate) open: OpenRuntime,
     acked: Option<watch::Receiver<Acked>>,
     counts: Option<mpsc::Receiver<internal::RequestCounts>>,
+    history: History,
     pub(crate) publish: Publisher,
 }
 
@@ -71,7 +73,8 @@ impl Agent {
 
         let publish = Publisher::default();
         let published = publish.subscribe();
-        Ok((Self { options, boot, open, acked: None, counts: None, publish }, published))
+        let history = History::default();
+        Ok((Self { options, boot, open, acked: None, counts: None, history, publish }, published))
     }
 
     /// Acknowledges a traffic epoch only once `acked` says that the node's DNS server and proxy use it. Without this,
@@ -87,6 +90,13 @@ impl Agent {
     #[must_use]
     pub fn with_counts(mut self, counts: mpsc::Receiver<internal::RequestCounts>) -> Self {
         self.counts = Some(counts);
+        self
+    }
+
+    /// Records the crashes of tasks in `history`, and lets the leader read it.
+    #[must_use]
+    pub fn with_history(mut self, history: History) -> Self {
+        self.history = history;
         self
     }
 
@@ -127,6 +137,7 @@ impl Agent {
             self.publish,
             to_cache,
             leader_channel.clone(),
+            self.history,
         );
 
         let hello = session.hello();

@@ -13,6 +13,7 @@ mod blobs;
 mod cache;
 mod connection;
 mod heartbeat;
+mod history;
 mod image_fetch;
 mod image_gc;
 mod indirect_probe;
@@ -39,6 +40,7 @@ mod worker;
 
 pub use agent::Agent;
 pub use cache::{Membership, assigned_tasks};
+pub use history::{History, Recorder};
 pub use published::{Acked, Published};
 pub use relay::find_room;
 pub use runtime::OpenRuntime;

@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use warren_core::converge::{self, ContainerState, Failure, FailureKind};
+use warren_core::spec::ServiceName;
 use warren_drivers::runtime::{
     Container, ContainerKey, ContainerRuntime, Login, RuntimeError, Scope,
 };
@@ -13,6 +14,7 @@ use warren_wire::internal::Credentials;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TaskContainer {
     pub(crate) container: ContainerKey,
+    pub(crate) service: ServiceName,
     /// The task's display name, such as `web.3`.
     pub(crate) title: String,
     /// The current run, or `None` while the task isn't running.

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use warren_core::id::TaskId;
 use warren_core::observed::Usage;
-use warren_core::spec::READ_EVERY;
+use warren_core::spec::{READ_EVERY, ServiceName};
 use warren_core::units::MilliCpu;
 use warren_drivers::runtime::ContainerRuntime;
 
@@ -35,6 +35,7 @@ pub struct Sample {
     pub usage: Usage,
     /// Its name, as in `web.3`.
     pub name: String,
+    pub(crate) service: ServiceName,
     run: Option<u64>,
     at: Instant,
     cpu_time: Duration,
@@ -89,7 +90,13 @@ async fn sample(
     });
 
     let usage = Usage { cpu, memory: Some(stats.memory) };
-    let sample =
-        Sample { usage, name: current.title.clone(), run: current.run, at, cpu_time: stats.cpu };
+    let sample = Sample {
+        usage,
+        name: current.title.clone(),
+        service: current.service.clone(),
+        run: current.run,
+        at,
+        cpu_time: stats.cpu,
+    };
     Some((task, sample))
 }

@@ -88,6 +88,7 @@ pub mod evacuation;
 mod failure_cause;
 pub mod feature_level;
 pub mod hazard;
+pub mod history;
 pub mod host_access;
 pub mod id;
 mod incidents;

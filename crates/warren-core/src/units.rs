@@ -272,7 +272,8 @@ pub fn latency(latency: Duration) -> String {
 }
 
 /// A readable duration: `10s`, `5m`, `1h30m`.
-pub(crate) fn span(span: Duration) -> String {
+#[must_use]
+pub fn span(span: Duration) -> String {
     let ms = span.as_millis();
     if !ms.is_multiple_of(1000) {
         return format!("{ms}ms");

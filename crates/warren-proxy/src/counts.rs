@@ -23,6 +23,8 @@ pub(crate) struct Totals {
     /// forget its tasks, because their last streams may run much longer.
     pub(crate) revisions: BTreeMap<(ServiceName, RevisionNumber), Usage>,
     histories: Histories,
+    /// The requests of every service since somebody last took them.
+    pub(crate) recent: BTreeMap<ServiceName, Counts>,
 }
 
 impl Totals {
@@ -59,6 +61,7 @@ impl Totals {
                 let has_changed = counts != Counts::default();
                 let repeats = repeats.remove(&task).unwrap_or_default();
                 if has_changed {
+                    self.recent.entry(name.clone()).or_default().merge(&counts);
                     let mut without_repeats = counts.clone();
                     without_repeats.subtract(&repeats);
                     self.histories.add(name, task, &without_repeats, stable == Some(revision));

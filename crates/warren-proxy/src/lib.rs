@@ -18,6 +18,7 @@
 //! # What this crate must not know
 //! Raft, sessions with managers, containers, files. All untrusted network input is parsed here and nowhere else.
 
+mod activity;
 mod certificates;
 mod connection;
 pub mod control;

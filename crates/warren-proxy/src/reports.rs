@@ -1,11 +1,12 @@
 //! What the data plane reports to the node process: the traffic data in use, drained tasks, and the requests of some
 //! services.
 
+use crate::activity::Activity;
 use crate::counts::Totals;
 use crate::drained::Tasks;
 use crate::metrics;
 use crate::problems::Problems;
-use crate::threads::{Endpoints, Mirrored, Refusals, Report, RouteUsage};
+use crate::threads::{Endpoints, Logged, Mirrored, Refusals, Report, RouteUsage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,6 +33,7 @@ pub(crate) struct Reports {
     /// The services for which the leader wants request counts.
     wanted: BTreeMap<ServiceName, u64>,
     counted_at: Instant,
+    activity: Activity,
     problems: Problems,
     /// The problems last reported to the node process, or `None` if it hasn't been told yet.
     reported_problems: Option<Vec<NodeProblem>>,
@@ -49,6 +51,7 @@ impl Reports {
             refused: Refusals::new(),
             wanted: BTreeMap::new(),
             counted_at: now,
+            activity: Activity::new(now),
             problems: Problems::default(),
             reported_problems: Some(Vec::new()),
         }
@@ -174,6 +177,12 @@ impl Reports {
             })
         });
         messages.map(Message::Counts).collect()
+    }
+
+    /// Reports what the node records for its history. Call this after each [`Self::report_counts`].
+    pub(crate) fn report_activity(&mut self, logged: Logged, now: Instant) -> Message {
+        let forwarded = std::mem::take(&mut self.totals.recent);
+        Message::Activity(self.activity.report(forwarded, &self.refused, logged, now))
     }
 
     /// The metrics of published ports, in the Prometheus text format.

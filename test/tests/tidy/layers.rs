@@ -107,7 +107,7 @@ const QUARANTINED: &[(&str, &[&str])] = &[
     ("hickory-resolver", &["warren-dns"]),
     ("rmp-serde", &["warren-core", "warren-copier"]),
     ("openraft", &["warren-raft"]),
-    ("redb", &["warren-raft"]),
+    ("redb", &["warren-raft", "warren-agent"]),
     ("sled", &["warren-raft"]),
     ("prost", &["warren-wire", "warren-proxy"]),
     (

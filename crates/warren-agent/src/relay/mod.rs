@@ -8,12 +8,14 @@ mod archived_logs;
 mod copy;
 mod exec;
 mod forward;
+mod history;
 mod logs;
 mod paths;
 mod restic;
 
 pub use paths::find_room;
 
+use crate::history::History;
 use crate::log_archive::LogArchive;
 use crate::metrics;
 use crate::pauses::Pauses;
@@ -71,6 +73,7 @@ pub(crate) struct Relays {
     copies: Arc<Semaphore>,
     containers: TaskContainers,
     archive: LogArchive,
+    history: History,
     /// The channel to the leader, while there is a session.
     link: watch::Receiver<Option<Channel>>,
     /// The leader of the latest session.
@@ -90,9 +93,11 @@ struct Replies(mpsc::Sender<internal::RelayReply>);
 /// A request that this node has accepted.
 struct Accepted {
     request: Request,
-    runtime: Arc<dyn ContainerRuntime>,
+    /// `None` while it doesn't respond, which is when the history matters most.
+    runtime: Option<Arc<dyn ContainerRuntime>>,
     containers: TaskContainers,
     archive: LogArchive,
+    history: History,
     assignments: Arc<Assignments>,
     pauses: Pauses,
     permit: OwnedSemaphorePermit,
@@ -102,6 +107,7 @@ impl Relays {
     pub(crate) fn new(
         containers: TaskContainers,
         archive: LogArchive,
+        history: History,
         link: watch::Receiver<Option<Channel>>,
     ) -> Self {
         Self {
@@ -112,6 +118,7 @@ impl Relays {
             copies: Arc::new(Semaphore::new(COPIES_MAX)),
             containers,
             archive,
+            history,
             link,
             leader: None,
         }
@@ -160,9 +167,6 @@ impl Relays {
                 "this node runs an older version of Warren, which does not know the request",
             )
         })?;
-        let runtime = runtime.cloned().ok_or_else(|| {
-            Status::unavailable("the container runtime of this node does not respond")
-        })?;
 
         let (permits, limit, what) = match &request {
             Request::Resolve(_)
@@ -181,7 +185,9 @@ impl Relays {
             | Request::ReadMetrics(_) => {
                 (&self.lookups, LOOKUPS_MAX, "looks up images and volumes")
             }
-            Request::Logs(_) => (&self.logs, LOGS_MAX, "reads logs"),
+            Request::Logs(_) | Request::Requests(_) | Request::ReadUsage(_) => {
+                (&self.logs, LOGS_MAX, "reads logs")
+            }
             Request::Exec(_) => (&self.execs, EXECS_MAX, "runs commands in tasks"),
             Request::CopyVolumes(_) | Request::RunRestic(_) => {
                 (&self.copies, COPIES_MAX, "copies volumes")
@@ -195,9 +201,10 @@ impl Relays {
 
         Ok(Accepted {
             request,
-            runtime,
+            runtime: runtime.cloned(),
             containers: self.containers.clone(),
             archive: self.archive.clone(),
+            history: self.history.clone(),
             assignments: Arc::clone(assignments),
             pauses: pauses.clone(),
             permit,
@@ -267,10 +274,34 @@ impl Accepted {
         self,
         replies: &Replies,
         input: internal::FetchInputRequest,
+        leader: SessionsClient<Channel>,
+    ) -> Result<(), Status> {
+        match &self.request {
+            Request::ReadUsage(request) => {
+                history::send_usage(request.clone(), &self.history, replies).await
+            }
+            Request::Requests(request) => {
+                history::send_requests(request, &self.history, replies).await
+            }
+            _ => Box::pin(self.run_on_runtime(replies, input, leader)).await,
+        }
+    }
+
+    async fn run_on_runtime(
+        self,
+        replies: &Replies,
+        input: internal::FetchInputRequest,
         mut leader: SessionsClient<Channel>,
     ) -> Result<(), Status> {
-        let Self { request, runtime, containers, archive, assignments, pauses, permit } = self;
+        let Self { request, runtime, containers, archive, assignments, pauses, permit, .. } = self;
+        let runtime = runtime.ok_or_else(|| {
+            Status::unavailable("the container runtime of this node does not respond")
+        })?;
+
         match request {
+            Request::ReadUsage(_) | Request::Requests(_) => {
+                Err(Status::internal("`run` handles the history"))
+            }
             Request::Resolve(request) => resolve(request, &runtime, replies).await,
             Request::CheckLogin(request) => {
                 runtime.check_login(&login(request)).await.map_err(to_status)
@@ -294,15 +325,7 @@ impl Accepted {
             Request::RemoveVolume(request) => {
                 runtime.remove_volume(&engine_volume(&request.volume)?).await.map_err(to_status)
             }
-            Request::MeasureVolume(request) => {
-                let size = runtime
-                    .measure_volume(&engine_volume(&request.volume)?)
-                    .await
-                    .map_err(to_status)?;
-                let Some(size) = size else { return Ok(()) };
-                let size = internal::VolumeSize { bytes: size.bytes.0, partial: size.is_partial };
-                replies.send(Reply::VolumeSize(size)).await
-            }
+            Request::MeasureVolume(request) => measure_volume(&request, &*runtime, replies).await,
             Request::CopyVolumes(request) => {
                 let order = convert::volume::parse_order(&request)
                     .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -341,6 +364,17 @@ fn volume(name: &str) -> Result<VolumeName, Status> {
 
 fn engine_volume(encoded: &[u8]) -> Result<EngineVolume, Status> {
     convert::volume::parse(encoded).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+async fn measure_volume(
+    request: &internal::MeasureVolume,
+    runtime: &dyn ContainerRuntime,
+    replies: &Replies,
+) -> Result<(), Status> {
+    let size = runtime.measure_volume(&engine_volume(&request.volume)?).await.map_err(to_status)?;
+    let Some(size) = size else { return Ok(()) };
+    let size = internal::VolumeSize { bytes: size.bytes.0, partial: size.is_partial };
+    replies.send(Reply::VolumeSize(size)).await
 }
 
 async fn read_metrics(

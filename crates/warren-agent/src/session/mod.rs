@@ -6,6 +6,7 @@ use crate::assignments::{AssignmentSet, Refusal};
 use crate::cache::{Cached, Membership};
 use crate::connection::ConnectionEvent;
 use crate::heartbeat::{OpenSession, beat_every};
+use crate::history::History;
 use crate::image_gc::{self, Recent};
 use crate::indirect_probe::IndirectProbe;
 use crate::load::LoadMeter;
@@ -67,6 +68,7 @@ pub(super) struct LeaderSession {
     last_contact: Tick,
     traffic_lease: TrafficLease,
     relays: Relays,
+    history: History,
     indirect_probe: IndirectProbe,
     task_meter: TaskMeter,
     load: LoadMeter,
@@ -87,6 +89,7 @@ impl LeaderSession {
         publish: Publisher,
         cache: watch::Sender<Arc<Cached>>,
         leader_channel: watch::Receiver<Option<Channel>>,
+        history: History,
     ) -> Self {
         let (containers, containers_rx) = watch::channel(Arc::default());
         let (hello, _) = watch::channel(internal::Hello::default());
@@ -112,7 +115,8 @@ impl LeaderSession {
             link: None,
             last_contact: Tick::default(),
             traffic_lease: TrafficLease::default(),
-            relays: Relays::new(containers_rx, archive, leader_channel),
+            relays: Relays::new(containers_rx, archive, history.clone(), leader_channel),
+            history,
             task_meter: TaskMeter::default(),
             load: LoadMeter::default(),
             recent: cached.images.clone(),
@@ -442,6 +446,7 @@ impl LeaderSession {
     pub(super) fn publish_worker_state(&mut self, state: WorkerState, worker: &Worker, now: Tick) {
         let WorkerState { statuses, hold_reason, network } = state;
         metrics::tasks(statuses.values());
+        self.history.record_statuses(self.assigned.assignments(), &statuses);
         if let Some(network) = network {
             self.publish.network.send_replace(Some(network));
         }

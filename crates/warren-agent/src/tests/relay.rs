@@ -37,7 +37,7 @@ fn lines(replies: &[Reply]) -> Vec<String> {
 
 fn logs(follow: bool, tail: Option<u32>) -> Ask {
     let task_ids = ["t1", "t2", "t9"].map(str::to_owned).to_vec();
-    Ask::Logs(internal::RelayLogs { task_ids, follow, tail, since_unix_ms: 0, archive: None })
+    Ask::Logs(internal::RelayLogs { task_ids, follow, tail, ..Default::default() })
 }
 
 #[tokio::test(start_paused = true)]

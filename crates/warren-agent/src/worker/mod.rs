@@ -103,6 +103,7 @@ impl Listing {
             let labels = &container.labels;
             let entry = TaskContainer {
                 container: container.id.clone(),
+                service: labels.service.clone(),
                 title: labels.slot.task_name(&labels.service),
                 run,
                 is_spent: labels.slot.is_run() && observed.state != State::Created,

@@ -42,7 +42,9 @@ impl Bench {
         let (agent, published) = Agent::new(options, sim.opener()).unwrap();
         let (keep, _) = watch::channel(Arc::new(cached.clone()));
         let link = watch::channel(None).1;
-        let session = LeaderSession::new(agent.options, 1, &cached, agent.publish, keep, link);
+        let history = crate::History::default();
+        let session =
+            LeaderSession::new(agent.options, 1, &cached, agent.publish, keep, link, history);
         let (news, news_out) = mpsc::channel(PROGRESS_QUEUED);
         let (probed, looked_out) = mpsc::channel(PROBE_RESULTS_QUEUED);
         let task_files = crate::agent::task_files(session.options(), watch::channel(None).1);

@@ -30,8 +30,8 @@ const CALLS: [(&str, &str); 11] = [
     ),
     (
         "Services",
-        "ExplainService GetService GetServiceVersion GetTrafficHistory ListServices ListVersions RestartService \
-         ScaleService WatchService WatchTraffic",
+        "ExplainService GetService GetServiceHistory GetServiceVersion GetTrafficHistory ListServices ListVersions \
+         RestartService ScaleService WatchService WatchTraffic",
     ),
     ("Tasks", "Exec ListTasks Logs"),
     (

@@ -25,6 +25,7 @@ mod explain;
 mod feasibility;
 mod files;
 mod health;
+mod history;
 mod host;
 pub(crate) mod images;
 mod jobs;

@@ -1,5 +1,6 @@
 //! Calls that show and change nodes.
 
+use super::actor::principal;
 use super::write::{Author, Written};
 use super::{Api, CALL_TIMEOUT, RpcResult, lookup};
 use crate::leader::raft_membership;
@@ -62,6 +63,15 @@ impl Nodes for Api {
             Ok(v1::GetNodeResponse { node: Some(snapshot.node(&node)) })
         })
         .await
+    }
+
+    async fn get_node_history(
+        &self,
+        request: Request<v1::GetNodeHistoryRequest>,
+    ) -> RpcResult<v1::GetNodeHistoryResponse> {
+        let principal = principal(&request);
+        let work = Box::pin(self.node_history(request.into_inner(), principal));
+        self.call("GetNodeHistory", CALL_TIMEOUT, work).await
     }
 
     async fn set_node_availability(

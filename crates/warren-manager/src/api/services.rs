@@ -169,6 +169,15 @@ impl Services for Api {
         self.call("WatchTraffic", CALL_TIMEOUT, work).await
     }
 
+    async fn get_service_history(
+        &self,
+        request: Request<v1::GetServiceHistoryRequest>,
+    ) -> RpcResult<v1::GetServiceHistoryResponse> {
+        let principal = principal(&request);
+        let work = Box::pin(self.service_history(request.into_inner(), principal));
+        self.call("GetServiceHistory", CALL_TIMEOUT, work).await
+    }
+
     async fn get_traffic_history(
         &self,
         request: Request<v1::GetTrafficHistoryRequest>,

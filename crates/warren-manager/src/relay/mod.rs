@@ -4,6 +4,7 @@
 //! input in another. HTTP/2 flow control provides backpressure on both, so nothing piles up here. A node can only
 //! respond to a request that it was sent, and only once, because each request has a random, secret ID.
 
+mod history;
 mod images;
 mod paths;
 mod requests;
@@ -214,7 +215,12 @@ impl NodeAccess for Relay {
         request: internal::RelayLogs,
         by: &str,
     ) -> Result<Replies, ApiError> {
-        self.open(node, RequestKind::Logs, by, Request::Logs(request), None).await
+        let request = if request.requests.is_some() {
+            Request::Requests(request)
+        } else {
+            Request::Logs(request)
+        };
+        self.open(node, RequestKind::Logs, by, request, None).await
     }
 
     async fn exec(

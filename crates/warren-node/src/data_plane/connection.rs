@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
-use warren_agent::Acked;
+use warren_agent::{Acked, History};
 use warren_core::node_problem::NodeProblemKind;
 use warren_proxy::PROBLEMS_MAX;
 use warren_wire::convert::agent_report::DRAINED_MAX;
@@ -51,6 +51,7 @@ pub(super) struct Reports {
     pub(super) instances: watch::Sender<Instances>,
     pub(super) acked: watch::Sender<Acked>,
     pub(super) counts: mpsc::Sender<internal::RequestCounts>,
+    pub(super) history: History,
     /// A counter of metrics requests.
     pub(super) metrics_requests: watch::Receiver<u64>,
     pub(super) metrics: watch::Sender<MetricsReport>,
@@ -214,6 +215,13 @@ impl Connection<'_> {
                     // starting or stopping, when nobody needs them.
                     let _ = self.reports.counts.try_send(counts);
                 }
+            }
+            from_data_plane::Message::Activity(mut activity) => {
+                // A retiring data plane reports on the same seconds as its successor.
+                if !self.reports.instances.borrow().is_newest(self.number) {
+                    activity.span_ms = 0;
+                }
+                self.reports.history.record_activity(activity);
             }
             from_data_plane::Message::Metrics(text) => {
                 let requests = *self.reports.metrics_requests.borrow();

@@ -50,7 +50,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use traffic_changes::TrafficChanges;
 use updates::Updates;
-use warren_agent::{Acked, Agent, Published};
+use warren_agent::{Acked, Agent, History, Published};
 use warren_core::id::NodeId;
 use warren_core::paths::Paths;
 use warren_drivers::network::{Backend, Owner};
@@ -106,6 +106,7 @@ impl DataPlane {
         member: Option<&Member>,
         dns: &[SocketAddr],
         paths: watch::Receiver<Option<Paths>>,
+        history: &History,
     ) -> Result<(Self, mpsc::Receiver<internal::RequestCounts>)> {
         let socket_settings = SocketSettings {
             node: member.map_or(FIRST_NODE, |member| member.node),
@@ -126,6 +127,7 @@ impl DataPlane {
             instances: watch::channel(Instances::default()).0,
             acked: watch::channel(Acked::default()).0,
             counts,
+            history: history.clone(),
             metrics_requests: metrics_requests.subscribe(),
             metrics: watch::Sender::default(),
             problems: watch::Sender::default(),
@@ -154,7 +156,9 @@ impl DataPlane {
         counts: mpsc::Receiver<internal::RequestCounts>,
     ) -> Agent {
         let agent = agent.acknowledged_by(self.acked()).with_counts(counts);
-        agent.with_certificates(self.certificates.clone())
+        agent
+            .with_certificates(self.certificates.clone())
+            .with_history(self.reports.history.clone())
     }
 
     /// Points the dashboard service's routes at this port on 127.0.0.1.

@@ -39,6 +39,8 @@ pub(crate) enum BackgroundTask {
     Managers,
     /// The agent, which runs the node's tasks.
     Agent,
+    /// Records the node's history.
+    History,
     /// The sessions of agents.
     Sessions,
     /// The connection to the data plane, and its sockets.
@@ -99,6 +101,7 @@ impl BackgroundTask {
             Self::Certificates => ("certificates", Log, 1),
             Self::Managers => ("managers", StopNode, 1),
             Self::Agent => ("agent", StopNode, 6),
+            Self::History => ("history", Log, 2),
             // An agent with an open session must not delay the node either.
             Self::Sessions => ("sessions", StopNode, 2),
             Self::DataPlane => ("data plane", StopNode, 6),

@@ -29,7 +29,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use warren_agent::{Agent, Published};
+use warren_agent::{Agent, History, Published, Recorder};
 use warren_core::objects::node::{NodeFacts, Role};
 use warren_core::paths::Paths;
 use warren_drivers::network::{Backend, Owner};
@@ -43,6 +43,8 @@ pub(crate) struct Components {
     http: Option<TcpListener>,
     agent: Agent,
     published: Published,
+    history: History,
+    history_recorder: Recorder,
     address: IpAddr,
     data_plane: DataPlane,
     /// Absent on a node that is about to create its cluster.
@@ -71,17 +73,12 @@ impl Components {
         recorder: &PrometheusHandle,
         shutdown: watch::Sender<warren_agent::Shutdown>,
     ) -> Result<Self> {
-        let has_joined = identity.member(dir)?.is_some();
-        let runtime = NodeRuntime::choose(config, dir, has_joined).await?;
+        let runtime = NodeRuntime::choose(config, dir, identity.member(dir)?.is_some()).await?;
         let http = config.http.map(http::bind).transpose()?;
         let Enrollment { member, listener, facts } =
             enroll(config, dir, identity, &runtime).await?;
 
         let is_manager = member.as_ref().is_none_or(|member| member.role == Role::Manager);
-        if is_manager && let Some(member) = &member {
-            // Until its own state is current, a manager trusts the managers it last stored.
-            identity.trust(dir, member.managers.clone())?;
-        }
 
         let (problems, problems_rx) = watch::channel(Problems::new());
         let paths = watch::Sender::new(None);
@@ -109,8 +106,10 @@ impl Components {
         permissions::restrict(dir.path())?;
 
         let listen = dns_addresses(config, &runtime);
+        let (history_recorder, history) = Recorder::new(&dir.agent());
         let (data_plane, counts) =
-            DataPlane::prepare(config, dir, member.as_ref(), &listen, paths.subscribe()).await?;
+            DataPlane::prepare(config, dir, member.as_ref(), &listen, paths.subscribe(), &history)
+                .await?;
         let agent = data_plane.connect(agent, counts);
 
         let (manager, liveness_port) = match listener {
@@ -130,6 +129,8 @@ impl Components {
             http,
             agent,
             published,
+            history,
+            history_recorder,
             address: facts.address,
             data_plane,
             member,
@@ -182,6 +183,7 @@ impl Components {
         run_data_plane(self.data_plane, &self.published, network, &self.problems, tasks);
         let agent = self.agent;
         tasks.spawn_simple(BackgroundTask::Agent, |stop| agent.run(stop));
+        run_history(self.history_recorder, &self.published, tasks);
 
         let holder = CertificateHolder {
             identity: Arc::clone(&self.identity),
@@ -241,7 +243,7 @@ impl Components {
         let mut disks = vec![dir.path().to_owned()];
         disks.extend(self.runtime.info.data_root.clone());
         tasks.spawn_simple(BackgroundTask::Disk, |stop| {
-            disk::watch(disks, self.problems.clone(), stop)
+            disk::watch(disks, self.problems.clone(), self.history.clone(), stop)
         });
         Ok(address)
     }
@@ -320,6 +322,10 @@ fn run_data_plane(
     tasks.spawn_simple(BackgroundTask::DataPlane, |stop| {
         data_plane.run(agent, network, problems, stop)
     });
+}
+
+fn run_history(recorder: Recorder, agent: &Published, tasks: &mut BackgroundTasks) {
+    tasks.spawn_simple(BackgroundTask::History, |stop| recorder.run(agent.clone(), stop));
 }
 
 fn run_network(
@@ -417,6 +423,9 @@ async fn enroll(
         // Port 0 says that it serves no other nodes. `probe_port` keeps the bound port.
         facts.port = 0;
         dir.delete_manager_state();
+    } else if let Some(member) = &member {
+        // Until its own state is current, a manager trusts the managers it last stored.
+        identity.trust(dir, member.managers.clone())?;
     }
     Ok(Enrollment { member, listener, facts })
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use warren_agent::History;
 use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 
 /// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes five minutes before it is full.
@@ -21,10 +22,11 @@ const FREE_PART_MIN: u64 = 10;
 /// With less than this, a disk counts as full. Writes fail before the last block is gone, and free a few as they do.
 const FULL_BELOW_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Reports on `problems` while free space at one of `paths` is low, until `shutdown`.
+/// Reports on `problems` while free space at one of `paths` is low, and records their use, until `shutdown`.
 pub(crate) async fn watch(
     paths: Vec<PathBuf>,
     problems: watch::Sender<Problems>,
+    history: History,
     shutdown: CancellationToken,
 ) {
     let mut reported = Problems::new();
@@ -32,6 +34,7 @@ pub(crate) async fn watch(
         for problem in conditions::report(&problems, &mut reported, check(&paths).await) {
             tracing::warn!(problem, "the disk is nearly full");
         }
+        history.record_disk(fullest(&paths).await);
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = sleep(CHECK_INTERVAL) => {}
@@ -51,6 +54,18 @@ pub(crate) async fn space(path: &Path) -> Option<Space> {
     let disk = tokio::task::spawn_blocking(move || statvfs(&path)).await.ok()?.ok()?;
     let size = disk.fragment_size();
     Some(Space { free: disk.blocks_available() * size, total: disk.blocks() * size })
+}
+
+/// How much of the fullest disk isn't available, in thousandths. `None` if none can be measured.
+async fn fullest(paths: &[PathBuf]) -> Option<u32> {
+    let mut fullest = None;
+    for path in paths {
+        if let Some(Space { free, total }) = space(path).await {
+            let used = u128::from(total.saturating_sub(free)) * 1_000;
+            fullest = fullest.max(used.checked_div(total.into()));
+        }
+    }
+    u32::try_from(fullest?).ok()
 }
 
 /// The problems of all disks. The paths are usually on the same one, which mustn't be reported twice.

@@ -334,7 +334,9 @@ impl DataPlane {
         let applied = self.reports.applied(&report, |service| self.dns.last_named(service));
         let problems = self.reports.problems(&report, Instant::now());
         let counted = self.reports.report_counts(report, endpoints, Instant::now());
-        self.send(std::iter::once(applied).chain(problems).chain(counted));
+        let logged = self.threads.take_logged().await;
+        let activity = self.reports.report_activity(logged, Instant::now());
+        self.send(std::iter::once(applied).chain(problems).chain(counted).chain([activity]));
 
         let data_dir = rustix::fs::fstat(&self.data_dir);
         if self.connection.is_none() && data_dir.is_ok_and(|data_dir| data_dir.st_nlink == 0) {

@@ -2,11 +2,16 @@
 
 use super::reason::Reason;
 use hyper::header::HeaderValue;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 use warren_core::spec::ServiceName;
+use warren_core::time::millis;
 use warren_core::traffic::route::Backend;
+use warren_wire::convert::history::sanitize_request;
+use warren_wire::internal::ServiceActivity;
+use warren_wire::v1;
 
 /// The threshold for a slow request.
 const SLOW: Duration = Duration::from_secs(1);
@@ -17,6 +22,38 @@ const SAMPLED: u32 = 1000;
 const LINES_MAX: u32 = 100;
 /// Maximum length of a logged path, in characters. Paths can be up to 64 KiB.
 const PATH_MAX: usize = 500;
+
+/// How many of a service's slow and failed requests a thread keeps between two reports, and how many refused ones.
+const KEPT_MAX: usize = 20;
+const REFUSALS_KEPT_MAX: usize = 3;
+
+/// The slow and failed requests on their way to the node's history. Each service has a limit of its own, so that a
+/// flood at one doesn't hide another's failures, as it can in the access log.
+#[derive(Default)]
+pub(crate) struct Logged(pub(crate) BTreeMap<ServiceName, ServiceActivity>);
+
+impl Logged {
+    pub(super) fn add(&mut self, service: &ServiceName, entry: &Entry<'_>) {
+        let activity = self.0.entry(service.clone()).or_default();
+        let is_refusal = entry.is_refusal();
+        let alike = activity.logged.iter().filter(|kept| kept.refused == is_refusal).count();
+
+        if alike < if is_refusal { REFUSALS_KEPT_MAX } else { KEPT_MAX } {
+            activity.logged.push(entry.to_message());
+        } else {
+            activity.omitted = activity.omitted.saturating_add(1);
+        }
+    }
+
+    /// Adds those of another thread.
+    pub(super) fn merge(&mut self, other: Self) {
+        for (service, more) in other.0 {
+            let activity = self.0.entry(service).or_default();
+            activity.logged.extend(more.logged);
+            activity.omitted = activity.omitted.saturating_add(more.omitted);
+        }
+    }
+}
 
 /// A finished request or connection.
 pub(super) struct Entry<'e> {
@@ -54,9 +91,33 @@ impl Entry<'_> {
         }
     }
 
-    fn is_notable(&self) -> bool {
+    pub(super) fn is_notable(&self) -> bool {
         let has_failed = self.status.is_some_and(|status| status >= 500);
         has_failed || self.reason.is_some() || self.time >= SLOW
+    }
+
+    fn is_refusal(&self) -> bool {
+        self.reason.is_some_and(|reason| reason.status().is_client_error())
+    }
+
+    /// What the node keeps of it.
+    fn to_message(&self) -> v1::LoggedRequest {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let id = self.id.and_then(|id| id.to_str().ok());
+        sanitize_request(&v1::LoggedRequest {
+            at_unix_ms: millis(now),
+            client: self.client.to_string(),
+            method: self.method.to_owned(),
+            path: clean(self.path),
+            status: self.status.map(u32::from),
+            reason: self.reason.map_or("", Reason::code).to_owned(),
+            duration_ms: millis(self.time),
+            task_id: self.backend.map(|backend| backend.task.to_string()).unwrap_or_default(),
+            version: self.backend.map_or(0, |backend| backend.revision.0),
+            request_id: id.unwrap_or_default().to_owned(),
+            refused: self.is_refusal(),
+            ..v1::LoggedRequest::default()
+        })
     }
 
     /// Writes the line.
@@ -121,8 +182,8 @@ impl Sampler {
 mod tests {
     use super::*;
 
-    fn entry(status: u16, millis: u64) -> Entry<'static> {
-        let (status, time) = (Some(status), Duration::from_millis(millis));
+    fn entry(status: u16, ms: u64) -> Entry<'static> {
+        let (status, time) = (Some(status), Duration::from_millis(ms));
         let closed = Entry::closed(([192, 0, 2, 1], 4711).into(), Reason::Reset);
         Entry { status, time, reason: None, ..closed }
     }

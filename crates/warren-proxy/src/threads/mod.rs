@@ -37,6 +37,7 @@ mod udp;
 mod waiting_room;
 mod worker;
 
+pub(crate) use self::access_log::Logged;
 pub(crate) use self::endpoints::Endpoints;
 pub(crate) use self::report::{
     Durations, Mirrored, OUTCOMES, Overload, Refusals, Report, RouteUsage, TaskReport, Usage,
@@ -206,6 +207,15 @@ impl Threads {
             all_endpoints.merge(endpoints);
         }
         (reports, all_endpoints)
+    }
+
+    /// The slow and failed requests since the last call.
+    pub(crate) async fn take_logged(&self) -> Logged {
+        let mut all = Logged::default();
+        for logged in self.on_each(|worker| worker.logged.take()).await {
+            all.merge(logged);
+        }
+        all
     }
 
     /// Shuts down gracefully: stops accepting and drains open connections. A client's next response tells it to

@@ -52,7 +52,7 @@ pub(super) async fn serve(
             attempt.record_connection();
             let header = sends_header.then(|| proxy_protocol::header(client, port.address));
             if task_stream.write_all(&header.unwrap_or_default()).await.is_ok() {
-                relay_with_tap(worker, &attempt, client, stream, task_stream).await;
+                relay_with_tap(worker, port, &attempt, client, stream, task_stream).await;
             }
             return;
         }
@@ -149,12 +149,13 @@ async fn respond_unavailable(mut stream: TcpStream) -> io::Result<()> {
 
 async fn relay_with_tap(
     worker: &Worker,
+    port: &Port,
     attempt: &Attempt,
     client: SocketAddr,
     stream: TcpStream,
     task: TcpStream,
 ) {
-    let tap = RefCell::new(Tap::new(worker, attempt, client.ip()));
+    let tap = RefCell::new(Tap::new(worker, port, attempt, client.ip()));
     let requests = Notify::new();
     let inspect = |side, bytes: &[u8]| {
         tap.borrow_mut().read(side, bytes);

@@ -1,6 +1,6 @@
 //! Per-thread state. Threads share only the routes and certificates, so the request path is lock-free.
 
-use super::access_log::{Entry, Sampler};
+use super::access_log::{Entry, Logged, Sampler};
 use super::clients::Clients;
 use super::endpoints::Endpoints;
 use super::http::{Mirrors, Pool};
@@ -95,6 +95,8 @@ pub(super) struct Worker {
     pub(super) clients: Rc<Clients>,
     /// The requests per endpoint since the last report.
     pub(super) endpoints: RefCell<Endpoints>,
+    /// The slow and failed requests since the last report.
+    pub(super) logged: RefCell<Logged>,
     waiting_room: WaitingRoom,
     version: Cell<u64>,
     routes: RefCell<LocalRoutes>,
@@ -147,6 +149,7 @@ impl Worker {
             limits,
             clients: Rc::default(),
             endpoints: RefCell::default(),
+            logged: RefCell::default(),
             waiting_room: WaitingRoom::default(),
             version: Cell::new(0),
             routes: RefCell::default(),
@@ -467,11 +470,22 @@ impl Worker {
         }
     }
 
-    /// Writes an access log line if the request is sampled.
+    /// Writes an access log line if the request is sampled. If it's slow or has failed, the node's history gets it too.
     pub(super) fn log(&self, port: &Port, entry: &Entry<'_>) {
-        if self.log.borrow_mut().admits(entry) {
-            let routes = self.routes();
-            entry.write(port.route(&routes).map(|route| &route.service));
+        let is_sampled = self.log.borrow_mut().admits(entry);
+        if !is_sampled && !entry.is_notable() {
+            return;
+        }
+
+        let routes = self.routes();
+        let service = port.route(&routes).map(|route| &route.service);
+        if is_sampled {
+            entry.write(service);
+        }
+        if let Some(service) = service
+            && entry.is_notable()
+        {
+            self.logged.borrow_mut().add(service, entry);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The messages that an agent sends to a manager: in its session, after the Hello, and in its responses to requests. A
 //! worker may be compromised, so every message is checked against limits here before it is used.
 
+use super::history::{SUBJECTS_MAX, sanitize_request};
 use super::{
     at_most, each, node_problem, request_counts, sanitize, task, task_metrics, text, traffic,
 };
@@ -250,6 +251,7 @@ pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
             task: sanitize(&line.task, REASON_BYTES_MAX),
             line: validate_log_line(line.line)?,
             problem: sanitize(&line.problem, REASON_BYTES_MAX),
+            request: line.request.as_deref().map(sanitize_request).map(Box::new),
             ..line
         }),
         Reply::Exec(v1::ExecResponse { message: Some(output) }) => {
@@ -278,6 +280,10 @@ pub fn parse_reply(reply: Reply) -> Result<Reply, FieldError> {
         // The caller parses them with `task_metrics::parse`.
         reply @ Reply::TaskMetrics(_) => reply,
         Reply::Text(text) => Reply::Text(sanitize(&text, TEXT_BYTES_MAX)),
+        Reply::Usage(step) => {
+            at_most("cells", step.cells.len(), "cells in one step", SUBJECTS_MAX)?;
+            Reply::Usage(step)
+        }
         reply @ (Reply::Id(_)
         | Reply::Live(_)
         | Reply::Exec(_)

@@ -8,6 +8,7 @@ mod enums;
 pub mod event;
 pub mod file;
 pub mod hazard;
+pub mod history;
 pub mod managers;
 pub mod node;
 pub mod node_problem;

@@ -1,6 +1,7 @@
 //! Builds the API's messages from the replicated state, the observed state and the planner's report.
 
 mod app;
+pub mod marks;
 mod problem;
 mod queued;
 mod rollout;

@@ -1,6 +1,8 @@
 //! Collects task output from the nodes: first the backlog, ordered by time, then new lines as they're written. An
 //! unresponsive node is reported in the stream, and the others carry on.
 
+mod requests;
+
 use super::host::DEFAULT_USER;
 use super::metrics::OpenStream;
 use super::{Api, errors, lookup};
@@ -67,6 +69,10 @@ impl Api {
         principal: Principal,
     ) -> Result<BoxStream<'static, Result<LogsResponse, Status>>, ApiError> {
         let state = self.linearizable_read().await?.state;
+        if request.requests {
+            return self.stream_requests(&state, &request, &principal);
+        }
+
         let archive = archive_query(&state, &request);
         let (subject, tasks) = match select_tasks(&state, &request) {
             // A deleted service, or a slot that was scaled away, only has archived lines.
@@ -258,6 +264,7 @@ impl Lines {
             tail,
             since_unix_ms: self.request.since_unix_ms,
             archive: archive.cloned(),
+            requests: None,
         };
         let archive = archive.map(|query| LogsResponse {
             task: query.service.clone(),
@@ -272,6 +279,7 @@ impl Lines {
             backlog_timeout: self.backlog_timeout,
             writers,
             archive,
+            requests: None,
             stage: Stage::Request(request),
         }
     }
@@ -415,6 +423,8 @@ struct Source {
     writers: Writers,
     /// If the node's archive is read: a template response with the service's name and the node.
     archive: Option<LogsResponse>,
+    /// The same if its logged requests are read, which come instead of any lines.
+    requests: Option<LogsResponse>,
     stage: Stage,
 }
 
@@ -476,6 +486,11 @@ impl Source {
 
     /// Adds the task's metadata to a line. Returns `None` if the node wasn't asked for that task.
     fn with_metadata(&self, line: LogsResponse) -> Option<LogsResponse> {
+        if let Some(template) = &self.requests {
+            return requests::with_metadata(template, line);
+        }
+
+        let line = LogsResponse { request: None, ..line };
         if line.archived {
             // Nothing confirms that this node ever ran the task, so its name has to stay with the line.
             let LogsResponse { task: service, node, .. } = self.archive.as_ref()?;
@@ -495,7 +510,9 @@ impl Source {
     fn failed(&self, problem: &str) -> Stage {
         let problem =
             |writer: &LogsResponse| LogsResponse { problem: problem.to_owned(), ..writer.clone() };
-        Stage::End(self.writers.values().chain(&self.archive).map(problem).collect())
+        Stage::End(
+            self.writers.values().chain(&self.archive).chain(&self.requests).map(problem).collect(),
+        )
     }
 }
 
@@ -573,6 +590,7 @@ mod tests {
                 backlog_timeout: Duration::from_secs(2),
                 writers: Writers::from([(TaskId(id), writer)]),
                 archive: None,
+                requests: None,
                 stage: Stage::Request(request),
             }
         };

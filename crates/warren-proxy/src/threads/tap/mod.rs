@@ -5,11 +5,13 @@
 
 mod parser;
 
+use super::access_log::Entry;
 use super::http::of_status;
-use super::reason::accepts_page;
+use super::port::Port;
+use super::reason::{Reason, accepts_page};
 use super::task::Attempt;
 use super::worker::Worker;
-use hyper::StatusCode;
+use hyper::{StatusCode, Uri};
 use parser::{Framing, NotHttp, Parser, Visitor};
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -39,6 +41,7 @@ pub(super) struct Tap<'c> {
 /// Matches responses to requests, and counts them.
 struct Pipeline<'c> {
     worker: &'c Worker,
+    port: &'c Port,
     connection: &'c Attempt,
     client: IpAddr,
     /// The requests without a complete response, oldest first.
@@ -63,9 +66,15 @@ struct Exchange {
 }
 
 impl<'c> Tap<'c> {
-    pub(super) fn new(worker: &'c Worker, connection: &'c Attempt, client: IpAddr) -> Self {
+    pub(super) fn new(
+        worker: &'c Worker,
+        port: &'c Port,
+        connection: &'c Attempt,
+        client: IpAddr,
+    ) -> Self {
         let pipeline = Pipeline {
             worker,
+            port,
             connection,
             client,
             open: VecDeque::new(),
@@ -182,6 +191,30 @@ impl Pipeline<'_> {
         self.is_reused = true;
     }
 
+    /// Logs the oldest request if it's slow or has failed. `status` is that of its response, if it has one.
+    fn log(&self, status: Option<StatusCode>, reason: Option<Reason>) {
+        let Some(exchange) = self.open.front() else { return };
+        let (method, target) = exchange.request.split_once(' ').unwrap_or_default();
+        let entry = Entry {
+            client: self.client.to_canonical(),
+            method,
+            path: "",
+            status: status.map(|status| status.as_u16()),
+            reason,
+            backend: Some(exchange.attempt.backend),
+            attempts: 1,
+            time: exchange.waiting_since.map(|since| since.elapsed()).unwrap_or_default(),
+            id: None,
+        };
+
+        // The rest of the target may have secrets.
+        if entry.is_notable() {
+            let uri = target.parse::<Uri>();
+            self.worker
+                .log(self.port, &Entry { path: uri.as_ref().map_or("?", Uri::path), ..entry });
+        }
+    }
+
     /// Returns whether a request is still waiting for its response.
     fn check_for_stall(&self) -> bool {
         let Some(exchange) = self.open.front() else { return false };
@@ -224,6 +257,9 @@ impl Pipeline<'_> {
                 |attempt| worker.slow_threshold(attempt),
                 Some(since),
             );
+            if exchange.response.is_none() {
+                self.log(None, None);
+            }
             return true;
         }
 
@@ -243,6 +279,7 @@ impl Pipeline<'_> {
         };
         if is_cut_short && !exchange.is_abandoned && !exchange.attempt.task.has_left() {
             exchange.attempt.set_outcome(RequestOutcome::Reset);
+            self.log(None, Some(Reason::Reset));
         }
     }
 }
@@ -312,6 +349,7 @@ impl Visitor for Responses<'_, '_> {
         let framing =
             if has_no_body { Framing::Length(0) } else { declared.unwrap_or(Framing::UntilClose) };
         exchange.response = Some(framing);
+        self.0.log(Some(status), None);
         Ok(framing)
     }
 
