@@ -8,6 +8,7 @@ pub mod comparison;
 pub mod diff;
 pub mod format;
 pub mod overview;
+pub mod requests;
 pub mod slots;
 pub mod summary;
 pub mod verdict;

@@ -11,6 +11,7 @@ mod docker_run;
 mod engines;
 mod forward;
 mod hazards;
+mod history;
 mod images;
 mod interruptions;
 mod isolation;

@@ -1,27 +1,32 @@
 //! `warren service logs`
 
 use super::inspect::version;
-use crate::client::{Client, ClientArgs, service_error};
+use crate::client::{Client, ClientArgs, read_spec, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
-use crate::output;
+use crate::output::{self, Format};
 use crate::task_output::write_line;
 use clap::Args;
 use jiff::civil::{DateTime, Time};
 use jiff::{Timestamp, ZonedDateTime};
+use std::cell::Cell;
 use std::time::{Duration, SystemTime};
+use warren_view::requests;
 use warren_wire::v1;
 
 /// Show the logs of a service
 ///
 /// With --since, this includes tasks that were removed in the last seven days, and the first failure of a crash loop.
 /// Their lines are marked with their node, as in `db.1@m1`. The logs of a recently deleted service can be read too.
+///
+/// With --requests, it shows the requests of the last seven days that failed or took over a second, from the proxies of
+/// all nodes. Query strings aren't kept. --node and --tail then apply to those proxies.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service logs web --tail 100 --follow",
-    "warren service logs web --version v3 --node worker-2",
-    "warren service logs web.3 --since 10m"
+    "warren service logs web.3 --since 10m",
+    "warren service logs web --requests --since 12h"
 ))]
 pub struct Logs {
     /// Service, or one task, as in web.3
@@ -47,6 +52,12 @@ pub struct Logs {
     /// Print the lines unchanged, without task names and without escaping control characters
     #[arg(long)]
     raw: bool,
+    /// Show slow and failed requests instead of the tasks' output
+    #[arg(long, conflicts_with = "raw")]
+    requests: bool,
+    /// Output format of --requests [default: table]
+    #[arg(long, short, value_enum, value_name = "FORMAT", requires = "requests")]
+    output: Option<Format>,
 }
 
 /// Reads a duration or a time as milliseconds since the Unix epoch.
@@ -82,7 +93,20 @@ fn parse_moment(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
         let client = client.connect().await?;
-        show(&client, self.request(), |log| self.print(log)).await
+        if !self.requests {
+            return show(&client, self.request(), |log| self.print(log)).await;
+        }
+
+        let is_empty = Cell::new(true);
+        let print = |log: &v1::LogsResponse| {
+            is_empty.set(false);
+            log.request.as_deref().map_or(Ok(()), |request| self.print_request(request))
+        };
+        show(&client, self.request(), print).await?;
+        if is_empty.get() {
+            self.explain_no_requests(&client).await?;
+        }
+        Ok(())
     }
 }
 
@@ -120,6 +144,7 @@ impl Logs {
             tail: self.tail,
             since_unix_ms: self.since.unwrap_or_default(),
             archived: self.since.is_some(),
+            requests: self.requests,
             node_id: self.node.clone().unwrap_or_default(),
             version: self.version.unwrap_or_default(),
             ..Default::default()
@@ -136,12 +161,44 @@ impl Logs {
         }
         write_line(line, log, self.raw)
     }
+
+    fn print_request(&self, request: &v1::LoggedRequest) -> Result {
+        match self.output.unwrap_or_default() {
+            Format::Table => {
+                let at = output::moment(request.at_unix_ms);
+                output::line(format_args!(
+                    "{at} {} | {}",
+                    request.node,
+                    requests::describe(request)
+                ))
+            }
+            // One object per line, because a reader can't wait for the end of an endless stream.
+            Format::Json => output::line(output::json_line(request)?),
+            Format::Yaml => output::raw(format!("---\n{}", output::yaml(request)?)),
+        }
+    }
+
+    /// An empty list is only good news if Warren sees the service's requests.
+    async fn explain_no_requests(&self, client: &Client) -> Result {
+        let service = client.service(&self.name).await?.service.unwrap_or_default();
+        if read_spec(service.spec)?.is_proxied() {
+            output::say("no slow or failed requests were logged");
+        } else {
+            output::say(format_args!(
+                "{} has no route or published port, so Warren may not see its requests",
+                self.name
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// The task that wrote a line. Its version and its id tell the tasks of a slot apart.
 fn writer(log: &v1::LogsResponse) -> String {
     let v1::LogsResponse { task, version, task_id, node, .. } = log;
-    if !log.archived {
+    if !log.archived && task_id.is_empty() {
+        if node.is_empty() { task.clone() } else { format!("requests to {task} on {node}") }
+    } else if !log.archived {
         format!("{task} v{version} {task_id}")
     } else if !task_id.is_empty() {
         // `service ps` no longer says where it ran.
