@@ -28,7 +28,7 @@ function spell(seconds) {
 
 // Log lines keep their exact times, because people match them against other logs.
 function showAges(part) {
-  for (const time of part.querySelectorAll("time[datetime]:not([data-clock], .log time)")) {
+  for (const time of part.querySelectorAll("time[datetime]:not([data-clock], [data-exact], .log time)")) {
     const minutes = Math.trunc((Date.now() - new Date(time.dateTime)) / 60000);
     const length = minutes === 0 ? "under 1m" : spell(Math.abs(minutes) * 60);
     const text = new Date(time.dateTime) > Date.now() + 5000 ? `in ${length}` : `${length} ago`;
@@ -42,6 +42,8 @@ function prepare(part) {
     const at = new Date(time.dateTime);
     time.title = at.toLocaleString();
     time.textContent = "clock" in time.dataset ? at.toLocaleTimeString() : time.title;
+    // A history covers a week, so the weekday is enough.
+    if ("exact" in time.dataset) time.textContent = at.toLocaleString([], { weekday: "short", hour: "numeric", minute: "2-digit" });
   }
   showAges(part);
   for (const left of part.querySelectorAll("[data-left]")) {

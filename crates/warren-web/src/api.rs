@@ -105,6 +105,8 @@ impl Api {
         events: events_client::EventsClient,
         /// Tasks.
         tasks: tasks_client::TasksClient,
+        /// Backups.
+        backups: backups_client::BackupsClient,
         /// Volumes.
         volumes: volumes_client::VolumesClient,
     }

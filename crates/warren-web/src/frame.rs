@@ -11,13 +11,14 @@ use warren_view::format;
 use warren_wire::safe_text;
 
 /// The menu entries: each page's path, its title, and the shortcut key that follows `g`.
-const MENU: [(&str, &str, &str); 9] = [
+const MENU: [(&str, &str, &str); 10] = [
     ("", "Overview", "a"),
     ("apps", "Apps", "p"),
     ("services", "Services", "s"),
     ("rollouts", "Rollouts", "r"),
     ("jobs", "Jobs", "b"),
     ("routes", "Routes", "o"),
+    ("data", "Data", "d"),
     ("nodes", "Nodes", "n"),
     ("events", "Events", "e"),
     ("audit", "Audit log", "u"),

@@ -106,6 +106,12 @@ pub(crate) fn moment(unix_ms: u64) -> Html {
     html! { time datetime=(exact) { (utc(unix_ms)) } }
 }
 
+/// A date and time, which the script shows in the visitor's time zone. People match it against charts and logs.
+pub(crate) fn local_time(unix_ms: u64) -> Html {
+    let exact = timestamp(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ");
+    html! { time datetime=(exact) data-exact { (utc(unix_ms)) } }
+}
+
 /// A remaining time, which the script counts down.
 pub(crate) fn countdown(ms: u64) -> Html {
     html! { span data-left=(ms) { (duration(Duration::from_millis(ms))) } }

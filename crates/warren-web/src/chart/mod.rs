@@ -1,5 +1,9 @@
 //! Line charts with one series per version, plus the threshold. Series never differ by colour alone.
 
+mod history;
+
+pub(crate) use history::history;
+
 use maud::{Html, html};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,9 +26,13 @@ struct Chart<'a> {
     title: &'a str,
     /// How long ago each sample was, in milliseconds, oldest first.
     ago_ms: &'a [u64],
+    /// How far back the time axis goes.
+    span_ms: u64,
+    /// Samples that are this far apart aren't connected.
+    gap_ms: u64,
     /// One line for each version.
     lines: Vec<Line>,
-    /// The changes of the traffic weight, oldest first.
+    /// The moments to mark, oldest first.
     steps: &'a [Step<'a>],
     /// The new version's threshold, if any. A value equal to it still passes.
     limit: Option<f64>,
@@ -32,10 +40,10 @@ struct Chart<'a> {
     format: fn(f64) -> String,
 }
 
-/// A change of the traffic weight.
+/// A marked moment, such as a change of the traffic weight.
 struct Step<'a> {
     ago_ms: u64,
-    /// The new weight, as in `25%`.
+    /// A few characters, as in `25%`.
     label: &'a str,
 }
 
@@ -69,6 +77,7 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> H
         samples.iter().map(|sample| sample.ago_ms.saturating_sub(end_ago_ms)).collect();
     let steps = weight_changes(rollout, end_ago_ms);
     let versions = charted_versions(samples, rollout);
+    let span_ms = ago_ms[0].max(SPAN_MS_MIN).next_multiple_of(SPAN_MS_MIN);
 
     let mut charts = Vec::new();
     for metric in &METRICS {
@@ -77,6 +86,8 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> H
             charts.push(Chart {
                 title: metric.name,
                 ago_ms: &ago_ms,
+                span_ms,
+                gap_ms: CURRENT_MS,
                 lines: lines(samples, &versions, metric),
                 steps: &steps,
                 limit,
@@ -84,7 +95,7 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> H
             });
         }
     }
-    html! { @for chart in &charts { (chart.draw()) } }
+    html! { @for chart in &charts { (chart.draw(&chart.legend())) } }
 }
 
 /// The rollout's changes of the traffic weight, relative to the end of the chart, which was `end_ms` ago.
@@ -140,25 +151,24 @@ pub(crate) fn age_ms(rollout: &v1::Rollout) -> u64 {
 }
 
 impl Chart<'_> {
-    /// Renders the chart. The caption repeats the latest values, so the graphic isn't needed to read them.
-    fn draw(&self) -> Html {
+    /// Renders the chart. The `legend` repeats what matters, so the graphic isn't needed to read it.
+    fn draw(&self, legend: &Html) -> Html {
         let values = self.lines.iter().flat_map(|line| line.values.iter().flatten().copied());
         let y_max = round_up(values.chain(self.limit).fold(0.0, f64::max));
-        let oldest_ms = self.ago_ms.first().copied().unwrap_or_default();
-        let span = oldest_ms.max(SPAN_MS_MIN).next_multiple_of(SPAN_MS_MIN);
+        let span = self.span_ms.max(1);
 
         let y = |value: f64| if y_max > 0.0 { HEIGHT * (1.0 - value / y_max) } else { HEIGHT };
         let x = |ago: u64| WIDTH * (1.0 - ago as f64 / span as f64);
         let ticks = if y_max > 0.0 { &[0.0, y_max / 2.0, y_max][..] } else { &[0.0] };
 
-        // Where labels would overlap, only the newer step is shown.
-        let mut steps: Vec<_> =
-            self.steps.iter().rev().filter(|step| step.ago_ms <= span).collect();
-        steps.dedup_by(|older, newer| x(newer.ago_ms) - x(older.ago_ms) < LABEL_WIDTH);
+        // Where labels would overlap, only the newer step has one.
+        let steps: Vec<_> = self.steps.iter().rev().filter(|step| step.ago_ms <= span).collect();
+        let mut labelled = steps.clone();
+        labelled.dedup_by(|older, newer| x(newer.ago_ms) - x(older.ago_ms) < LABEL_WIDTH);
 
         html! {
             figure {
-                figcaption { strong { (self.title) } small { (self.legend()) } }
+                figcaption { strong { (self.title) } small { (legend) } }
                 svg viewBox={ "-46 -16 " (WIDTH + 52.0) " " (HEIGHT + 34.0) } aria-hidden="true" {
                     @for &tick in ticks {
                         line x2=(WIDTH) y1=(y(tick)) y2=(y(tick)) {}
@@ -172,7 +182,9 @@ impl Chart<'_> {
                     @for step in steps {
                         @let x = x(step.ago_ms).round();
                         line.step x1=(x) x2=(x) y2=(HEIGHT) {}
-                        text x=(x) y="-5" text-anchor="middle" { (step.label) }
+                    }
+                    @for step in labelled {
+                        text x=(x(step.ago_ms).round()) y="-5" text-anchor="middle" { (step.label) }
                     }
                     @if let Some(limit) = self.limit {
                         @let y = coordinate(y(limit));
@@ -210,7 +222,7 @@ impl Chart<'_> {
         let mut current: Vec<Point> = Vec::new();
         for (&ago_ms, &value) in self.ago_ms.iter().zip(&line.values) {
             if let Some(previous) = current.last()
-                && (value.is_none() || previous.ago_ms.abs_diff(ago_ms) >= CURRENT_MS)
+                && (value.is_none() || previous.ago_ms.abs_diff(ago_ms) >= self.gap_ms)
             {
                 segments.push(std::mem::take(&mut current));
             }
@@ -263,6 +275,8 @@ mod tests {
         let mut chart = Chart {
             title: "Errors",
             ago_ms: &[120_000, 110_000, 20_000, 10_000, 0],
+            span_ms: 120_000,
+            gap_ms: CURRENT_MS,
             lines: vec![old, new],
             steps: &[
                 Step { ago_ms: 200_000, label: "5%" },
@@ -272,7 +286,7 @@ mod tests {
             limit: Some(0.35),
             format: percent,
         };
-        let drawn = chart.draw().into_string();
+        let drawn = chart.draw(&chart.legend()).into_string();
         for part in [
             " v1 0.0% ",
             " v2 – · limit 35.0%",
@@ -289,7 +303,7 @@ mod tests {
         }
         assert!(!drawn.contains(">10%<") && !drawn.contains(">5%<"), "no room: {drawn}");
         chart.ago_ms = &[240_000, 230_000, 220_000, 210_000, 200_000];
-        assert!(chart.draw().into_string().contains(" v1 – "), "stale values aren't current");
+        assert!(chart.legend().into_string().contains(" v1 – "), "stale values aren't current");
     }
 
     #[test]

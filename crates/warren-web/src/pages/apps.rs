@@ -1,5 +1,6 @@
 //! Apps, with their releases and Git sources.
 
+use super::trends::Trends;
 use super::{app_rollback, last_lines, services, volumes};
 use crate::api::{Api, if_permitted, read};
 use crate::failure::Failure;
@@ -12,7 +13,7 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::{Html, html};
 use std::cmp::Reverse;
-use warren_view::format::images;
+use warren_view::format::{counted, images};
 use warren_wire::v1::{self, StepProgress};
 
 /// For how many services the page shows log lines. The others only get a link.
@@ -23,6 +24,7 @@ const LOGS_SHOWN: usize = 8;
 struct Apps {
     name: Option<String>,
     last_lines: last_lines::Reader,
+    trends: Trends,
 }
 
 /// Shows all apps.
@@ -42,7 +44,7 @@ impl Page for Apps {
         let sources = if_permitted(sources)?.sources;
         match &self.name {
             None => list_view(visit, &sources).await,
-            Some(name) => app_view(visit, name, sources, &self.last_lines).await,
+            Some(name) => app_view(visit, name, sources, self).await,
         }
     }
 
@@ -69,7 +71,7 @@ async fn app_view(
     visit: &Visit,
     name: &str,
     mut sources: Vec<v1::Source>,
-    reader: &last_lines::Reader,
+    page: &Apps,
 ) -> Result<View, Failure> {
     let api = visit.api();
     let app = api.apps().get_app(read(v1::GetAppRequest { app: name.to_owned() })).await?;
@@ -81,21 +83,56 @@ async fn app_view(
     members.retain(|service| service.app == name);
     sources.retain(|source| source.name == name);
 
-    let volumes = volumes::table(api, Some(name)).await?;
+    let volumes = volumes::list(api, Some(name)).await?;
     let problems = services::problems(api).await?;
-    let logs = logs(api, &members, &problems, reader).await;
-    let urls = html! {
-        @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
-    };
+    let names = members.iter().map(|service| services::name_of(service).to_owned()).collect();
+    let (logs, trends) = tokio::join!(
+        logs(api, &members, &problems, &page.last_lines),
+        page.trends.of_app(visit, names)
+    );
+
+    let releases = releases("Releases", std::slice::from_ref(&app), usize::MAX);
     let parts = vec![
-        Part::new("actions", app_rollback::button(visit, &app)),
-        Part::new("services", html! { (urls) (services::table(&members, &problems)) }),
-        Part::new("volumes", volumes),
+        Part::new("now", headline(&app, &members, &problems)),
+        Part::new("services", services::table(&members, &problems)),
+        Part::new("trends", trends),
+        Part::new("volumes", volumes::table(&volumes)),
         Part::new("logs", logs),
         Part::new("sources", table(&sources)),
-        Part::new("releases", releases("Releases", std::slice::from_ref(&app), usize::MAX)),
+        Part::new("releases", html! { (releases) (app_rollback::button(visit, &app)) }),
     ];
     Ok(View { title: app.name, parts, ..View::default() })
+}
+
+/// Whether the app works, why not, and where visitors find it.
+fn headline(app: &v1::App, members: &[v1::Service], problems: &[v1::Problem]) -> Html {
+    // The app is doing as badly as its worst service. Finished jobs are "ended", so that comes last.
+    const WORST_FIRST: [&str; 5] = ["failed", "suspicious", "running", "fine", "ended"];
+    let states = members.iter().map(|service| services::state(service, problems));
+    let rank = |state: &services::ServiceState| {
+        (WORST_FIRST.iter().position(|class| *class == state.class), state.label != "Running")
+    };
+    let worst = states.min_by_key(rank);
+    let is_stopped = !app.stopped.is_empty() && app.stopped.len() == app.services.len();
+
+    let is_own =
+        |problem: &&v1::Problem| problem.services.iter().any(|name| app.services.contains(name));
+    let specs = members.iter().filter_map(|service| service.spec.as_ref());
+    html! {
+        @if is_stopped {
+            p.state.ended data-say="Stopped" { strong { "Stopped" } }
+        } @else if let Some(worst) = worst {
+            p.state.(worst.class) data-say=(worst.label) {
+                strong { (worst.label) } " " (counted(members.len(), "service"))
+                @if !app.stopped.is_empty() { ", " (app.stopped.len()) " of them stopped" } "."
+            }
+        }
+        @for problem in problems.iter().filter(is_own) { p { strong { (problem.subject) } ": " (problem.text) } }
+        @for url in &app.urls { p { a href=[(!url.contains('*')).then_some(url)] { (url) } } }
+        @for spec in specs {
+            @for published in &spec.publish { p { "Port " code { (published.port) } " of the servers routes to " (spec.name) "." } }
+        }
+    }
 }
 
 /// The last lines of one task of each service. What's failing comes first.

@@ -168,12 +168,13 @@ fn page(problem: &v1::Problem) -> String {
             format!("nodes/{name}")
         }
         ProblemKind::Certificate => "routes".to_owned(),
-        ProblemKind::VolumeBackup
-        | ProblemKind::VanishedCopies
-        | ProblemKind::StateBackup
-        | ProblemKind::Channel => "nodes".to_owned(),
+        ProblemKind::VolumeBackup | ProblemKind::VanishedCopies | ProblemKind::StateBackup => {
+            "data".to_owned()
+        }
         ProblemKind::Source => "apps".to_owned(),
-        ProblemKind::Incomplete | ProblemKind::Unspecified => "events".to_owned(),
+        ProblemKind::Channel | ProblemKind::Incomplete | ProblemKind::Unspecified => {
+            "events".to_owned()
+        }
     }
 }
 

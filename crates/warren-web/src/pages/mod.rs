@@ -5,6 +5,7 @@ mod app_rollback;
 mod apps;
 mod attention;
 mod audit;
+mod data;
 mod events;
 mod export;
 mod history;
@@ -24,6 +25,7 @@ mod search;
 mod service;
 mod service_actions;
 mod services;
+mod trends;
 mod version_diff;
 mod volumes;
 
@@ -62,6 +64,7 @@ pub(crate) fn all() -> Router {
         .route("/nodes/{node}", get(node::show))
         .route("/nodes/{node}/{action}", get(node_actions::show).post(node_actions::submit))
         .route("/routes", get(routes::show))
+        .route("/data", get(data::show))
         .route("/events", get(events::show))
         .route("/audit", get(audit::show))
         .route("/logs/{service}", get(logs::show))

@@ -1,6 +1,7 @@
 //! A node's page: its health, capacity and tasks.
 
 use super::node_actions;
+use super::trends::Trends;
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
@@ -18,6 +19,7 @@ use warren_wire::v1::{self, NodeAvailability, NodeStatus};
 
 struct NodePage {
     node: String,
+    trends: Trends,
 }
 
 /// How a node is doing.
@@ -31,7 +33,7 @@ pub(super) struct NodeState {
 
 /// Shows the page.
 pub(super) async fn show(Extension(visit): Extension<Visit>, Path(node): Path<String>) -> Response {
-    live::respond(visit, NodePage { node }).await
+    live::respond(visit, NodePage { node, trends: Trends::default() }).await
 }
 
 impl Page for NodePage {
@@ -51,6 +53,7 @@ impl Page for NodePage {
 
         let parts = vec![
             Part::new("now", headline(visit, &node)),
+            Part::new("trends", self.trends.of_node(visit, &self.node).await),
             Part::new("tasks", running(&tasks)),
             Part::new("about", about(&node)),
         ];

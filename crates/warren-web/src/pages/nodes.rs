@@ -1,7 +1,7 @@
 //! The node list: health, capacity, and optionally where one service's tasks run.
 
 use super::node::{NodeState, notes, reserved_cpu, reserved_memory, state};
-use super::{search, volumes};
+use super::search;
 use crate::api::{Api, read};
 use crate::failure::Failure;
 use crate::frame;
@@ -52,7 +52,6 @@ impl Page for Nodes {
             parts: vec![
                 Part::new("found", found),
                 Part::new("nodes", table(&nodes, placement.as_ref())),
-                Part::new("volumes", volumes::table(visit.api(), None).await?),
             ],
         })
     }

@@ -1,9 +1,9 @@
-//! One service: whether it works, what it waits for, and its tasks.
+//! One service: whether it works, what it waits for, its tasks and its history.
 
 use super::service_actions;
 use super::services::{ServiceState, name_of, problems, state};
+use super::trends::Trends;
 use crate::api::read;
-use crate::chart;
 use crate::failure::Failure;
 use crate::live;
 use crate::markup::{countdown, traffic_facts, usage_cells, usage_head};
@@ -23,6 +23,7 @@ const TASKS_SHOWN: usize = 50;
 
 struct ServicePage {
     service: String,
+    trends: Trends,
 }
 
 /// Shows the page.
@@ -30,36 +31,29 @@ pub(super) async fn show(
     Extension(visit): Extension<Visit>,
     Path(service): Path<String>,
 ) -> Response {
-    live::respond(visit, ServicePage { service }).await
+    live::respond(visit, ServicePage { service, trends: Trends::default() }).await
 }
 
 impl Page for ServicePage {
     async fn load(&self, visit: &Visit) -> Result<View, Failure> {
         let mut service_client = visit.api().services();
         let mut waits_client = visit.api().services();
-        let mut traffic_client = visit.api().services();
         let service_request = v1::GetServiceRequest { service_id: self.service.clone() };
         let waits_request = v1::ExplainServiceRequest { service_id: self.service.clone() };
-        let history_request = v1::GetTrafficHistoryRequest { service_id: self.service.clone() };
-        let (response, waits, history) = tokio::try_join!(
+        let (response, waits) = tokio::try_join!(
             service_client.get_service(read(service_request)),
             waits_client.explain_service(read(waits_request)),
-            traffic_client.get_traffic_history(read(history_request)),
         )?;
 
         let v1::GetServiceResponse { service, tasks, .. } = response.into_inner();
         let service = service.unwrap_or_default();
         let problems = problems(visit.api()).await?;
 
-        // The chart takes its versions from a rollout. Without one, make one up whose target is the stable version.
-        let placeholder = v1::Rollout { to_version: service.stable_version, ..Default::default() };
-        let rollout = service.rollout.as_ref().unwrap_or(&placeholder);
-
         let parts = vec![
             Part::new("now", headline(visit, &service, &problems)),
             Part::new("why", why(&waits.into_inner().waits)),
-            Part::new("charts", chart::traffic(&history.into_inner().samples, rollout)),
             Part::new("tasks", table(&tasks)),
+            Part::new("trends", self.trends.of_service(visit, name_of(&service)).await),
         ];
         Ok(View { title: name_of(&service).to_owned(), parts, ..View::default() })
     }

@@ -1,6 +1,7 @@
 //! Tests of all pages against a small shop's cluster: golden HTML, link targets and escaping.
 
 pub(crate) mod fake_cluster;
+mod history;
 mod shop;
 
 use crate::auth::{Auth, AuthMode};
@@ -24,7 +25,7 @@ pub(crate) fn service(rollout: Option<v1::Rollout>, status: ServiceStatus) -> v1
 
 /// The pages with golden files in `tests/golden`, so that every change gets reviewed. `UPDATE_EXPECT=1` regenerates
 /// them.
-const PAGES: [(&str, &str); 23] = [
+const PAGES: [(&str, &str); 24] = [
     ("attention", ""),
     ("apps", "apps"),
     ("app", "apps/shop"),
@@ -46,6 +47,7 @@ const PAGES: [(&str, &str); 23] = [
     ("node", "nodes/n1"),
     ("node-drain", "nodes/n1/drain"),
     ("routes", "routes?address=https://shop.example/"),
+    ("data", "data"),
     ("events", "events"),
     ("audit", "audit"),
 ];
@@ -175,12 +177,13 @@ async fn cluster_errors_use_the_normal_layout() {
 #[tokio::test(start_paused = true)]
 async fn token_for_some_apps_sees_the_overview() {
     let browser = Browser::enter(|call| match call {
-        "ListNodes" | "ListCertificates" | "ListSources" => {
+        "ListNodes" | "ListCertificates" | "ListSources" | "GetBackups" => {
             Err(Status::permission_denied("the token is limited to shop"))
         }
         _ => Shop::OPEN.handle(call),
     });
     let browser = browser.await;
+    assert!(browser.get("data").await.1.contains("Volumes"));
     for page in ["", "apps"] {
         let (status, text) = browser.get(page).await;
         assert!(status == StatusCode::OK && text.contains("shop"), "{page}: {text}");

@@ -3,6 +3,7 @@
 use crate::caller::tests::caller;
 use crate::fixture::canary;
 use crate::tests::fake_cluster::Answer;
+use crate::tests::history;
 use tonic::Status;
 use warren_wire::request::Message;
 use warren_wire::v1::{
@@ -11,7 +12,7 @@ use warren_wire::v1::{
 };
 
 /// 2025-01-01 12:00:00 UTC.
-const NOON_MS: u64 = 1_735_732_800_000;
+pub(super) const NOON_MS: u64 = 1_735_732_800_000;
 const MINUTE_MS: u64 = 60_000;
 const GIB: u64 = 1 << 30;
 const TRAFFIC: v1::Traffic =
@@ -50,7 +51,7 @@ impl Shop {
             "WatchEvents" => return Ok(self.if_open(self.events())),
             "Logs" => return Ok(self.if_open(self.logs())),
             // An empty protobuf message encodes to zero bytes.
-            _ if !self.is_open && call.starts_with("List") => Vec::new(),
+            _ if !self.is_open && (call.starts_with("List") || call == "GetBackups") => Vec::new(),
             _ if !self.is_open => return Err(Status::not_found("there is no service web")),
             "ListServices" => {
                 v1::ListServicesResponse { services: self.services(), ..Default::default() }
@@ -66,6 +67,12 @@ impl Shop {
             }
             "GetTrafficHistory" => {
                 v1::GetTrafficHistoryResponse { samples: self.traffic() }.encode_to_vec()
+            }
+            "GetServiceHistory" => history::of_services(self.mark).encode_to_vec(),
+            "GetNodeHistory" => history::of_node(self.mark).encode_to_vec(),
+            "GetBackups" => {
+                let bucket = self.text("s3:https://s3.example/acme");
+                v1::GetBackupsResponse { bucket, ..Default::default() }.encode_to_vec()
             }
             "ExplainRoute" => self.explained_route().encode_to_vec(),
             "ListTasks" => {

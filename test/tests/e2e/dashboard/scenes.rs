@@ -19,7 +19,7 @@ const REASON: &str = "Reason, for the history";
 /// The link from a rollout to its tasks' logs.
 const LOGS: &str = "Logs of all tasks";
 /// The pages that no scene visits, each with a name for its screenshots.
-const OTHER_PAGES: [(&str, &str); 12] = [
+const OTHER_PAGES: [(&str, &str); 13] = [
     ("apps", "apps"),
     ("jobs", "jobs"),
     ("rollouts", "rollouts"),
@@ -29,6 +29,7 @@ const OTHER_PAGES: [(&str, &str); 12] = [
     ("history", "history/web"),
     ("nodes", "nodes?service=web"),
     ("node", "nodes/n1"),
+    ("data", "data"),
     ("routes", "routes"),
     ("events", "events"),
     ("audit", "audit"),
