@@ -78,6 +78,7 @@ pub mod assignment;
 pub mod audit;
 pub mod autoscale;
 pub mod calendar;
+pub mod client_network;
 pub mod closed_ports;
 pub mod cluster;
 pub mod codec;

@@ -2,8 +2,9 @@
 
 use crate::Samples;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
+use warren_core::client_network::client_network;
 use warren_core::history::{self, Cell, Faults, MACHINE, Period};
 use warren_core::id::TaskId;
 use warren_core::observed::Usage;
@@ -60,7 +61,7 @@ struct Quota {
 impl Quota {
     /// Counts a request as logged or as omitted. Returns whether to log it.
     fn try_admit(&mut self, request: &v1::LoggedRequest) -> bool {
-        let client = request.client.parse().ok().map(network_of);
+        let client = request.client.parse().ok().map(client_network);
         let of_client = self.clients.iter().filter(|known| **known == client).count();
         let is_full = self.clients.len() >= LOGGED_PER_MINUTE
             || of_client >= LOGGED_PER_CLIENT
@@ -73,14 +74,6 @@ impl Quota {
         self.clients.push(client);
         self.refusals += usize::from(request.refused);
         true
-    }
-}
-
-/// An IPv6 client usually has a whole /64.
-fn network_of(client: IpAddr) -> IpAddr {
-    match client {
-        IpAddr::V4(_) => client,
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
     }
 }
 

@@ -9,8 +9,9 @@
 use super::connection::Connection;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
+use warren_core::client_network::client_network;
 
 /// Maximum connections from all nodes: 5,000 nodes and their managers, with headroom.
 const NODES_MAX: usize = 10_000;
@@ -99,7 +100,7 @@ impl ConnectionLimit {
 
     /// Adds a connection. It counts as a guest until it presents a certificate.
     pub fn enter(&mut self, peer: SocketAddr, now: Instant) -> (u64, Connection) {
-        let owner = Owner::Address(group(peer.ip()));
+        let owner = Owner::Address(client_network(peer.ip()));
         if self.guests.size(&owner) >= self.limits.of_address {
             self.make_room(Some(&owner), now);
         } else if self.guests.count >= self.limits.guests {
@@ -230,14 +231,6 @@ impl ConnectionsByOwner {
         if ids.is_empty() {
             self.of.remove(owner);
         }
-    }
-}
-
-/// The key for per-address limits. An IPv6 client controls its whole /64, so those 2^64 addresses count as one.
-pub(super) fn group(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V4(v4) => v4.into(),
-        IpAddr::V6(v6) => Ipv6Addr::from(v6.to_bits() & !u128::from(u64::MAX)).into(),
     }
 }
 
@@ -377,13 +370,5 @@ mod tests {
         assert!(called.ends().is_cancelled());
         assert_eq!(cut(&mut connection_limit, IDLE_TIME_MAX * 1000), 0);
         assert_eq!(connection_limit.count(), (1, 1));
-    }
-
-    #[test]
-    fn ipv6_addresses_are_grouped_by_64_bit_prefix() {
-        let of = |text: &str| group(text.parse().unwrap());
-        assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
-        assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
-        assert_eq!(of("::ffff:192.0.2.1"), of("192.0.2.1"));
     }
 }

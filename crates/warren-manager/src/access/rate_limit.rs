@@ -3,7 +3,6 @@
 //! Node-only calls are exempt, because the cluster depends on sessions and log replication. Root on a manager is exempt
 //! altogether.
 
-use super::connection_limit::group;
 use super::principal::SOCKET;
 use super::{Permission, Principal};
 use crate::access::token_bucket::{Buckets, TokenBucket};
@@ -14,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
+use warren_core::client_network::client_network;
 use warren_core::time::millis;
 use warren_wire::status::{ApiError, with_retry_delay};
 
@@ -57,7 +57,7 @@ impl CallerKey {
     /// The bucket key for `address`.
     #[must_use]
     pub(super) fn at(address: Option<IpAddr>) -> Self {
-        Self::Address(address.map(group))
+        Self::Address(address.map(client_network))
     }
 }
 

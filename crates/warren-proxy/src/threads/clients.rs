@@ -8,12 +8,13 @@ use super::idle_timer::IdleTimer;
 use super::report::Overload;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use warren_core::client_network::client_network;
 
 /// How long the search for the heaviest connection is cached. It visits all of them, which a flood of refused requests
 /// must not be able to trigger at will.
@@ -68,7 +69,7 @@ impl Clients {
     /// Registers a connection.
     pub(super) fn register(self: &Rc<Self>, address: IpAddr) -> Rc<ConnectionSlot> {
         let source = self.source(address).unwrap_or_else(|| {
-            let new = Rc::new(Source { address: network(address), held: Cell::new(0) });
+            let new = Rc::new(Source { address: client_network(address), held: Cell::new(0) });
             self.sources.borrow_mut().insert(new.address, Rc::downgrade(&new));
             new
         });
@@ -113,7 +114,7 @@ impl Clients {
     ) -> bool {
         let Some(heaviest) = self.heaviest(stalled) else { return false };
         let own = self.source(address).map_or(0, |source| source.held.get());
-        let is_hoarding = if heaviest.source.address == network(address) {
+        let is_hoarding = if heaviest.source.address == client_network(address) {
             heaviest.requests.get() > 2 * (own_requests + 1)
                 && heaviest.progress.last().elapsed() >= stalled
         } else {
@@ -144,7 +145,7 @@ impl Clients {
     }
 
     fn source(&self, address: IpAddr) -> Option<Rc<Source>> {
-        self.sources.borrow().get(&network(address))?.upgrade()
+        self.sources.borrow().get(&client_network(address))?.upgrade()
     }
 
     /// The connection with the most requests among those of the address that holds the most. Stalled ones come first,
@@ -244,13 +245,5 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.evict();
-    }
-}
-
-/// What counts as one client: an IPv4 address, or an IPv6 /64, since anyone can have a whole one.
-pub(super) fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
     }
 }

@@ -1,11 +1,11 @@
 //! Bounds the requests and connections that wait for a ready task, and paces them once there is one.
 
-use super::clients::network;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_core::client_network::client_network;
 use warren_core::spec::ServiceName;
 
 /// The pause between two waiters that go on. A task that has only just started would otherwise get all of them at once,
@@ -44,7 +44,7 @@ impl WaitingRoom {
         client: IpAddr,
         capacity: usize,
     ) -> Option<Ticket<'_>> {
-        let client = network(client);
+        let client = client_network(client);
         let mut queues = self.queues.borrow_mut();
         let total: usize = queues.values().map(|queue| queue.length).sum();
         if total >= capacity + capacity / 2 {
