@@ -124,10 +124,14 @@ impl Facts<'_> {
         report: &ServiceReport,
         kind: ProblemKind,
     ) -> Option<String> {
-        let crash = if kind == ProblemKind::CrashLooping { self.last_crash(service) } else { None };
-        if kind != ProblemKind::TasksMissing
-            && let Some(how) = crash.or_else(|| self.last_failure(service))
-        {
+        let last_exit = if kind == ProblemKind::CrashLooping {
+            self.last_crash(service).or_else(|| self.last_failure(service))
+        } else if kind == ProblemKind::TasksFailed {
+            self.last_failure(service)
+        } else {
+            None
+        };
+        if let Some(how) = last_exit {
             return Some(format!("The last one ended with: {}.", how.trim_end_matches('.')));
         }
 
