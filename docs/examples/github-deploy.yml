@@ -1,4 +1,5 @@
 # Deploys a compose project on every push to main. Save it as .github/workflows/deploy.yml.
+# The compose file needs a `name:`, unless the repository has the same name as the app.
 #
 # `warren token create ci --role deployer --app shop` prints the values of WARREN_ACCESS_TOKEN and WARREN_MANAGERS.
 # WARREN_RELEASE_URL is where you keep the files of `make dist`, in the version that your cluster runs.

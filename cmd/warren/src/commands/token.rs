@@ -65,6 +65,8 @@ impl Run for Create {
         let logins = args.selected_context()?.map(|context| context.ssh).unwrap_or_default();
         let managers = outside_addresses(&client, &logins).await?;
 
+        let is_app_deployer =
+            !self.apps.is_empty() && self.roles.iter().any(|role| role == "deployer");
         let message = v1::CreateAccessTokenRequest {
             name: self.name.clone(),
             roles: self.roles,
@@ -78,7 +80,15 @@ impl Run for Create {
         if self.quiet && self.output.output == Format::Table {
             return output::line(&response.token);
         }
-        output::print(self.output.output, &response, |response| instructions(&self.name, response))
+        output::print(self.output.output, &response, |response| {
+            instructions(&self.name, response)
+        })?;
+        if is_app_deployer {
+            output::say(
+                "note: this token can keep an app's published ports but not add any, so deploy those yourself first",
+            );
+        }
+        Ok(())
     }
 }
 

@@ -40,16 +40,16 @@ impl Api {
     ) -> Result<(), ApiError> {
         // Keep a scoped token within its apps.
         if let Some(scope) = principal.scope() {
+            let current = current.filter(|service| !service.deleting).map(|service| &service.spec);
             match origin {
                 Origin::Service => {
                     return Err(scoped::denied("change a service outside a release"));
                 }
                 Origin::Release(app) | Origin::Commit(app) => {
-                    let current =
-                        current.filter(|service| !service.deleting).map(|service| &service.spec);
                     scoped::check(&scope, state, app, current, spec)?;
                 }
-                Origin::Rollback => scoped::check_hostnames(&scope, state, spec)?,
+                // An administrator may have closed a port since, on purpose.
+                Origin::Rollback => scoped::check_exposure(&scope, state, current, spec)?,
                 Origin::Run { image: Some(image), .. } => {
                     scoped::check_images(&scope, state, &Template::new(image.clone()))?;
                 }

@@ -1,8 +1,9 @@
 //! Calls that show and control rollouts.
 
 use super::actor::principal;
+use super::trial::try_despite_hazards;
 use super::write::{Author, Written};
-use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup};
+use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot, lookup, scoped};
 use crate::access::Permission;
 use crate::leader::freeze::is_window;
 use futures::stream::{self, BoxStream};
@@ -11,7 +12,8 @@ use tonic::{Code, Request, Status};
 use v1::rollouts_server::Rollouts;
 use warren_core::State;
 use warren_core::command::{Applied, Command, Rejection, RolloutAction};
-use warren_core::id::{RevisionNumber, RolloutId};
+use warren_core::hazard::Consent;
+use warren_core::id::{RevisionNumber, RolloutId, ServiceId};
 use warren_core::objects::service::{Revision, Service};
 use warren_core::rollout::{Back, Promotion, REASON_BYTES_MAX};
 use warren_core::spec::ServiceSpec;
@@ -214,6 +216,7 @@ impl Api {
         let by = author.by.clone();
         let consent = author.principal.consent(accept)?;
         let command = Command::SteerRollout { service, rollout, steer, by };
+        self.check_scoped_return(&author, service, &command, &consent)?;
         self.commit_as(&author, command.accepting(consent)).await
     }
 
@@ -253,15 +256,36 @@ impl Api {
             return self.commit_as(&author, update.accepting(consent)).await;
         }
 
+        // For a scoped token, an administrator's update after the check below must not change the target.
+        let latest = service.latest_rollout().map(|latest| latest.id);
         let command = Command::RollbackService {
             service: service.id,
-            rollout,
+            rollout: if author.principal.scope().is_some() { rollout.or(latest) } else { rollout },
             to,
             back: if request.gradual { Back::Gradual } else { Back::Immediate },
             by: author.by.clone(),
             reason: request.reason,
         };
+        self.check_scoped_return(&author, service.id, &command, &consent)?;
         self.commit_as(&author, command.accepting(consent)).await
+    }
+
+    /// Keeps a scoped token from returning to a version with a port or a mount that an administrator has removed since.
+    fn check_scoped_return(
+        &self,
+        author: &Author,
+        id: ServiceId,
+        command: &Command,
+        consent: &Consent,
+    ) -> Result<(), ApiError> {
+        let Some(scope) = author.principal.scope() else { return Ok(()) };
+        let before = self.state();
+        let mut after = State::clone(&before);
+        try_despite_hazards(&mut after, command, consent)?;
+
+        let Some((old, new)) = before.service(id).zip(after.service(id)) else { return Ok(()) };
+        scoped::check_exposure(&scope, &before, Some(&old.spec), &new.spec)?;
+        scoped::check_host_access(&old.spec, &new.spec, &self.open_paths)
     }
 
     /// The command that releases a kept revision that was never accepted. That's no way back but an update, with its

@@ -4,6 +4,7 @@ use super::images::is_valid_resolution;
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use warren_core::State;
+use warren_core::host_access::{self, OpenPath};
 use warren_core::objects::credentials::TokenScope;
 use warren_core::objects::volume_copy::DataOwner;
 use warren_core::spec::{
@@ -68,8 +69,28 @@ pub(super) fn denied(what: impl std::fmt::Display) -> ApiError {
 pub(super) fn check_image(scope: &TokenScope, image: &Image) -> Result<(), ApiError> {
     let is_local = image.is_engine_name() || image.as_str().starts_with('/');
     require(!is_local, format_args!("use {image}: write a repository and a tag"))?;
-    let what = format_args!("use {image}, only warren.internal/APP/NAME");
-    require(!image.is_pushed() || scope.has_image(image), what)
+    if image.is_pushed() && !scope.has_image(image) {
+        return Err(
+            denied(format_args!("use {image}, which is another app's")).hint(name_hint(scope))
+        );
+    }
+    Ok(())
+}
+
+/// Refuses an app outside the scope.
+pub(super) fn check_app(scope: &TokenScope, app: &AppName) -> Result<(), ApiError> {
+    if scope.has_app(app.as_str()) {
+        return Ok(());
+    }
+    Err(denied(format_args!("deploy {app}")).hint(name_hint(scope)))
+}
+
+/// A CI runner often checks a project out under another name than its developer's.
+fn name_hint(scope: &TokenScope) -> String {
+    format!(
+        "the token is for {}. Without `name:` in its compose file, a project is named after its directory",
+        scope.apps.join(", ")
+    )
 }
 
 /// Checks all images that a template would start, whether it's that of a service or of a run.
@@ -140,9 +161,7 @@ pub(super) fn check(
         format_args!("name a service other than {app}-NAME"),
     )?;
 
-    check_ports(current, spec)?;
-    check_routes(scope, current, spec)?;
-    check_hostnames(scope, state, spec)?;
+    check_exposure(scope, state, current, spec)?;
 
     require(!network.is_in_default(), "join the default network: name one of the app's own")?;
     let files = template.files.iter().map(|file| &file.name);
@@ -173,10 +192,36 @@ pub(super) fn check(
     Ok(())
 }
 
+/// Checks the ports and routes through which clients would reach a service.
+pub(super) fn check_exposure(
+    scope: &TokenScope,
+    state: &State,
+    current: Option<&ServiceSpec>,
+    spec: &ServiceSpec,
+) -> Result<(), ApiError> {
+    check_ports(current, spec)?;
+    check_routes(scope, current, spec)?;
+    check_hostnames(scope, state, spec)
+}
+
+/// Refuses any access to a node that `current` doesn't have.
+pub(super) fn check_host_access(
+    current: &ServiceSpec,
+    spec: &ServiceSpec,
+    open: &[OpenPath],
+) -> Result<(), ApiError> {
+    let kept = host_access::uses(current, open);
+    for access in host_access::uses(spec, open) {
+        let is_kept = kept.iter().any(|old| old.does == access.does);
+        require(is_kept, format_args!("return to a version that {}", access.does))?;
+    }
+    Ok(())
+}
+
 /// Refuses a port unless somebody with more permissions has given it to the service exactly like this. Any change could
 /// open it to more clients, or take another port from the nodes.
 fn check_ports(current: Option<&ServiceSpec>, spec: &ServiceSpec) -> Result<(), ApiError> {
-    let hint = "use a route, or have an administrator deploy this change once";
+    let hint = "use a route, or have an administrator make this change once";
     for port in &spec.publish {
         // Unless the entry says, the tasks' ports decide between TCP and UDP.
         let transport = |spec: &ServiceSpec| port.app_in(&spec.template).transport();
@@ -224,11 +269,7 @@ fn check_routes(
 }
 
 /// Refuses a route on a hostname that belongs to an app outside the scope, whose cookies it would get.
-pub(super) fn check_hostnames(
-    scope: &TokenScope,
-    state: &State,
-    spec: &ServiceSpec,
-) -> Result<(), ApiError> {
+fn check_hostnames(scope: &TokenScope, state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     match foreign_hostname(scope, state, spec) {
         Some(host) => Err(denied(format_args!("route {host}, which another app serves"))),
         None => Ok(()),

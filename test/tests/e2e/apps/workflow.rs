@@ -94,7 +94,24 @@ async fn deploy_from_ci() -> anyhow::Result<()> {
         runner.machine.write("shop/compose.yaml", &compose.replace(old, new))?;
         ensure!(runner.step(1, "Deploy").await?.contains(refusal), "{new}");
     }
-    Ok(())
+
+    // Nor does a rollback bring back what an administrator has removed.
+    let as_runner = "cd home; export XDG_CONFIG_HOME=$PWD/.config; warren";
+    let closed = compose.replace(r#"ports: ["8080:8080"]"#, "expose: [8080]");
+    laptop.write("shop/compose.yaml", &closed)?;
+    laptop.write("shop/Dockerfile", "FROM acme/web:v2\n")?;
+    laptop.expect(0, "cd shop; warren deploy").await?;
+    runner
+        .machine
+        .says(1, &format!("{as_runner} app rollback shop"), "can't publish ports")
+        .await?;
+
+    for file in [closed.replace("uploads:/uploads", "uploads:/uploads, '/etc:/host:ro'"), closed] {
+        laptop.write("shop/compose.yaml", &file)?;
+        laptop.expect(0, "cd shop; warren deploy").await?;
+    }
+    let roll_back = format!("{as_runner} service rollback shop-web");
+    runner.machine.says(1, &roll_back, "can't return to a version that").await
 }
 
 /// `said` is the output of `token create`. The runner shares only Docker with the laptop, and its release.

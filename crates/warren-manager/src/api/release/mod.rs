@@ -399,8 +399,9 @@ fn check_request(request: &v1::ReleaseRequest, principal: &Principal) -> Result<
     Rejection::limit("services in an app", request.members.len(), MEMBERS_MAX)?;
     Rejection::limit("files in a release", request.uploads.len(), UPLOADS_MAX)?;
 
-    let is_own = principal.scope().is_none_or(|scope| scope.has_app(app.as_str()));
-    scoped::require(is_own, format_args!("deploy {app}"))?;
+    if let Some(scope) = principal.scope() {
+        scoped::check_app(&scope, &app)?;
+    }
     Ok(app)
 }
 
