@@ -156,19 +156,50 @@ async fn only_server_comes_back_and_an_interrupted_upgrade_can_be_repeated() {
 
 mod nightly {
     use super::*;
+    use std::path::PathBuf;
     use warren_core::feature_level::FeatureLevel;
+
+    const NEXT_LEVEL: u32 = FeatureLevel::OURS.0 + 1;
+
+    fn next_release() -> anyhow::Result<PathBuf> {
+        let path = std::env::var_os("WARREN_NEXT_BIN");
+        Ok(path.context("WARREN_NEXT_BIN isn't set: run `make upgrade-test`")?.into())
+    }
+
+    #[tokio::test]
+    async fn old_binary_does_not_return_once_the_level_has_risen() {
+        let test = concat!(module_path!(), "::old_binary_does_not_return_once_the_level_has_risen");
+        let run = async {
+            let shop = Shop::open(1, &next_release()?).await?;
+            let laptop = &shop.servers.laptop;
+
+            let mut upgrade = laptop.command(&format!("{UPGRADE} >progress 2>&1"))?.spawn()?;
+            wait::until("the level has risen", Duration::from_mins(5), async || {
+                laptop.expect(0, "grep watching progress").await?;
+                ensure!(laptop.json("warren cluster info").await?["feature_level"] == NEXT_LEVEL);
+                Ok(())
+            })
+            .await?;
+            laptop.expect(0, "ssh root@m1 'kill -9 $(systemctl show -P MainPID warren)'").await?;
+
+            ensure!(upgrade.wait().await?.code() == Some(1));
+            laptop.says(0, "cat progress", "feature level").await?;
+            ensure!(shop.runs_next("m1").await?);
+            laptop.says(0, "warren app ps shop", "shop-web").await?;
+            shop.load.nothing_lost("the upgrade").map(drop)
+        };
+        testbed::or_skip(test, Box::pin(run).await);
+    }
 
     #[tokio::test]
     async fn three_servers_move_to_the_next_release() {
         let test = concat!(module_path!(), "::three_servers_move_to_the_next_release");
         let run = async {
-            let next = std::env::var_os("WARREN_NEXT_BIN");
-            let next = next.context("WARREN_NEXT_BIN isn't set: run `make upgrade-test`")?;
-            let shop = upgrade_three_servers(next.as_ref()).await?;
+            let shop = upgrade_three_servers(&next_release()?).await?;
 
             let laptop = &shop.servers.laptop;
             let info = laptop.json("warren cluster info").await?;
-            ensure!(info["feature_level"] == FeatureLevel::OURS.0 + 1, "{info}");
+            ensure!(info["feature_level"] == NEXT_LEVEL, "{info}");
             laptop.says(1, "warren cluster upgrade --yes", "older than the cluster allows").await
         };
         testbed::or_skip(test, Box::pin(run).await);

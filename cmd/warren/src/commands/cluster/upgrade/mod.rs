@@ -1,4 +1,4 @@
-//! `warren cluster upgrade`. Each server shows how far it is, so the command can be repeated.
+//! `warren cluster upgrade`. Progress is read from the servers, so the command can be repeated.
 
 mod cluster;
 mod server;
@@ -53,7 +53,7 @@ impl Run for Upgrade {
     async fn run(self, args: &ClientArgs) -> Result {
         let logins = args.selected_context()?.map(|context| context.ssh).unwrap_or_default();
         let client = args.connect().await.map_err(with_undo_hint)?;
-        let cluster = Cluster::read(&client).await?;
+        let cluster = Cluster::read(&client).await.map_err(with_undo_hint)?;
         cluster.check_ready().map_err(with_undo_hint)?;
 
         let mut targets = Vec::new();

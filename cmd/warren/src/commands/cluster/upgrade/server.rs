@@ -18,8 +18,8 @@ const BACKUPS: &str = "/var/backups/warren";
 /// How to undo an upgrade by hand, for a hint.
 pub(super) fn undo_hint() -> String {
     format!(
-        "If an upgrade has broken a server and the feature level hasn't risen, this starts its old binary there: \
-         sudo {PREVIOUS} install"
+        "If Warren doesn't start on a server that has {PREVIOUS}, an upgrade was interrupted there, and \
+         `sudo {PREVIOUS} install` tries its old binary"
     )
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Checks that the login leads to this node of the cluster `cluster_id`, and uploads the binary if it needs it.
+    /// Checks that the login is for this node of the cluster `cluster_id`, and uploads the binary if it needs it.
     pub(super) async fn examine(
         node: &v1::Node,
         cluster_id: &str,
@@ -71,7 +71,8 @@ impl Target {
         let running = target.running_binary().await?;
         let binary = binaries.for_server(&target.server).await?;
         if binary.is_at(&target.server, &running).await? {
-            // The same binary is there if it's the old one, which somebody has put back.
+            // A leftover old binary means that an upgrade was interrupted before its health check. But if it's this
+            // same binary, somebody has restored it by hand.
             let has_previous =
                 target.server.try_run(&format!("test -e {PREVIOUS}"), &[]).await?.is_success;
             if has_previous && !binary.is_at(&target.server, PREVIOUS).await? {

@@ -33,11 +33,7 @@ pub(super) async fn upgrade(client: &Client, target: &Target) -> Result {
             Ok(())
         }
         // A lost connection says nothing against the binary.
-        Err(error) if error.exit == Exit::Unreachable as u8 => {
-            let why = format!("it's unknown whether {name} is back: {}", error.message);
-            let hint = format!("run this command again, which checks it first. {}", undo_hint());
-            Err(Error::new(Exit::Unreachable, why).hint(hint))
-        }
+        Err(error) if error.exit == Exit::Unreachable as u8 => Err(connection_lost(target, &error)),
         Err(error) => Err(Box::pin(roll_back(client, target, &error)).await),
     }
 }
@@ -54,7 +50,9 @@ pub(super) async fn verify(client: &Client, target: &Target) -> Result {
     let before = v1::Node { problems: Vec::new(), ..target.node.clone() };
     if let Err(error) = watch(client, target, &before).await {
         let why = format!("{name} runs the new binary, but isn't healthy: {}", error.message);
-        let hint = format!("{}. To accept it as it is, delete that file", undo_hint());
+        let hint = format!(
+            "`sudo {PREVIOUS} install` there tries its old binary. To keep the new one anyway, delete that file"
+        );
         return Err(Error { message: why, ..error }.hint(hint));
     }
     target.remove_old_binary().await;
@@ -90,9 +88,14 @@ async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
         return error(Exit::RolledBack, "It's up again with its old binary.");
     };
 
+    // A server that shuts down fails the new binary too, just before it's gone.
+    if undo_failure.exit == Exit::Unreachable as u8 {
+        return connection_lost(target, &undo_failure);
+    }
+
     let mut outcome = format!("Its old binary, {PREVIOUS}, failed too: {}", undo_failure.message);
     if target.raises_level() {
-        // Only the new binary can read the state in either case.
+        // The level may have risen meanwhile, and only the new binary can read the state at both levels.
         outcome += match target.install_new_binary().await {
             Ok(()) => "\nIt runs the new one again, in case the feature level has risen.",
             Err(_) => {
@@ -101,6 +104,16 @@ async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
         };
     }
     error(Exit::Failed, &outcome)
+}
+
+fn connection_lost(target: &Target, error: &Error) -> Error {
+    let why = format!(
+        "the upgrade of {} was interrupted, so its state is unknown: {}",
+        target.node.hostname, error.message
+    );
+    let hint =
+        format!("once it's up, run this command again, which checks it first. {}", undo_hint());
+    Error::new(Exit::Unreachable, why).hint(hint)
 }
 
 /// Waits until a restarted node has been healthy for [`WATCH_TIME`], without another restart. `before` has the problems
