@@ -49,8 +49,8 @@ impl Activity {
         self.refused.clone_from(refused);
 
         let mut services = BTreeMap::new();
-        let share = REPORTED_MAX / logged.0.len().max(1);
-        for (service, mut activity) in logged.0 {
+        let share = REPORTED_MAX / logged.services.len().max(1);
+        for (service, mut activity) in logged.services {
             activity.logged.sort_by_key(|request| request.at_unix_ms);
             let surplus = activity.logged.len().saturating_sub(share);
             activity.logged.truncate(share);

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
+use warren_core::client_network::client_network;
 use warren_core::spec::ServiceName;
 use warren_core::time::millis;
 use warren_core::traffic::route::Backend;
@@ -23,23 +24,34 @@ const LINES_MAX: u32 = 100;
 /// Maximum length of a logged path, in characters. Paths can be up to 64 KiB.
 const PATH_MAX: usize = 500;
 
-/// How many of a service's slow and failed requests a thread keeps between two reports, and how many refused ones.
+/// How many of a service's slow and failed requests a thread keeps between two reports, and how many client errors.
 const KEPT_MAX: usize = 20;
-const REFUSALS_KEPT_MAX: usize = 3;
+const CLIENT_ERRORS_KEPT_MAX: usize = 3;
+/// How many of them may be from one client, so that its flood leaves room for what happens to others.
+const KEPT_OF_CLIENT_MAX: usize = 5;
 
 /// The slow and failed requests on their way to the node's history. Each service has a limit of its own, so that a
 /// flood at one doesn't hide another's failures, as it can in the access log.
 #[derive(Default)]
-pub(crate) struct Logged(pub(crate) BTreeMap<ServiceName, ServiceActivity>);
+pub(crate) struct Logged {
+    pub(crate) services: BTreeMap<ServiceName, ServiceActivity>,
+    /// How many of a service's kept requests are from each client.
+    senders: BTreeMap<ServiceName, BTreeMap<IpAddr, usize>>,
+}
 
 impl Logged {
     pub(super) fn add(&mut self, service: &ServiceName, entry: &Entry<'_>) {
-        let activity = self.0.entry(service.clone()).or_default();
-        let is_refusal = entry.is_refusal();
-        let alike = activity.logged.iter().filter(|kept| kept.refused == is_refusal).count();
+        let activity = self.services.entry(service.clone()).or_default();
+        let is_client_error = entry.is_client_error();
+        let limit = if is_client_error { CLIENT_ERRORS_KEPT_MAX } else { KEPT_MAX };
+        let kept =
+            activity.logged.iter().filter(|request| request.refused == is_client_error).count();
 
-        if alike < if is_refusal { REFUSALS_KEPT_MAX } else { KEPT_MAX } {
+        let client = client_network(entry.client);
+        let senders = self.senders.entry(service.clone()).or_default();
+        if kept < limit && senders.get(&client).is_none_or(|count| *count < KEPT_OF_CLIENT_MAX) {
             activity.logged.push(entry.to_message());
+            *senders.entry(client).or_default() += 1;
         } else {
             activity.omitted = activity.omitted.saturating_add(1);
         }
@@ -47,8 +59,8 @@ impl Logged {
 
     /// Adds those of another thread.
     pub(super) fn merge(&mut self, other: Self) {
-        for (service, more) in other.0 {
-            let activity = self.0.entry(service).or_default();
+        for (service, more) in other.services {
+            let activity = self.services.entry(service).or_default();
             activity.logged.extend(more.logged);
             activity.omitted = activity.omitted.saturating_add(more.omitted);
         }
@@ -96,7 +108,8 @@ impl Entry<'_> {
         has_failed || self.reason.is_some() || self.time >= SLOW
     }
 
-    fn is_refusal(&self) -> bool {
+    /// Whether Warren itself has responded with a 4xx, which any client can cause.
+    fn is_client_error(&self) -> bool {
         self.reason.is_some_and(|reason| reason.status().is_client_error())
     }
 
@@ -108,14 +121,14 @@ impl Entry<'_> {
             at_unix_ms: millis(now),
             client: self.client.to_string(),
             method: self.method.to_owned(),
-            path: clean(self.path),
+            path: for_history(self.path),
             status: self.status.map(u32::from),
             reason: self.reason.map_or("", Reason::code).to_owned(),
             duration_ms: millis(self.time),
             task_id: self.backend.map(|backend| backend.task.to_string()).unwrap_or_default(),
             version: self.backend.map_or(0, |backend| backend.revision.0),
             request_id: id.unwrap_or_default().to_owned(),
-            refused: self.is_refusal(),
+            refused: self.is_client_error(),
             ..v1::LoggedRequest::default()
         })
     }
@@ -144,6 +157,20 @@ impl Entry<'_> {
 fn clean(path: &str) -> String {
     let shown = path.chars().map(|c| if c.is_control() { '?' } else { c });
     shown.take(PATH_MAX).collect()
+}
+
+/// A path without its parameters, such as `;jsessionid=`. Anything but visible ASCII is percent-encoded, so that a
+/// client can't pass a part of it off as another field.
+fn for_history(path: &str) -> String {
+    let mut encoded = String::new();
+    for byte in path.bytes().take_while(|byte| *byte != b';').take(PATH_MAX) {
+        if byte.is_ascii_graphic() {
+            encoded.push(byte.into());
+        } else {
+            encoded += &format!("%{byte:02X}");
+        }
+    }
+    encoded
 }
 
 /// Per-thread sampling and rate limiting for the access log.
@@ -183,9 +210,9 @@ mod tests {
     use super::*;
 
     fn entry(status: u16, ms: u64) -> Entry<'static> {
-        let (status, time) = (Some(status), Duration::from_millis(ms));
+        let time = Duration::from_millis(ms);
         let closed = Entry::closed(([192, 0, 2, 1], 4711).into(), Reason::Reset);
-        Entry { status, time, reason: None, ..closed }
+        Entry { status: Some(status), time, reason: None, ..closed }
     }
 
     #[test]
@@ -208,6 +235,22 @@ mod tests {
             assert_eq!((0..1000).filter(|_| sampler.admits_notable(now)).count(), 100);
             now += Duration::from_secs(1);
         }
+    }
+
+    #[test]
+    fn flood_from_one_client_leaves_room_for_another() {
+        let web = ServiceName::parse("web").unwrap();
+        let mut logged = Logged::default();
+        for _ in 0..500 {
+            logged.add(&web, &entry(500, 1));
+        }
+        logged.add(
+            &web,
+            &Entry { client: [192, 0, 2, 7].into(), path: "/a\u{a0}b;id=1", ..entry(500, 1) },
+        );
+
+        let activity = &logged.services[&web];
+        assert_eq!((&*activity.logged.last().unwrap().path, activity.omitted), ("/a%C2%A0b", 495));
     }
 
     #[test]

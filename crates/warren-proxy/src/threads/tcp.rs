@@ -101,6 +101,15 @@ async fn choose(
     client: SocketAddr,
     stream: &TcpStream,
 ) -> Result<Option<Attempt>, Abandoned> {
+    let started = Instant::now();
+    let log_abandonment = || {
+        worker.log(
+            port,
+            &Entry { time: started.elapsed(), ..Entry::closed(client, Reason::NoReadyTask) },
+        );
+        Abandoned
+    };
+
     let caller = Caller::at(client.ip());
     let abandonment = async {
         sleep(HANGUP_CHECK_INTERVAL).await;
@@ -111,11 +120,11 @@ async fn choose(
     let attempt = tokio::select! {
         biased;
         choice = worker.choose(port, &caller) => choice.map(|choice| choice.attempt),
-        () = abandonment => return Err(Abandoned),
+        () = abandonment => return Err(log_abandonment()),
     };
 
     if attempt.as_ref().is_some_and(Attempt::has_waited) && is_abandoned(stream) {
-        return Err(Abandoned);
+        return Err(log_abandonment());
     }
     Ok(attempt)
 }
