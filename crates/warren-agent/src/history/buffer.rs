@@ -83,6 +83,7 @@ pub(super) struct Buffer {
     quotas: BTreeMap<String, Quota>,
     /// The counts that have been recorded already.
     faults: BTreeMap<TaskId, TaskFaults>,
+    has_trouble: bool,
 }
 
 impl Buffer {
@@ -90,7 +91,7 @@ impl Buffer {
     pub(super) fn new(now: WallTime) -> Self {
         let mut batch = Batch { minute: Period::Hour.step_at(now), ..Batch::default() };
         batch.add(MACHINE, &Cell { started: Some(now), ..Cell::default() });
-        Self { batch, quotas: BTreeMap::new(), faults: BTreeMap::new() }
+        Self { batch, quotas: BTreeMap::new(), faults: BTreeMap::new(), has_trouble: false }
     }
 
     pub(super) fn is_of_minute(&self, now: WallTime) -> bool {
@@ -109,6 +110,11 @@ impl Buffer {
         let batch = self.take();
         self.batch.minute = Period::Hour.step_at(now);
         batch
+    }
+
+    /// Whether a request was logged or a task has crashed since the last call.
+    pub(super) fn take_trouble(&mut self) -> bool {
+        std::mem::take(&mut self.has_trouble)
     }
 
     pub(super) fn has_requests(&self) -> bool {
@@ -179,6 +185,7 @@ impl Buffer {
                 let at_unix_ms = request.at_unix_ms.min(now.0);
                 let request = v1::LoggedRequest { at_unix_ms, omitted: 0, ..request };
                 if quota.try_admit(&request) {
+                    self.has_trouble = true;
                     self.batch.requests.entry(subject.clone()).or_default().push(request);
                 }
             }
@@ -200,6 +207,7 @@ impl Buffer {
                 continue;
             }
 
+            self.has_trouble = true;
             let cell = Cell { faults, first_fault: Some(now), ..Cell::default() };
             self.batch.add(MACHINE, &cell);
             if let Some(subject) = subject(view, &task.service) {

@@ -170,7 +170,7 @@ impl Recorder {
         (recorder, history)
     }
 
-    /// Records until `shutdown`. It writes once a minute, so a crash loses that much at most.
+    /// Records until `shutdown`. A crash loses up to a minute of usage, and a few seconds of failures.
     pub async fn run(mut self, agent: Published, shutdown: CancellationToken) {
         let view = || Arc::clone(&agent.traffic.borrow());
         let mut ticks = interval(SAMPLE_INTERVAL);
@@ -182,6 +182,7 @@ impl Recorder {
                 _ = ticks.tick() => {
                     self.turn_minute().await;
                     self.sample(&agent);
+                    self.sync_trouble().await;
                 }
                 Some(report) = self.reports.recv() => {
                     self.turn_minute().await;
@@ -215,6 +216,14 @@ impl Recorder {
         let now = wall_now();
         if !self.buffer.is_of_minute(now) {
             let batch = self.buffer.rotate(now);
+            self.write(batch, Durability::Immediate).await;
+        }
+    }
+
+    /// Failures often come just before a server dies, so they don't wait for the end of the minute.
+    async fn sync_trouble(&mut self) {
+        if self.buffer.take_trouble() && !self.is_failing {
+            let batch = self.buffer.take();
             self.write(batch, Durability::Immediate).await;
         }
     }

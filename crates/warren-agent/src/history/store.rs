@@ -30,6 +30,8 @@ const REQUESTS: TableDefinition<'static, RequestKey, &[u8]> = TableDefinition::n
 
 /// The mode of the files. They have the addresses of visitors.
 const MODE: u32 = 0o600;
+/// The longest file that can be a time in milliseconds.
+const MARKER_BYTES_MAX: u64 = 20;
 /// The size of redb's page cache. The kernel caches the file anyway.
 const CACHE_BYTES: usize = 512 << 10;
 /// How many logged requests a node keeps. Each takes about 150 bytes, and 550 at most.
@@ -94,6 +96,8 @@ pub(crate) struct Page {
     pub(crate) next: Cursor,
     /// Whether there are no later ones for now.
     pub(crate) is_last: bool,
+    /// Why recent ones are missing, if the file can't be written.
+    pub(crate) write_error: Option<String>,
 }
 
 pub(super) struct Store {
@@ -102,6 +106,8 @@ pub(super) struct Store {
     since: WallTime,
     /// `None` before the first use, and after an error.
     file: Option<File>,
+    /// Why the last write has failed, if it has.
+    write_error: Option<String>,
 }
 
 struct File {
@@ -115,6 +121,7 @@ impl Store {
     pub(super) fn new(path: PathBuf, now: WallTime) -> Self {
         // This has a file of its own, so that the time before a damaged history stays a gap.
         let marker = path.with_extension("since");
+        remove_unless_regular(&marker, MARKER_BYTES_MAX);
         let stored = fs::read_to_string(&marker).ok().and_then(|text| text.parse().ok());
         let since = stored.map(WallTime).filter(|since| *since <= now).unwrap_or(now);
         if since == now
@@ -122,7 +129,7 @@ impl Store {
         {
             tracing::warn!(%error, "cannot write the history");
         }
-        Self { path, since, file: None }
+        Self { path, since, file: None, write_error: None }
     }
 
     /// Adds a batch, and deletes what's too old or too much.
@@ -131,13 +138,15 @@ impl Store {
         batch: &Batch,
         durability: Durability,
     ) -> Result<(), StoreError> {
-        self.with_file(|file| {
+        let result = self.with_file(|file| {
             let mut transaction = file.db.begin_write()?;
             transaction.set_durability(durability)?;
             write_cells(&mut transaction.open_table(CELLS)?, batch)?;
             file.write_requests(&mut transaction.open_table(REQUESTS)?, batch)?;
             Ok(transaction.commit()?)
-        })
+        });
+        self.write_error = result.as_ref().err().map(ToString::to_string);
+        result
     }
 
     /// See [`History::usage`](super::History::usage).
@@ -178,6 +187,7 @@ impl Store {
         selection: &Selection,
         cursor: Cursor,
     ) -> Result<Page, StoreError> {
+        let write_error = self.write_error.clone();
         self.with_file(|file| {
             let table = file.db.begin_read()?.open_table(REQUESTS)?;
             let mut next = match cursor {
@@ -199,7 +209,12 @@ impl Store {
                 next = key.value().1 + 1;
                 read_count += 1;
             }
-            Ok(Page { requests, next: Cursor::From(next), is_last: read_count < PAGE_LEN })
+            Ok(Page {
+                requests,
+                next: Cursor::From(next),
+                is_last: read_count < PAGE_LEN,
+                write_error: write_error.clone(),
+            })
         })
     }
 
@@ -240,6 +255,7 @@ impl Store {
 
 impl File {
     fn open(path: &Path) -> Result<Self, StoreError> {
+        remove_unless_regular(path, u64::MAX);
         // Create it first for the sake of its mode.
         OpenOptions::new().append(true).create(true).mode(MODE).open(path)?;
         let mut builder = Database::builder();
@@ -297,6 +313,14 @@ impl File {
         }
         self.logged.retain(|_, count| *count > 0);
         Ok(())
+    }
+}
+
+/// Clears away whatever can't be one of our files. Opening a FIFO would block forever.
+fn remove_unless_regular(path: &Path, bytes_max: u64) {
+    if fs::metadata(path).is_ok_and(|found| !found.is_file() || found.len() > bytes_max) {
+        // If that fails, so does what comes next, and says why.
+        let _ = fs::remove_file(path).or_else(|_| fs::remove_dir(path));
     }
 }
 
@@ -454,6 +478,17 @@ mod tests {
 
         assert_eq!(logged(&mut store, "/quiet", Cursor::From(0)), 10);
         assert_eq!(logged(&mut store, "/noisy", Cursor::From(0)), REQUESTS_MAX - 10);
+    }
+
+    #[test]
+    fn directory_in_place_of_a_file_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        for name in ["history", "history.since"] {
+            fs::create_dir(directory.path().join(name)).unwrap();
+        }
+        let mut store = Store::new(directory.path().join("history"), START);
+        store.write(&batch(START, "/web", 1), Durability::None).unwrap();
+        assert!(directory.path().join("history.since").is_file());
     }
 
     /// The aim is 100 MB. Each service has requests of every duration, and the log is full of the longest entries.

@@ -74,8 +74,14 @@ async fn send_pages(
         }
 
         cursor = page.next;
-        if page.is_last {
-            return Ok(cursor);
+        if !page.is_last {
+            continue;
         }
+        return match page.write_error {
+            Some(why) => Err(Status::unavailable(format!(
+                "recent ones are missing, because it can't write them: {why}"
+            ))),
+            None => Ok(cursor),
+        };
     }
 }

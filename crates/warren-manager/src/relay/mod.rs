@@ -419,7 +419,8 @@ impl Relay {
         dispatcher.send(SessionEvent::Request { node, reply }).await.map_err(|_| not_leading())?;
         let sender = sender.await.map_err(|_| not_leading())?;
         let Some(RequestSender { requests, mut session }) = sender else {
-            let why = format!("{node} is not connected to the leader: look at `warren node ls`");
+            let host = self.raft.state().borrow().host(node);
+            let why = format!("{host} is not connected to the leader: look at `warren node ls`");
             return Err(ApiError::new(Code::Unavailable, why));
         };
 

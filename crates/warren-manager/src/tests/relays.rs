@@ -252,7 +252,7 @@ async fn streams_end_when_the_caller_node_or_leader_goes_away() {
     });
     gone.await;
     let refused = relay.logs(id, internal::RelayLogs::default(), "ann").await.err().unwrap();
-    assert!(refused.message.contains("n1 is not connected"), "{refused}");
+    assert!(refused.message.starts_with("a is not connected"), "{refused}");
 
     let mut node = agent.attach(&site).await;
     let (mut replies, mut response) = open(&mut node).await;

@@ -1,7 +1,7 @@
 //! `warren service logs`
 
 use super::inspect::version;
-use crate::client::{Client, ClientArgs, read_spec, service_error};
+use crate::client::{Client, ClientArgs, read_spec, request, service_error};
 use crate::commands::Run;
 use crate::error::{Error, Exit, Result};
 use crate::flags::parse;
@@ -92,6 +92,13 @@ fn parse_moment(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
 
 impl Run for Logs {
     async fn run(self, client: &ClientArgs) -> Result {
+        if self.requests
+            && let Some((service, _)) = self.name.split_once('.')
+        {
+            return Err(Error::usage("requests are logged for a whole service, not for one task")
+                .hint(format!("name {service} instead")));
+        }
+
         let client = client.connect().await?;
         if !self.requests {
             return show(&client, self.request(), |log| self.print(log)).await;
@@ -106,7 +113,7 @@ impl Run for Logs {
         if is_empty.get() {
             self.explain_no_requests(&client).await?;
         }
-        Ok(())
+        self.warn_of_gaps(&client).await
     }
 }
 
@@ -178,35 +185,63 @@ impl Logs {
         }
     }
 
+    /// Says so if a node wasn't recording for a part of the time, as after a power cut or a damaged file.
+    async fn warn_of_gaps(&self, client: &Client) -> Result {
+        // A short gap only shows in the finer periods.
+        for period in [v1::Period::Week, v1::Period::Day, v1::Period::Hour] {
+            let message = v1::GetServiceHistoryRequest {
+                service_ids: vec![self.name.clone()],
+                period: period.into(),
+            };
+            let response = client.services().get_service_history(request(message)).await?;
+            let history = response.into_inner().histories.pop().unwrap_or_default();
+
+            let since = self.since.unwrap_or_default();
+            let is_gap = |point: &v1::HistoryPoint| point.partial && point.start_unix_ms >= since;
+            if let Some(why) = history.missing.first()
+                && history.points.iter().any(is_gap)
+            {
+                output::say(format_args!("warning: some requests may be missing. {why}"));
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// An empty list is only good news if Warren sees the service's requests.
     async fn explain_no_requests(&self, client: &Client) -> Result {
         let service = client.service(&self.name).await?.service.unwrap_or_default();
-        if read_spec(service.spec)?.is_proxied() {
-            output::say("no slow or failed requests were logged");
-        } else {
+        let name = &self.name;
+        if !read_spec(service.spec)?.is_proxied() {
             output::say(format_args!(
-                "{} has no route or published port, so Warren may not see its requests",
-                self.name
+                "{name} has no route or published port, so Warren may not see its requests"
             ));
+        } else if service.ready == Some(0) {
+            output::say(format_args!(
+                "nothing was logged, but {name} has no ready task, and closed ports aren't logged"
+            ));
+        } else if let Some(version) = self.version {
+            output::say(format_args!("no slow or failed requests to v{version} were logged"));
+        } else {
+            output::say("no slow or failed requests were logged");
         }
         Ok(())
     }
 }
 
-/// The task that wrote a line. Its version and its id tell the tasks of a slot apart.
+/// The source of a line or a problem: a task, or a node's archive or request log. A task's version and its id tell
+/// those of a slot apart.
 fn writer(log: &v1::LogsResponse) -> String {
     let v1::LogsResponse { task, version, task_id, node, .. } = log;
-    if !log.archived && task_id.is_empty() {
-        if node.is_empty() { task.clone() } else { format!("requests to {task} on {node}") }
-    } else if !log.archived {
-        format!("{task} v{version} {task_id}")
-    } else if !task_id.is_empty() {
+    if task_id.is_empty() && node.is_empty() {
+        return task.clone();
+    }
+    match (log.archived, task_id.is_empty()) {
+        (false, false) => format!("{task} v{version} {task_id}"),
+        (false, true) => format!("requests to {task} on {node}"),
         // `service ps` no longer says where it ran.
-        format!("{task} v{version} {task_id}@{node}")
-    } else if !node.is_empty() {
-        format!("removed tasks of {task} on {node}, if any")
-    } else {
-        task.clone()
+        (true, false) => format!("{task} v{version} {task_id}@{node}"),
+        (true, true) => format!("removed tasks of {task} on {node}, if any"),
     }
 }
 
