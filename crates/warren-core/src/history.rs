@@ -168,6 +168,8 @@ pub struct Point {
     pub error_share: Option<f64>,
     /// The 95th percentile of their time to first byte.
     pub p95: Option<Duration>,
+    /// The longest one. Only that shows a single request that hung.
+    pub slowest: Option<Duration>,
     /// The mean CPU use.
     pub cpu: Option<MilliCpu>,
     /// The sum of each node's peak memory use.
@@ -220,6 +222,7 @@ fn add_up<'c>(start: WallTime, cells: impl Iterator<Item = &'c Cell>) -> Point {
         requests_per_second: rate,
         error_share: (total.requests > 0).then(|| errors as f64 / total.requests as f64),
         p95: total.latency.quantile(0.95),
+        slowest: total.latency.quantile(1.0),
         cpu: cpu.map(|milli| MilliCpu(u32::try_from(milli).unwrap_or(u32::MAX))),
         memory: memory.map(Bytes),
         disk_per_mille: total.disk_peak,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::State;
-use warren_core::history::{self, Cell, Cells, MACHINE};
+use warren_core::history::{self, Cell, Cells, Faults, MACHINE};
 use warren_core::id::NodeId;
 use warren_core::objects::event::{EventKind, NodeChange};
 use warren_core::objects::service::Service;
@@ -50,8 +50,6 @@ impl Api {
         let services = request.service_ids.iter().map(|text| lookup::service(&state, text));
         let services: Vec<_> = services.collect::<Result<_, _>>()?;
 
-        let subject =
-            |service: &Service| history::subject(service.app.as_ref(), &service.spec.name);
         let subjects = services.iter().map(|service| subject(service)).collect();
         let query = internal::ReadUsage { period: request.period, subjects };
         let nodes: Vec<_> = state.nodes().map(|node| node.id).collect();
@@ -71,7 +69,7 @@ impl Api {
             let mut marks = Marks::new(period, now);
             marks.add_service(&state, service);
             marks.add_outages(&state, None);
-            marks.add_faults(&recorded.nodes);
+            marks.add_faults(Some(service), &recorded.nodes);
 
             let mut history = render(recorded, marks, period, now);
             history.name = service.spec.name.to_string();
@@ -89,20 +87,32 @@ impl Api {
         let state = self.linearizable_read().await?.state;
         let node = lookup::node(&state, &request.node_id)?;
 
-        let subjects = vec![MACHINE.to_owned()];
+        let ids: BTreeSet<_> = state.tasks_on(node.id).map(|task| task.service).collect();
+        let services: Vec<_> = ids.into_iter().filter_map(|id| state.service(id)).collect();
+        let mut subjects: Vec<_> =
+            services.iter().take(SUBJECTS_MAX - 1).map(|service| subject(service)).collect();
+        subjects.push(MACHINE.to_owned());
+
         let query = internal::ReadUsage { period: request.period, subjects };
         let now = wall_now();
-        let mut all = self.read_nodes(&state, &[node.id], &query, now, &principal).await;
-        let recorded = all.pop().unwrap_or_default();
+        let mut of_services = self.read_nodes(&state, &[node.id], &query, now, &principal).await;
+        let recorded = of_services.pop().unwrap_or_default();
 
         let period = parse_period(request.period());
         let mut marks = Marks::new(period, now);
-        let services: BTreeSet<_> = state.tasks_on(node.id).map(|task| task.service).collect();
-        for service in services.into_iter().filter_map(|id| state.service(id)) {
+        for service in &services {
             marks.add_service(&state, service);
         }
         marks.add_outages(&state, Some(node.id));
-        marks.add_faults(&recorded.nodes);
+
+        // Name the services that have crashed, unless some of them have left or didn't fit in the query.
+        if faults_in(&of_services) == faults_in(std::slice::from_ref(&recorded)) {
+            for (service, own) in services.iter().zip(&of_services) {
+                marks.add_faults(Some(service), &own.nodes);
+            }
+        } else {
+            marks.add_faults(None, &recorded.nodes);
+        }
         marks.add_starts(&recorded.nodes);
 
         let mut history = render(recorded, marks, period, now);
@@ -184,6 +194,20 @@ impl Recorded {
             }
         }
     }
+}
+
+fn subject(service: &Service) -> String {
+    history::subject(service.app.as_ref(), &service.spec.name)
+}
+
+fn faults_in(subjects: &[Recorded]) -> Faults {
+    let mut total = Faults::default();
+    for cells in subjects.iter().flat_map(|recorded| recorded.nodes.iter().flatten()) {
+        for cell in cells.values() {
+            total.add(cell.faults);
+        }
+    }
+    total
 }
 
 fn render(recorded: Recorded, marks: Marks, period: history::Period, now: WallTime) -> v1::History {

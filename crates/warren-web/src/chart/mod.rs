@@ -2,7 +2,7 @@
 
 mod history;
 
-pub(crate) use history::history;
+pub(crate) use history::{history, is_empty};
 
 use maud::{Html, html};
 use std::collections::BTreeMap;
@@ -192,7 +192,9 @@ impl Chart<'_> {
                     }
                     @for line in &self.lines {
                         @for segment in self.segments(line) {
-                            polyline.(line.class) points=(points(&segment, x, y)) {}
+                            @let is_dot = segment.len() == 1;
+                            polyline.(line.class).dot[is_dot]
+                                points=(points(&segment, x, y)) {}
                         }
                     }
                 }
@@ -292,7 +294,7 @@ mod tests {
             " v2 – · limit 35.0%",
             // Nobody counted requests for a minute and a half after this.
             r#"<polyline class="old" points="0.0,80.0 0.0,80.0 20.0,60.0">"#,
-            r#"<polyline class="new" points="220.0,40.0 220.0,40.0">"#,
+            r#"<polyline class="new dot" points="220.0,40.0 220.0,40.0">"#,
             r#"<line class="step" x1="120""#,
             ">25%<",
             ">20.0%<",

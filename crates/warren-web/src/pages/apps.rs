@@ -1,6 +1,6 @@
 //! Apps, with their releases and Git sources.
 
-use super::trends::Trends;
+use super::trends::{Subject, Trends};
 use super::{app_rollback, last_lines, services, volumes};
 use crate::api::{Api, if_permitted, read};
 use crate::failure::Failure;
@@ -88,7 +88,7 @@ async fn app_view(
     let names = members.iter().map(|service| services::name_of(service).to_owned()).collect();
     let (logs, trends) = tokio::join!(
         logs(api, &members, &problems, &page.last_lines),
-        page.trends.of_app(visit, names)
+        page.trends.show(visit, Subject::App(names))
     );
 
     let releases = releases("Releases", std::slice::from_ref(&app), usize::MAX);
@@ -106,7 +106,7 @@ async fn app_view(
 
 /// Whether the app works, why not, and where visitors find it.
 fn headline(app: &v1::App, members: &[v1::Service], problems: &[v1::Problem]) -> Html {
-    // The app is doing as badly as its worst service. Finished jobs are "ended", so that comes last.
+    // Show the state of the worst service. Stopped and idle ones come last, and "Running" wins over a job's "Completed".
     const WORST_FIRST: [&str; 5] = ["failed", "suspicious", "running", "fine", "ended"];
     let states = members.iter().map(|service| services::state(service, problems));
     let rank = |state: &services::ServiceState| {
@@ -115,8 +115,10 @@ fn headline(app: &v1::App, members: &[v1::Service], problems: &[v1::Problem]) ->
     let worst = states.min_by_key(rank);
     let is_stopped = !app.stopped.is_empty() && app.stopped.len() == app.services.len();
 
-    let is_own =
-        |problem: &&v1::Problem| problem.services.iter().any(|name| app.services.contains(name));
+    let is_own = |problem: &&v1::Problem| {
+        problem.urgency() != v1::ProblemUrgency::Resolved
+            && problem.services.iter().any(|name| app.services.contains(name))
+    };
     let specs = members.iter().filter_map(|service| service.spec.as_ref());
     html! {
         @if is_stopped {

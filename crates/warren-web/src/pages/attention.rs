@@ -1,6 +1,7 @@
 //! The home page: everything that needs attention, followed by an overview of the cluster.
 
 use super::rollouts::table;
+use super::trends::{Subject, Trends};
 use super::{apps, services};
 use crate::api::{if_permitted, read};
 use crate::failure::Failure;
@@ -19,11 +20,14 @@ use warren_wire::v1::{self, NodeStatus, ProblemKind, ServiceStatus};
 const SERVICES_SHOWN: usize = 20;
 const RELEASES_SHOWN: usize = 5;
 
-struct Attention;
+#[derive(Default)]
+struct Attention {
+    trends: Trends,
+}
 
 /// Shows the page.
 pub(super) async fn show(Extension(visit): Extension<Visit>) -> Response {
-    live::respond(visit, Attention).await
+    live::respond(visit, Attention::default()).await
 }
 
 impl Page for Attention {
@@ -44,7 +48,11 @@ impl Page for Attention {
             services: services?.into_inner().services,
             nodes: if_permitted(nodes)?.nodes,
         };
+        let names = data.services.iter().map(|service| services::name_of(service).to_owned());
+        let crashes = self.trends.show(visit, Subject::Cluster(names.collect())).await;
+
         let mut parts = parts(&data);
+        parts.insert(1, Part::new("crashes", crashes));
         parts.push(Part::new("releases", apps::releases("Recent releases", &apps, RELEASES_SHOWN)));
         Ok(View { title: "Overview".to_owned(), parts, ..View::default() })
     }

@@ -1,7 +1,7 @@
 //! A node's page: its health, capacity and tasks.
 
 use super::node_actions;
-use super::trends::Trends;
+use super::trends::{Subject, Trends};
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
@@ -53,7 +53,7 @@ impl Page for NodePage {
 
         let parts = vec![
             Part::new("now", headline(visit, &node)),
-            Part::new("trends", self.trends.of_node(visit, &self.node).await),
+            Part::new("trends", self.trends.show(visit, Subject::Node(self.node.clone())).await),
             Part::new("tasks", running(&tasks)),
             Part::new("about", about(&node)),
         ];

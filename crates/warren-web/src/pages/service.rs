@@ -2,7 +2,7 @@
 
 use super::service_actions;
 use super::services::{ServiceState, name_of, problems, state};
-use super::trends::Trends;
+use super::trends::{Subject, Trends};
 use crate::api::read;
 use crate::failure::Failure;
 use crate::live;
@@ -53,7 +53,10 @@ impl Page for ServicePage {
             Part::new("now", headline(visit, &service, &problems)),
             Part::new("why", why(&waits.into_inner().waits)),
             Part::new("tasks", table(&tasks)),
-            Part::new("trends", self.trends.of_service(visit, name_of(&service)).await),
+            Part::new(
+                "trends",
+                self.trends.show(visit, Subject::Service(name_of(&service).to_owned())).await,
+            ),
         ];
         Ok(View { title: name_of(&service).to_owned(), parts, ..View::default() })
     }

@@ -4,20 +4,24 @@ use crate::api::{Api, read};
 use crate::chart;
 use crate::markup::{badge, local_time};
 use crate::visit::Visit;
+use futures::future::try_join_all;
 use maud::{Html, html};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 use warren_view::requests;
+use warren_wire::convert::history::SUBJECTS_MAX;
 use warren_wire::status::ApiError;
 use warren_wire::v1::{self, MarkKind, Period};
 
 /// The field with the period.
 const PERIOD: &str = "period";
-/// The periods, each with its value in that field.
-const PERIODS: [(Period, &str); 3] =
-    [(Period::Hour, "hour"), (Period::Day, "day"), (Period::Week, "week")];
+const PERIODS: [Period; 3] = [Period::Hour, Period::Day, Period::Week];
+const HOUR_MS: u64 = 3_600_000;
+/// How many services the overview checks for crashes, and how many of those it lists.
+const SERVICES_SCANNED: usize = 4 * SUBJECTS_MAX;
+const CRASHES_SHOWN: usize = 5;
 /// For how many of its services an app's page has charts.
 const SERVICES_SHOWN: usize = 8;
 /// How many slow and failed requests a service's page lists.
@@ -36,91 +40,129 @@ struct Cached {
     body: Html,
 }
 
+/// What a page shows the history of. Services and nodes are given by their names.
+pub(super) enum Subject {
+    /// The services of a cluster, of which it only lists the crashes.
+    Cluster(Vec<String>),
+    App(Vec<String>),
+    Service(String),
+    Node(String),
+}
+
 impl Trends {
-    /// The history of an app's services.
-    pub(super) async fn of_app(&self, visit: &Visit, mut services: Vec<String>) -> Html {
-        if services.is_empty() {
-            return Html::default();
-        }
-        let others = services.split_off(services.len().min(SERVICES_SHOWN));
-        let (period, word) = period(visit);
-        let link =
-            |name: &str| html! { a href={ "services/" (name) "?" (PERIOD) "=" (word) } { (name) } };
-
-        let render = async {
-            let histories = read_services(visit.api(), services, period).await?;
-            Ok(html! {
-                @for history in &histories { h3 { (link(&history.name)) } (summary(history)) }
-                @if !others.is_empty() {
-                    p { "These have their charts on their own pages:" @for name in &others { " " (link(name)) } }
-                }
-            })
-        };
-        self.cached(visit, render).await
-    }
-
-    /// The history of one service, with its slow and failed requests.
-    pub(super) async fn of_service(&self, visit: &Visit, name: &str) -> Html {
-        let render = async {
-            let histories =
-                read_services(visit.api(), vec![name.to_owned()], period(visit).0).await?;
-            let history = histories.into_iter().next().unwrap_or_default();
-            let logged = read_requests(visit.api(), name, &history).await;
-            Ok(html! { (summary(&history)) (request_list(name, &logged)) })
-        };
-        self.cached(visit, render).await
-    }
-
-    /// The history of a node.
-    pub(super) async fn of_node(&self, visit: &Visit, node: &str) -> Html {
-        let render = async {
-            let period = period(visit).0.into();
-            let request = v1::GetNodeHistoryRequest { node_id: node.to_owned(), period };
-            let response = visit.api().nodes().get_node_history(read(request)).await?;
-            Ok(summary(&response.into_inner().history.unwrap_or_default()))
-        };
-        self.cached(visit, render).await
-    }
-
-    async fn cached(
-        &self,
-        visit: &Visit,
-        render: impl Future<Output = Result<Html, Status>>,
-    ) -> Html {
+    /// The history of `subject`. Empty if that has no services.
+    pub(super) async fn show(&self, visit: &Visit, subject: Subject) -> Html {
         let mut cache = self.0.lock().await;
-        let body = match cache.as_ref().filter(|cached| cached.read_at.elapsed() < CACHE_TTL) {
-            Some(cached) => cached.body.clone(),
-            None => {
-                let body = Box::pin(render).await.unwrap_or_else(|status| {
-                    html! { p.problem { "The history can't be read: " (ApiError::from(status).message) } }
-                });
-                *cache = Some(Cached { read_at: Instant::now(), body: body.clone() });
-                body
-            }
-        };
-        html! { (heading(visit)) (body) }
+        if let Some(cached) = cache.as_ref().filter(|cached| cached.read_at.elapsed() < CACHE_TTL) {
+            return cached.body.clone();
+        }
+
+        let body = Box::pin(render(visit, &subject)).await.unwrap_or_else(|status| {
+            html! { p.problem { "The history can't be read: " (ApiError::from(status).message) } }
+        });
+        *cache = Some(Cached { read_at: Instant::now(), body: body.clone() });
+        body
     }
 }
 
-/// The period that the visitor has chosen. By default it includes last night.
-fn period(visit: &Visit) -> (Period, &'static str) {
-    let chosen = PERIODS.into_iter().find(|(_, word)| *word == visit.fields.get(PERIOD));
-    chosen.unwrap_or(PERIODS[1])
+async fn render(visit: &Visit, subject: &Subject) -> Result<Html, Status> {
+    let api = visit.api();
+    let chosen = PERIODS.into_iter().find(|period| period.to_string() == visit.fields.get(PERIOD));
+
+    // By default it includes last night, unless there was none yet.
+    let mut period = chosen.unwrap_or(Period::Day);
+    let mut histories = read_histories(api, subject, period).await?;
+    if histories.is_empty() {
+        return Ok(Html::default());
+    }
+    if chosen.is_none() && !matches!(subject, Subject::Cluster(_)) && histories.iter().all(is_young)
+    {
+        period = Period::Hour;
+        histories = read_histories(api, subject, period).await?;
+    }
+
+    let link =
+        |name: &str| html! { a href={ "services/" (name) "?" (PERIOD) "=" (period) } { (name) } };
+    let body = match subject {
+        Subject::Cluster(services) => return Ok(crashes(&histories, services.len())),
+        Subject::App(services) => html! {
+            @for history in &histories { h3 { (link(&history.name)) } (summary(history)) }
+            @if services.len() > SERVICES_SHOWN {
+                p {
+                    "These have their charts on their own pages:"
+                    @for name in &services[SERVICES_SHOWN..] { " " (link(name)) }
+                }
+            }
+        },
+        Subject::Service(name) => {
+            let logged = read_requests(api, name, &histories[0]).await;
+            html! { (summary(&histories[0])) (request_list(name, &logged)) }
+        }
+        Subject::Node(_) => summary(&histories[0]),
+    };
+    Ok(html! { (heading(visit, period)) (body) })
 }
 
-fn heading(visit: &Visit) -> Html {
-    let (chosen, chosen_word) = period(visit);
+/// Whether all of it is from the last hour.
+fn is_young(history: &v1::History) -> bool {
+    let an_hour_ago = history.end_unix_ms.saturating_sub(HOUR_MS);
+    let mut earlier = history.points.iter().filter(|point| point.start_unix_ms < an_hour_ago);
+    earlier.all(chart::is_empty) && history.marks.iter().all(|mark| mark.at_unix_ms >= an_hour_ago)
+}
+
+fn heading(visit: &Visit, shown: Period) -> Html {
     html! {
         div.periods {
-            h2 { "The last " (chosen_word) }
+            h2 { "The last " (shown) }
             nav aria-label="Period" {
-                @for (period, word) in PERIODS {
-                    @let current = (period == chosen).then_some("true");
-                    a href={ (visit.here) "?" (PERIOD) "=" (word) } aria-current=[current] { (word) }
+                @for period in PERIODS {
+                    @let current = (period == shown).then_some("true");
+                    a href={ (visit.here) "?" (PERIOD) "=" (period) } aria-current=[current] { (period) }
                 }
             }
         }
     }
+}
+
+/// The last day's crashes. Once a task is back they're no problem, but they're what somebody comes to look for.
+fn crashes(histories: &[v1::History], service_count: usize) -> Html {
+    let marks = histories.iter().flat_map(|history| &history.marks);
+    let is_crash =
+        |mark: &&v1::HistoryMark| matches!(mark.kind(), MarkKind::Crash | MarkKind::OutOfMemory);
+    let mut marks: Vec<_> = marks.filter(is_crash).collect();
+
+    // Every service has the marks of nodes.
+    marks.sort_by_key(|mark| (mark.at_unix_ms, &mark.text));
+    marks.dedup();
+    html! {
+        @if !marks.is_empty() {
+            h2 { "Crashes in the last day" }
+            (mark_list(&marks[marks.len().saturating_sub(CRASHES_SHOWN)..]))
+            @if service_count > histories.len() { p { small { "This only covers " (histories.len()) " services." } } }
+        }
+    }
+}
+
+async fn read_histories(
+    api: &Api,
+    subject: &Subject,
+    period: Period,
+) -> Result<Vec<v1::History>, Status> {
+    let first = |services: &[String], count| services.iter().take(count).cloned().collect();
+    let services: Vec<String> = match subject {
+        Subject::Cluster(services) => first(services, SERVICES_SCANNED),
+        Subject::App(services) => first(services, SERVICES_SHOWN),
+        Subject::Service(name) => vec![name.clone()],
+        Subject::Node(node) => {
+            let request =
+                v1::GetNodeHistoryRequest { node_id: node.clone(), period: period.into() };
+            let response = api.nodes().get_node_history(read(request)).await?;
+            return Ok(response.into_inner().history.into_iter().collect());
+        }
+    };
+
+    let calls = services.chunks(SUBJECTS_MAX).map(|part| read_services(api, part.to_vec(), period));
+    Ok(try_join_all(calls).await?.concat())
 }
 
 async fn read_services(
@@ -160,7 +202,8 @@ async fn read_requests(api: &Api, service: &str, history: &v1::History) -> Logge
                 logged.requests.insert(0, *request);
                 logged.requests.truncate(REQUESTS_SHOWN as usize);
             } else if !line.problem.is_empty() {
-                logged.problem = format!("{}: {}", line.node, line.problem);
+                let source = if line.node.is_empty() { &line.task } else { &line.node };
+                logged.problem = format!("{source}: {}", line.problem);
             }
         }
         Ok::<_, Status>(())
@@ -185,11 +228,20 @@ fn summary(history: &v1::History) -> Html {
             div.charts { @for chart in charts { (chart) } }
         }
         @for why in &history.missing { p { small { (why) } } }
-        @if !history.missing.is_empty() { p { small { "Dashed lines lack such data, so they may be too low." } } }
-        @if !history.marks.is_empty() {
-            ul.marks {
-                @for mark in history.marks.iter().rev() {
-                    li { (local_time(mark.at_unix_ms)) " " (mark_badge(mark.kind())) " " (mark.text) }
+        @if !history.missing.is_empty() { p { small { "Dashed lines are missing a node's data, so they may be too low." } } }
+        @if !history.marks.is_empty() { (mark_list(&history.marks.iter().collect::<Vec<_>>())) }
+    }
+}
+
+/// Lists marks, the last one first.
+fn mark_list(marks: &[&v1::HistoryMark]) -> Html {
+    html! {
+        ul.marks {
+            @for mark in marks.iter().rev() {
+                li {
+                    (local_time(mark.at_unix_ms)) " " (mark_badge(mark.kind())) " "
+                    @if !mark.service.is_empty() { a href={ "services/" (mark.service) } { (mark.service) } ": " }
+                    (mark.text)
                 }
             }
         }
@@ -201,7 +253,7 @@ fn mark_badge(kind: MarkKind) -> Html {
         MarkKind::Release => badge("Release", "running"),
         MarkKind::Restart | MarkKind::Unspecified => badge("Restart", "ended"),
         MarkKind::Crash => badge("Crash", "failed"),
-        MarkKind::OutOfMemory => badge("Out of memory", "failed"),
+        MarkKind::OutOfMemory => badge("Out of memory (OOM)", "failed"),
     }
 }
 

@@ -4,7 +4,7 @@ use super::shop::NOON_MS;
 use warren_wire::v1::{self, MarkKind};
 
 const STEP_MS: u64 = 600_000;
-const START_MS: u64 = NOON_MS - 4 * STEP_MS;
+const START_MS: u64 = NOON_MS - 9 * STEP_MS / 2;
 
 /// `suffix` is appended to every text.
 pub(super) fn of_services(suffix: &str) -> v1::GetServiceHistoryResponse {
@@ -13,6 +13,7 @@ pub(super) fn of_services(suffix: &str) -> v1::GetServiceHistoryResponse {
         point.requests_per_second = Some(0.2);
         point.error_share = Some(0.0);
         point.p95_ms = Some(80.0);
+        point.slowest_ms = Some(2_000.0);
     }
     v1::GetServiceHistoryResponse { histories: vec![history] }
 }
@@ -36,6 +37,7 @@ fn history(suffix: &str) -> v1::History {
         kind: kind.into(),
         text: format!("{text}{suffix}"),
         version: 2,
+        service: "web".to_owned(),
     };
 
     v1::History {
@@ -43,8 +45,8 @@ fn history(suffix: &str) -> v1::History {
         step_ms: STEP_MS,
         points: (0..).zip([Some(90), Some(250), None, Some(80), Some(95)]).map(point).collect(),
         marks: vec![
-            mark(0, MarkKind::Release, "web: update to v2 by ann"),
-            mark(1, MarkKind::OutOfMemory, "tasks ran out of memory 2 times"),
+            mark(0, MarkKind::Release, "update to v2 by ann"),
+            mark(1, MarkKind::OutOfMemory, "ran out of memory 2 times"),
         ],
         missing: vec![format!("berlin-1 recorded nothing for 10m.{suffix}")],
         memory_limit_bytes: Some(256 << 20),

@@ -79,6 +79,7 @@ pub fn render_point(point: &Point) -> v1::HistoryPoint {
         requests_per_second: point.requests_per_second,
         error_share: point.error_share,
         p95_ms: point.p95.map(|time| time.as_secs_f64() * 1e3),
+        slowest_ms: point.slowest.map(|time| time.as_secs_f64() * 1e3),
         cpu_milli: point.cpu.map(|cpu| cpu.0),
         memory_bytes: point.memory.map(|memory| memory.0),
         disk_share: point.disk_per_mille.map(|per_mille| f64::from(per_mille) / 1e3),

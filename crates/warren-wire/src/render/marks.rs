@@ -34,7 +34,8 @@ impl Marks {
             self.marks.push(v1::HistoryMark {
                 at_unix_ms: rollout.started_wall.0,
                 kind: MarkKind::Release.into(),
-                text: format!("{name}: {}", describe_rollout(rollout)),
+                text: describe_rollout(rollout),
+                service: name.to_string(),
                 version: rollout.to.0,
             });
         }
@@ -48,7 +49,7 @@ impl Marks {
                 ServiceChange::Started => "started",
                 _ => continue,
             };
-            self.add(event.wall, MarkKind::Restart, format!("{name}: {what} by {by}"));
+            self.add(event.wall, MarkKind::Restart, Some(service), format!("{what} by {by}"));
         }
     }
 
@@ -58,17 +59,29 @@ impl Marks {
             if let EventKind::Node { id, hostname, change: NodeChange::Down } = &event.kind
                 && node.is_none_or(|node| node == *id)
             {
-                self.add(event.wall, MarkKind::Crash, format!("the node {hostname} went down"));
+                self.add(
+                    event.wall,
+                    MarkKind::Crash,
+                    None,
+                    format!("the node {hostname} went down"),
+                );
             }
         }
     }
 
-    /// Adds the crashes and OOM kills that nodes have recorded.
-    pub fn add_faults(&mut self, nodes: &[Option<Cells>]) {
+    /// Adds the crashes and OOM kills that nodes have recorded for `service`, or without one for a whole machine.
+    pub fn add_faults(&mut self, service: Option<&Service>, nodes: &[Option<Cells>]) {
         for streak in history::streaks(self.period, nodes) {
             let is_oom = streak.faults.oom_kills > 0;
+            let mut text = describe_streak(&streak, self.period);
+            match service {
+                None => text = format!("tasks {text}"),
+                Some(service) if is_oom => text += &describe_limit(service),
+                Some(_) => {}
+            }
+
             let kind = if is_oom { MarkKind::OutOfMemory } else { MarkKind::Crash };
-            self.add(streak.from, kind, describe_streak(&streak, self.period));
+            self.add(streak.from, kind, service, text);
         }
     }
 
@@ -77,7 +90,7 @@ impl Marks {
         for (start, cell) in nodes.iter().flatten().flatten() {
             if let Some(at) = cell.started {
                 let at = at.clamp(*start, start.after(self.period.step()));
-                self.add(at, MarkKind::Restart, "Warren started".to_owned());
+                self.add(at, MarkKind::Restart, None, "Warren started".to_owned());
             }
         }
     }
@@ -90,8 +103,25 @@ impl Marks {
         self.marks.split_off(self.marks.len().saturating_sub(MARKS_MAX))
     }
 
-    fn add(&mut self, at: WallTime, kind: MarkKind, text: String) {
-        self.marks.push(v1::HistoryMark { at_unix_ms: at.0, kind: kind.into(), text, version: 0 });
+    fn add(&mut self, at: WallTime, kind: MarkKind, service: Option<&Service>, text: String) {
+        let service = service.map(|service| service.spec.name.to_string()).unwrap_or_default();
+        self.marks.push(v1::HistoryMark {
+            at_unix_ms: at.0,
+            kind: kind.into(),
+            text,
+            service,
+            version: 0,
+        });
+    }
+}
+
+/// What to do about an OOM kill.
+fn describe_limit(service: &Service) -> String {
+    match service.spec.template.resources.memory {
+        Some(limit) => {
+            format!("; its limit is now {limit}, which `mem_limit` or `--memory` changes")
+        }
+        None => "; it has no limit now, so check its node's memory".to_owned(),
     }
 }
 
@@ -122,7 +152,7 @@ fn describe_streak(streak: &Streak, period: Period) -> String {
         parts.push(format!("{what} {}", counted(crashes - oom_kills, "time")));
     }
 
-    let mut text = format!("tasks {}", parts.join(", and "));
+    let mut text = parts.join(", and ");
     let first_step = period.step_at(streak.from);
     if streak.last_step > first_step {
         let length = std::time::Duration::from_millis(streak.last_step.0 - first_step.0);
@@ -143,9 +173,9 @@ mod tests {
                 Streak { from: WallTime(5), last_step: WallTime(last_minute * 60_000), faults };
             describe_streak(&streak, Period::Hour)
         };
-        assert_eq!(text(1, 1, 0), "tasks ran out of memory 1 time");
-        assert_eq!(text(0, 2, 0), "tasks ran out of memory 2 times");
-        assert_eq!(text(7, 0, 2), "tasks crashed 7 times within 3m");
-        assert_eq!(text(3, 1, 0), "tasks ran out of memory 1 time, and otherwise crashed 2 times");
+        assert_eq!(text(1, 1, 0), "ran out of memory 1 time");
+        assert_eq!(text(0, 2, 0), "ran out of memory 2 times");
+        assert_eq!(text(7, 0, 2), "crashed 7 times within 3m");
+        assert_eq!(text(3, 1, 0), "ran out of memory 1 time, and otherwise crashed 2 times");
     }
 }

@@ -3,6 +3,7 @@
 use super::project::Project;
 use crate::node::SOON;
 use anyhow::{Context as _, ensure};
+use std::time::{SystemTime, UNIX_EPOCH};
 use warren_test::api::Api;
 use warren_test::fleet::Fleet;
 use warren_test::images::Image;
@@ -56,7 +57,14 @@ async fn run() -> anyhow::Result<()> {
     .await?;
 
     std::fs::write(fleet.node(2).data_dir().join("agent/history.redb"), "damaged".repeat(9_000))?;
+    // As if it had been recording for a day.
+    let yesterday = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() - 86_400_000;
+    std::fs::write(fleet.node(2).data_dir().join("agent/history.since"), yesterday.to_string())?;
     fleet.resume(&[2]).await?;
+    wait::until("the loss is mentioned", SOON, async || {
+        project.says(0, REQUESTS, "warning: some requests may be missing").await
+    })
+    .await?;
     wait::until("m3 records again", SOON, async || {
         let request =
             v1::GetNodeHistoryRequest { node_id: "m3".into(), period: Period::Hour.into() };
@@ -106,7 +114,7 @@ async fn check_night(fleet: &Fleet, project: &Project) -> anyhow::Result<()> {
         let history = service_history(fleet, period).await?;
         let any = |has: fn(&v1::HistoryPoint) -> bool| history.points.iter().any(has);
         ensure!(any(|point| point.error_share > Some(0.0)), "{history:?}");
-        ensure!(any(|point| point.p95_ms > Some(1_000.0)), "{history:?}");
+        ensure!(any(|point| point.slowest_ms > Some(1_000.0)), "{history:?}");
         ensure!(
             any(|point| point.memory_bytes > Some(0) && point.cpu_milli.is_some()),
             "{history:?}"
@@ -117,7 +125,8 @@ async fn check_night(fleet: &Fleet, project: &Project) -> anyhow::Result<()> {
             history.marks.iter().filter(|mark| mark.kind() != MarkKind::Crash).collect();
         let [release, kill] = marks[..] else { anyhow::bail!("{marks:?}") };
         ensure!(
-            release.kind() == MarkKind::Release && kill.text == "tasks ran out of memory 1 time",
+            release.kind() == MarkKind::Release
+                && kill.text.starts_with("ran out of memory 1 time; its limit is now 64Mi"),
             "{marks:?}"
         );
         ensure!(history.memory_limit_bytes == Some(64 << 20));
