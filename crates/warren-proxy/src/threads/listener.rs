@@ -44,8 +44,9 @@ pub(super) async fn accept(
                 let job: Job = Box::new(move |worker| {
                     spawn_connection(worker, stream, client, address, socket_use)
                 });
-                if thread.try_send(job).is_err() {
-                    tracing::debug!(%client, %address, "a thread is too busy for a connection");
+                // While a thread is behind, the next clients wait in the kernel's backlog.
+                if thread.send(job).await.is_err() {
+                    tracing::debug!(%client, %address, "the thread for a connection has ended");
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -178,4 +179,25 @@ async fn opens_with_http2(stream: &TcpStream) -> bool {
     let mut method = [0; 4];
     let _ = timeout(PREFACE_TIMEOUT, stream.peek(&mut method)).await;
     method == *b"PRI "
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn burst_of_connections_waits_for_a_busy_thread() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+        let clients = [(); 5].map(|()| std::net::TcpStream::connect(address).unwrap());
+
+        let (thread, mut jobs) = mpsc::channel(1);
+        tokio::spawn(accept(listener, address, SocketUse::Published, Arc::new([thread])));
+
+        for _ in &clients {
+            let job = timeout(Duration::from_mins(1), jobs.recv()).await;
+            assert!(matches!(job, Ok(Some(_))), "a connection was dropped");
+        }
+    }
 }

@@ -146,7 +146,8 @@ async fn idle() -> anyhow::Result<()> {
         let connection = idle.get_mut(at).context("a connection")?;
         connection.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n").await?;
         let mut status = [0; 12];
-        timeout(SOON, connection.read_exact(&mut status)).await??;
+        let read = timeout(SOON, connection.read_exact(&mut status)).await?;
+        read.with_context(|| format!("connection {at} was closed"))?;
         ensure!(&status == b"HTTP/1.1 200", "connection {at}: {}", status.escape_ascii());
     }
     Ok(())
