@@ -68,8 +68,11 @@ async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
             .hint(&journal)
     };
 
-    let cluster = Cluster::read(client).await;
-    if cluster.is_ok_and(|cluster| cluster.info.feature_level > target.node.feature_level) {
+    // Asking can take an election, during which the node is missed. So only ask if the level can have risen.
+    if target.raises_level()
+        && let Ok(cluster) = Cluster::read(client).await
+        && cluster.info.feature_level > target.node.feature_level
+    {
         target.remove_old_binary().await;
         return error(
             Exit::Failed,
