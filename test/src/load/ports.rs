@@ -217,6 +217,11 @@ impl PortLoad {
         let mut seen = lock(&self.seen);
         seen.stopping_first = seen.served.keys().cloned().collect();
     }
+
+    /// Allows the task with this ID to close its streams at once, because its node may count as down.
+    pub fn expect_loss(&self, task: &str) {
+        lock(&self.seen).stopping_first.insert(task.to_owned());
+    }
 }
 
 impl Seen {

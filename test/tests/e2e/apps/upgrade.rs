@@ -4,6 +4,7 @@ use super::project::Project;
 use super::ssh::Servers;
 use crate::node::SOON;
 use anyhow::{Context as _, ensure};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 use warren_test::http::Site;
@@ -59,16 +60,14 @@ impl Shop {
         Ok(laptop.expect(0, &running).await? == laptop.expect(0, "sha256sum <next").await?)
     }
 
-    /// What changes if a task is replaced or restarted.
-    async fn containers(&self) -> anyhow::Result<String> {
-        let list = "docker inspect -f \"{{.Id}} {{.State.StartedAt}}\" $(docker ps -q) | sort";
-        let mut all = String::new();
-        for machine in self.servers.bed.machines() {
-            all += &self
-                .servers
-                .laptop
-                .expect(0, &format!("ssh root@{} '{list}'", machine.name))
-                .await?;
+    /// A line for each container, which changes if its task is replaced or restarted.
+    async fn containers(&self, servers: &[&str]) -> anyhow::Result<BTreeSet<String>> {
+        let list = "docker inspect -f \"{{.Id}} {{.State.StartedAt}}\" $(docker ps -q)";
+        let mut all = BTreeSet::new();
+        for server in servers {
+            let printed =
+                self.servers.laptop.expect(0, &format!("ssh root@{server} '{list}'")).await?;
+            all.extend(printed.lines().map(str::to_owned));
         }
         Ok(all)
     }
@@ -90,7 +89,6 @@ async fn failed_server_gets_its_old_binary_and_no_request_fails() {
 async fn upgrade_three_servers(next: &Path) -> anyhow::Result<Shop> {
     let shop = Shop::open(3, next).await?;
     let laptop = &shop.servers.laptop;
-    let containers = shop.containers().await?;
 
     laptop.says(2, "warren node add ops@m2 --binary ./next", "warren cluster upgrade").await?;
     laptop
@@ -100,6 +98,14 @@ async fn upgrade_three_servers(next: &Path) -> anyhow::Result<Shop> {
 
     // The leader comes last, so the others are done when it fails.
     let last = leader(laptop).await?;
+    let others: Vec<_> = ["m1", "m2", "m3"].into_iter().filter(|server| *server != last).collect();
+    let containers = shop.containers(&others).await?;
+
+    // It may be away for so long that it counts as down, and loses its tasks.
+    let tasks = laptop.json("warren service ps shop-web").await?;
+    for task in tasks.as_array().context("tasks")?.iter().filter(|task| task["node"] == last) {
+        shop.load.expect_loss(task["id"].as_str().context("an ID")?);
+    }
     laptop.expect(0, &format!("ssh root@{last} '{ONLY_THE_OLD_BINARY}'")).await?;
     laptop.says(ROLLED_BACK, UPGRADE, "It's up again with its old binary").await?;
     for server in ["m1", "m2", "m3"] {
@@ -119,7 +125,7 @@ async fn upgrade_three_servers(next: &Path) -> anyhow::Result<Shop> {
 
     shop.load.answered(100).await?;
     shop.load.nothing_lost("the upgrade")?;
-    ensure!(shop.containers().await? == containers, "tasks were restarted");
+    ensure!(shop.containers(&others).await?.is_superset(&containers), "tasks were restarted");
     laptop.expect(1, &format!("ssh root@{last} 'ls -A /usr/local/bin | grep ^.warren-'")).await?;
     Ok(shop)
 }
@@ -133,6 +139,7 @@ async fn only_server_comes_back_and_an_interrupted_upgrade_can_be_repeated() {
     let run = async {
         let shop = Shop::open(1, binary::warren()?).await?;
         let laptop = &shop.servers.laptop;
+        let containers = shop.containers(&["m1"]).await?;
 
         // No manager is left to ask while this one is down.
         laptop.expect(0, &format!("ssh root@m1 '{ONLY_THE_OLD_BINARY}'")).await?;
@@ -148,6 +155,7 @@ async fn only_server_comes_back_and_an_interrupted_upgrade_can_be_repeated() {
         laptop.says(0, UPGRADE, "its upgrade was interrupted").await?;
 
         ensure!(shop.runs_next("m1").await?);
+        ensure!(shop.containers(&["m1"]).await? == containers, "tasks were restarted");
         shop.load.answered(100).await?;
         shop.load.nothing_lost("the upgrade").map(drop)
     };
