@@ -314,8 +314,11 @@ async fn ingress_guide_works() {
 async fn dashboard_guide_works() {
     let Some(acme) = acme("dashboard_guide_works").await.unwrap() else { return };
     let mut tour = Tour::with_https(&acme).await.unwrap();
+    tour.do_as("warren apply -f web.yaml").await.unwrap();
+
+    tour.followed = 0;
     tour.follow(&page("docs/guides/dashboard.md").unwrap()).await.unwrap();
-    assert_eq!(tour.followed, 3, "the guide has lost its commands");
+    assert_eq!(tour.followed, 4, "the guide has lost its commands");
 }
 
 // req: B47
