@@ -1,7 +1,7 @@
 //! Shared code of the tests: the source tree as text, the reference pages, and real clusters.
 //!
 //! Nothing here is part of the product. A test that can't run on this machine calls [`skip`], which fails the run
-//! unless `test/skips` lists it.
+//! unless `test/data/skips` lists it.
 
 pub mod acme;
 pub mod api;
@@ -44,7 +44,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// Reports that a test did not run here, or a part of it, and why. The message goes to standard error and to the file
-/// named by `WARREN_SKIPS`, which `test/report` checks against `test/skips`. The caller must not run that part.
+/// named by `WARREN_SKIPS`, which `test/helpers/report` checks against `test/data/skips`. The caller must not run that part.
 ///
 /// # Panics
 /// The file can't be written, which would make the skip a silent one.

@@ -1,6 +1,6 @@
 //! Images of real software: PostgreSQL, Redis, nginx, a Django shop, Node and a musl client.
 //!
-//! Each has a recipe in `test/images`, whose `build` script unpacks Debian's packages into layers and caches them in
+//! Each has a recipe in `test/data/images`, whose `build` script unpacks Debian's packages into layers and caches them in
 //! the target directory. A test [loads](Image::load) an image into an engine, or pushes it to a [`Registry`].
 
 mod cosign;
@@ -32,7 +32,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// Builds `RECIPE:TAG`, such as `shop:v1`, where `RECIPE` is a directory in `test/images`. The tag only sets the
+    /// Builds `RECIPE:TAG`, such as `shop:v1`, where `RECIPE` is a directory in `test/data/images`. The tag only sets the
     /// environment variable `VERSION`, so all tags share their layers. The first build of a recipe takes a few seconds
     /// and downloads packages, so call this before entering a testbed.
     ///
@@ -42,7 +42,7 @@ impl Image {
         let (recipe, tag) = name.split_once(':').context("write RECIPE:TAG")?;
         ["apt-get", "musl-gcc", "openssl"].into_iter().try_for_each(tool::find)?;
         ensure!(nix::unistd::geteuid().is_root(), NotHere("building images needs root".into()));
-        let recipes = tree::root().join("test/images");
+        let recipes = tree::root().join("test/data/images");
         let cache = binary::profile_dir()?.with_file_name("test-images");
         let built = Command::new(recipes.join("build")).arg(recipe).arg(cache).output().await?;
         ensure!(built.status.success(), "{name}: {}", String::from_utf8_lossy(&built.stderr));

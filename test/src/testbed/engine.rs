@@ -14,7 +14,7 @@ use super::{HUB, NotHere, processes, tool};
 use crate::program::Program;
 use crate::wait;
 
-/// The script that `test/setup` writes to start a current engine.
+/// The script that `test/helpers/setup` writes to start a current engine.
 const CURRENT: &str = "dockerd-current";
 /// An engine's startup timeout. One takes a second, but three at once on a busy machine take longer.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -28,7 +28,7 @@ const REQUEST_S_MAX: u64 = 60;
 pub(super) enum Kind {
     /// The one that's installed on this machine.
     Installed,
-    /// A current one, which `test/setup` unpacks, with the classic image store.
+    /// A current one, which `test/helpers/setup` unpacks, with the classic image store.
     Classic,
     /// A current one with the containerd image store.
     Containerd,

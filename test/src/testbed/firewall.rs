@@ -4,7 +4,7 @@ use super::{Machine, tool};
 use crate::wait;
 use std::time::Duration;
 
-/// The script that `test/setup` writes.
+/// The script that `test/helpers/setup` writes.
 const WITH_FIREWALLS: &str = "with-firewalls";
 
 impl Machine {

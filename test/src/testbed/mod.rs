@@ -76,7 +76,7 @@ pub struct Plan {
 pub enum Engines {
     /// No engines: tasks are processes.
     None,
-    /// This machine's own version, which needs no `test/setup`.
+    /// This machine's own version, which needs no `test/helpers/setup`.
     Installed,
     /// A current version, with the containerd and the classic image store in turn.
     Plain,

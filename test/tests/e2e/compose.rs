@@ -139,7 +139,7 @@ fn differ(path: &str, ours: &Value, theirs: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn own_cases_load_as_in_docker_compose() {
-    compare("own_cases_load_as_in_docker_compose", &tree::root().join("test/compose"));
+    compare("own_cases_load_as_in_docker_compose", &tree::root().join("test/data/compose"));
 }
 
 mod nightly {

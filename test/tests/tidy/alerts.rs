@@ -9,13 +9,13 @@ use super::refuse;
 
 const ALERTS: &str = "docs/guides/alerts.yaml";
 /// The `promtool` test cases for when each alert does and doesn't fire.
-const TRIALS: &str = "test/alerts.yaml";
+const TRIALS: &str = "test/data/alerts.yaml";
 const GUIDE: &str = "docs/guides/observability.md";
 const RUNBOOKS: &str = "docs/guides/operational-runbooks.md";
 /// Metrics that the rules expect from the services themselves. The example service exports them.
 const OF_SERVICES: [(&str, &str); 2] =
     [("http_requests_total", "counter"), ("request_duration_seconds", "histogram")];
-const EXAMPLE: &str = "test/apps/web/src/metrics.rs";
+const EXAMPLE: &str = "test/data/apps/web/src/metrics.rs";
 /// PromQL keywords that contain an underscore.
 const PROMQL: [&str; 2] = ["histogram_quantile", "group_left"];
 /// The severity levels.

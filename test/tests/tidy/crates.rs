@@ -13,7 +13,7 @@ fn every_crate_inherits_the_workspace_lints() {
         .into_iter()
         .filter(|file| file.path.ends_with("/Cargo.toml"))
         // It calls libFuzzer, and the workspace forbids unsafe code.
-        .filter(|file| file.path != "test/fuzz/Cargo.toml")
+        .filter(|file| file.path != "test/suites/fuzz/Cargo.toml")
         .filter(|file| !file.text.contains("[lints]\nworkspace = true\n"))
         .map(|file| file.path)
         .collect();

@@ -1,4 +1,4 @@
-//! Each mutant in `test/mutants/list` still applies: the text that it replaces occurs exactly once in its file.
+//! Each mutant in `test/suites/mutants/list` still applies: the text that it replaces occurs exactly once in its file.
 
 use warren_test::tree;
 
@@ -7,7 +7,7 @@ use super::refuse;
 #[test]
 fn every_mutant_applies() {
     let root = tree::root();
-    let list = std::fs::read_to_string(root.join("test/mutants/list")).unwrap();
+    let list = std::fs::read_to_string(root.join("test/suites/mutants/list")).unwrap();
     let mut offences = Vec::new();
     for mutant in list.split("\n== ").skip(1) {
         let (name, rest) = mutant.split_once(": ").unwrap();
@@ -21,5 +21,9 @@ fn every_mutant_applies() {
             offences.push(format!("{name}: {file} has it {count} times"));
         }
     }
-    refuse("a mutant does not fit the code", "write it again in test/mutants/list", &offences);
+    refuse(
+        "a mutant does not fit the code",
+        "write it again in test/suites/mutants/list",
+        &offences,
+    );
 }

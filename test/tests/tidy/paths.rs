@@ -15,8 +15,8 @@ fn is_the_default_registry(file: &tree::File, place: &str) -> bool {
     ];
     // Debian's package of Docker has the same name.
     let is_package = [
-        "test/setup",
-        "test/server/build-disk",
+        "test/helpers/setup",
+        "test/suites/server/build-disk",
         "cmd/warren/packaging/debian/control",
         "cmd/warren/src/commands/node/add/packages.rs",
     ]

@@ -1,4 +1,4 @@
-//! `test/report` fails a run that hides a problem behind a retry or a skip.
+//! `test/helpers/report` fails a run that hides a problem behind a retry or a skip.
 
 use std::process::Command;
 
@@ -16,8 +16,9 @@ fn report(log: &str, skips: &str) -> (bool, String) {
         std::fs::write(&path, text).expect(name);
         path
     });
-    let mut script = Command::new(tree::root().join("test/report"));
-    let output = script.args(files).env_remove("ALLOW_SKIPS").output().expect("test/report runs");
+    let mut script = Command::new(tree::root().join("test/helpers/report"));
+    let output =
+        script.args(files).env_remove("ALLOW_SKIPS").output().expect("test/helpers/report runs");
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

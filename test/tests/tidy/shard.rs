@@ -1,4 +1,4 @@
-//! `test/shard` tells flaky tests from broken ones. It reads nextest's output, so this runs the real nextest on a tiny
+//! `test/helpers/shard` tells flaky tests from broken ones. It reads nextest's output, so this runs the real nextest on a tiny
 //! crate.
 
 use std::fs;
@@ -33,7 +33,7 @@ fn run_shard(failures: u32) -> anyhow::Result<Outcome> {
     fs::create_dir_all(root.join("target/test-results"))?;
     fs::write(&record, "an earlier commit")?;
 
-    let output = Command::new(tree::root().join("test/shard"))
+    let output = Command::new(tree::root().join("test/helpers/shard"))
         .args(["default", "c0ffee", "--no-fail-fast"])
         .current_dir(root)
         .env("FAILURES", failures.to_string())

@@ -2,7 +2,7 @@
 //! stay behind the gate unless the command waives exactly that one.
 //!
 //! The simulator's invariants check approvals, hooks and freezes throughout. What each command achieves is the golden
-//! table `test/outcomes/gates.txt`.
+//! table `test/data/outcomes/gates.txt`.
 
 use crate::history::secs;
 use std::collections::BTreeMap;
@@ -171,6 +171,6 @@ fn no_gate_is_passed_unless_it_is_met_or_waived() {
     }
 
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../test/outcomes");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../test/data/outcomes");
     expect_test::expect_file![directory.join("gates.txt")].assert_eq(&table);
 }

@@ -1,4 +1,4 @@
-//! Golden tests of the scenarios in `test/scenarios`, which contain the last reviewed output.
+//! Golden tests of the scenarios in `test/data/scenarios`, which contain the last reviewed output.
 //! `UPDATE_EXPECT=1 cargo test -p warren-sim --test sim scenarios` regenerates them; review the diff before you keep
 //! it.
 
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use warren_sim::play;
 
 fn scenarios() -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../test/scenarios");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../test/data/scenarios");
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> =
         entries.filter(|path| path.extension().is_some_and(|end| end == "txt")).collect();

@@ -1,4 +1,4 @@
-//! An upgrade between two real builds: this tree, and this tree with `test/next-release.patch`.
+//! An upgrade between two real builds: this tree, and this tree with `test/data/next-release.patch`.
 
 use std::process::Command;
 
@@ -8,7 +8,7 @@ use warren_test::tree;
 #[test]
 fn next_release_patch_applies() {
     let mut git = Command::new("git");
-    git.args(["apply", "--check", "test/next-release.patch"]).current_dir(tree::root());
+    git.args(["apply", "--check", "test/data/next-release.patch"]).current_dir(tree::root());
     let output = git.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

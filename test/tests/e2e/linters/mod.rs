@@ -1,4 +1,4 @@
-//! Linters for what isn't Rust: dependencies, workflows, shell scripts and links. `test/setup` installs them.
+//! Linters for what isn't Rust: dependencies, workflows, shell scripts and links. `test/helpers/setup` installs them.
 
 mod schema;
 
@@ -13,7 +13,7 @@ const DENY_CONFIG: &str = "--config=.config/deny.toml";
 
 /// Runs a linter in the root of the repository, or skips the test if it isn't installed.
 fn run(test: &str, linter: &str, arguments: &[&str]) -> Option<Output> {
-    // The advisory database is online, and test/with-docker isn't. This only moves the test's own thread.
+    // The advisory database is online, and test/helpers/with-docker isn't. This only moves the test's own thread.
     if let Some(network) = std::env::var_os("WARREN_OUTER_NETWORK") {
         let network = File::open(network).expect("with-docker is still running");
         setns(network, CloneFlags::CLONE_NEWNET).expect("with-docker runs as root");
@@ -90,5 +90,5 @@ fn scripts_pass_shellcheck() {
 fn alerts_fire_when_they_should_and_only_then() {
     let test = concat!(module_path!(), "::alerts_fire_when_they_should_and_only_then");
     passes(test, "promtool", &["check", "rules", "docs/guides/alerts.yaml"]);
-    passes(test, "promtool", &["test", "rules", "test/alerts.yaml"]);
+    passes(test, "promtool", &["test", "rules", "test/data/alerts.yaml"]);
 }

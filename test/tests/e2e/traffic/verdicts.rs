@@ -12,7 +12,7 @@ use warren_test::http;
 
 use super::PORT;
 
-const PYTHON: &str = include_str!("../../../apps/verdicts/shop.py");
+const PYTHON: &str = include_str!("../../../data/apps/verdicts/shop.py");
 /// The exit codes of a rollback, and of a command that stopped waiting.
 const ROLLED_BACK: Option<i32> = Some(6);
 const UNFINISHED: Option<i32> = Some(4);
@@ -115,7 +115,7 @@ mod nightly {
 
     #[tokio::test]
     async fn a_jvm_with_a_cold_jit_is_accepted() -> anyhow::Result<()> {
-        let program = include_str!("../../../apps/verdicts/shop.jsh");
+        let program = include_str!("../../../data/apps/verdicts/shop.jsh");
         let options = "--env=JAVA_TOOL_OPTIONS=-Xmx128m -XX:-TieredCompilation -XX:-UseOnStackReplacement \
                        -XX:CompileCommand=quiet -XX:CompileCommand=CompileThresholdScaling,Shop::round,500.0";
         let shop = Shop::start(program, &[options]).await?;

@@ -1,4 +1,4 @@
-//! Tests the judge against a reference implementation (`test/judge/vectors.py`), then its guarantees, then examples.
+//! Tests the judge against a reference implementation (`test/suites/judge/vectors.py`), then its guarantees, then examples.
 
 use super::metric::Tolerance;
 use super::past::limit;

@@ -82,7 +82,7 @@ pub(crate) fn scope() -> Scope {
     Scope { cluster: format!("{:016x}", random()), node: NodeId(1 + random() % 1_000_000) }
 }
 
-/// Reports that a test was skipped and why, on stderr and in the file that `test/report` prints at the end.
+/// Reports that a test was skipped and why, on stderr and in the file that `test/helpers/report` prints at the end.
 pub(crate) fn skip(test: &str, why: &str) {
     let line = format!("skipped {test}: {why}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();

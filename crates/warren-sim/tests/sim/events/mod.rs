@@ -1,7 +1,7 @@
 //! Tries every event in every phase of every strategy, by enumeration. The simulator checks its invariants throughout,
 //! and at the end every rollout has to finish once the faults are gone.
 //!
-//! The outcomes of single events are golden tables in `test/outcomes`. `UPDATE_EXPECT=1` regenerates them; read the
+//! The outcomes of single events are golden tables in `test/data/outcomes`. `UPDATE_EXPECT=1` regenerates them; read the
 //! diff for anything that would surprise a user.
 
 mod event;
@@ -163,7 +163,7 @@ fn check_single_events(setup: Setup) {
     }
 
     failures.assert_none();
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../test/outcomes");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../test/data/outcomes");
     expect_test::expect_file![directory.join(format!("{}.txt", setup.name()))].assert_eq(&table);
 }
 

@@ -1,4 +1,4 @@
-//! Replays the requests of simulated rollouts through the judge, as the leader does. `test/judge/traffic.py` describes
+//! Replays the requests of simulated rollouts through the judge, as the leader does. `test/suites/judge/traffic.py` describes
 //! their format.
 
 use std::collections::BTreeMap;

@@ -107,7 +107,10 @@ fn judge_part(
     let python = std::env::var_os("PYTHON").unwrap_or_else(|| "python3".into());
     let numbers = [wanted.rollouts, wanted.history, part, parts].map(|number| number.to_string());
     let mut simulation = Command::new(python);
-    simulation.arg(tree::root().join("test/judge/traffic.py")).arg(wanted.table).args(numbers);
+    simulation
+        .arg(tree::root().join("test/suites/judge/traffic.py"))
+        .arg(wanted.table)
+        .args(numbers);
     let mut simulation = simulation.stdout(Stdio::piped()).spawn().context("python3 starts")?;
     let mut stream = BufReader::new(simulation.stdout.take().context("it has an output")?);
     let mut head = String::new();

@@ -14,7 +14,7 @@ use super::{Proxy, TASK_GRPC_PORT, cores};
 
 /// The command that installs the programs of this benchmark.
 pub(super) const INSTALL: &str =
-    "apt-get install nginx libnginx-mod-stream haproxy wrk nghttp2-client && test/setup";
+    "apt-get install nginx libnginx-mod-stream haproxy wrk nghttp2-client && test/helpers/setup";
 /// A file of each package.
 const INSTALLED: [&str; 5] = [
     "/usr/sbin/nginx",

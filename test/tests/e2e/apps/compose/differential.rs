@@ -1,4 +1,4 @@
-//! Runs the project in `test/compose/differential` with Compose and with Warren, and compares what becomes of it after
+//! Runs the project in `test/data/compose/differential` with Compose and with Warren, and compares what becomes of it after
 //! a deploy, a redeploy, a reboot and removal. Everything must be equal, except what `differences.txt` lists.
 
 use std::collections::{BTreeMap, BTreeSet};

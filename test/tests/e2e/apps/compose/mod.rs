@@ -34,7 +34,7 @@ fn project(fleet: &Fleet, services: &str) -> anyhow::Result<Project> {
 
 /// A file of the differential test's project.
 fn fixture(name: &str) -> PathBuf {
-    tree::root().join("test/compose/differential").join(name)
+    tree::root().join("test/data/compose/differential").join(name)
 }
 
 fn compose_binary() -> Result<PathBuf, NotHere> {

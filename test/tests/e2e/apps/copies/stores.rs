@@ -1,4 +1,4 @@
-//! Snapshots of four databases under load. `test/images/stores` writes and checks their data.
+//! Snapshots of four databases under load. `test/data/images/stores` writes and checks their data.
 
 use crate::apps::project::Project;
 use crate::apps::{docker, fleet_with};

@@ -33,7 +33,7 @@ services:
     x-warren: {update: {healthy_deadline: 20s, min_ready: 2s, probation: 1m}}
 ";
 
-/// An app that runs `test/images/node/files/app/site.js`.
+/// An app that runs `test/data/images/node/files/app/site.js`.
 struct Site {
     fleet: Fleet,
     project: Project,

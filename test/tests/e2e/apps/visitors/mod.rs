@@ -25,7 +25,7 @@ const ROLLED_BACK: i32 = 6;
 const PATIENCE: Duration = Duration::from_secs(45);
 const IMAGES: [&str; 3] = ["stores:v1", "stores:v2", "stores:v3"];
 
-/// The start of every compose file. The app is `test/images/stores/files/notes.py`.
+/// The start of every compose file. The app is `test/data/images/stores/files/notes.py`.
 const WEB: &str = "
 name: site
 services:

@@ -195,7 +195,7 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     Ok(())
 }
 
-/// Measures at a client, from the command to the bad version's last response. `test/scenarios` asserts the deadline.
+/// Measures at a client, from the command to the bad version's last response. `test/data/scenarios` asserts the deadline.
 // req: B34
 async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Result<()> {
     let stage = Stage::set(runtime, 3, &["web"]).await?;
