@@ -1,4 +1,4 @@
-"""Rented servers on one network, with disks that survive a reboot. See test/helpers/ssh-server."""
+"""Rented servers on one network, with disks that survive a reboot. See test/helpers/boot-server."""
 
 import contextlib
 import fcntl
@@ -7,7 +7,7 @@ import struct
 import subprocess
 from pathlib import Path
 
-from server import GATEWAY, HERE as TRIAL, run, wait_until
+from server import BOOT_SERVER, GATEWAY, remove_cgroups, run, wait_until
 
 DISK_SIZE = "12G"
 BOOT_SECONDS_MAX = 180
@@ -53,7 +53,7 @@ class Machine:
 
         with open(self.directory / f"{self.name}.boot.log", "a") as log:
             self.process = subprocess.Popen(
-                ["nsenter", f"--net=/run/netns/{self.name}", TRIAL / "../../helpers/ssh-server", self.directory, self.name,
+                ["nsenter", f"--net=/run/netns/{self.name}", BOOT_SERVER, self.directory, self.name,
                  self.group], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         wait_until(f"{self.name} has booted", BOOT_SECONDS_MAX, self.has_booted)
 
@@ -112,15 +112,6 @@ class Machine:
         if done.returncode:
             raise RuntimeError(f"`{script}` exited with {done.returncode} on {self.name}: {done.stdout[-2000:]}")
         return done.stdout
-
-
-def remove_cgroups(name):
-    """Removes a cgroup without processes, and those below it, from every hierarchy."""
-    groups = Path("/sys/fs/cgroup")
-    for group in [groups / name, *groups.glob(f"*/{name}")]:
-        for directory, _, _ in os.walk(group, topdown=False):
-            with contextlib.suppress(OSError):
-                os.rmdir(directory)
 
 
 def create_switch():

@@ -68,7 +68,7 @@ class Case:
             shutil.rmtree(directory, ignore_errors=True)
             directory.mkdir(parents=True)
 
-        self.server = Server(disk, work / "template")
+        self.server = Server(disk, work / "template", visible=[Path(binary).resolve().parent])
         self.project = self.server.directory / self.release["app"]
         shutil.copytree(HERE / "apps" / self.release["app"], self.project)
 

@@ -111,7 +111,7 @@ def prepare(work):
     if stamp.exists():
         return
 
-    with Server(work / "template") as server:
+    with Server(work / "template", visible=[HERE, work]) as server:
         for name, packages in PACKAGES.items():
             if server.run("docker", "images", "--quiet", f"unpacked/{name}"):
                 continue
@@ -133,7 +133,7 @@ def prepare(work):
 def prepare_with_restic(work):
     """Like `prepare`, and adds a stand-in for restic's image."""
     prepare(work)
-    with Server(work / "template") as server:
+    with Server(work / "template", visible=[HERE, work]) as server:
         if not server.run("docker", "images", "--quiet", RESTIC_IMAGE):
             layer = run(HERE / "../../data/images/build", "restic", work / "layers").splitlines()[-1]
             server.run("docker", "import", "--change", 'ENTRYPOINT ["/usr/bin/restic"]', layer, RESTIC_IMAGE)

@@ -1,4 +1,4 @@
-"""A throwaway server: its own network, mounts, processes and Docker engine."""
+"""A throwaway server that only runs Docker. See test/helpers/boot-server."""
 
 import contextlib
 import os
@@ -7,9 +7,11 @@ import socket
 import subprocess
 import threading
 import time
+import uuid
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+BOOT_SERVER = HERE.parents[1] / "helpers/boot-server"
 ADDRESS = "192.168.77.2"
 GATEWAY = "192.168.77.1"
 # QR, RD and RA are set, and RCODE is 3.
@@ -33,6 +35,15 @@ def wait_until(what, seconds, condition):
         time.sleep(1)
 
 
+def remove_cgroups(name):
+    """Removes a cgroup without processes, and those below it, from every hierarchy."""
+    groups = Path("/sys/fs/cgroup")
+    for group in [groups / name, *groups.glob(f"*/{name}")]:
+        for directory, _, _ in os.walk(group, topdown=False):
+            with contextlib.suppress(OSError):
+                os.rmdir(directory)
+
+
 def serve_nxdomain(listener):
     """A name server that knows no names. It returns each query with the flags of an NXDOMAIN response (RFC 1035)."""
     while True:
@@ -41,12 +52,17 @@ def serve_nxdomain(listener):
 
 
 class Server:
-    """A context manager. The server keeps its disk in `directory`, and starts with the images of `template`."""
+    """A context manager for a server that shares `directory` with this machine, and keeps its data there.
 
-    def __init__(self, directory, template=None):
+    It starts with the images of `template`, and can read the directories in `visible`.
+    """
+
+    def __init__(self, directory, template=None, visible=()):
         self.directory = directory
-        self.group = f"warren-trial-{os.getpid()}"
-        (directory / "docker").mkdir(parents=True, exist_ok=True)
+        self.visible = visible
+        self.group = f"warren-trial-{uuid.uuid4()}"
+        for name in ("docker", "user"):
+            (directory / name).mkdir(parents=True, exist_ok=True)
         if template:
             # The engine never writes to the layers of an image, so all servers can share their files.
             run("cp", "-al", template / "docker/overlay2", directory / "docker")
@@ -55,13 +71,14 @@ class Server:
     def __enter__(self):
         with open(self.directory / "dockerd.log", "w") as log:
             self.process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--mount", "--pid", "--uts", "--mount-proc",
-                 "--kill-child", HERE / "boot", self.directory, self.group, GATEWAY],
+                ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", BOOT_SERVER, "--bare",
+                 self.directory, "server", self.group, *self.visible],
                 stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)
         if not self.process.stdout.readline():
             raise RuntimeError(f"the server did not boot: see {log.name}")
 
         self.pid = run("pgrep", "--parent", str(self.process.pid)).strip()
+        self.run("sh", "-c", f"rm -f /etc/resolv.conf; echo nameserver {GATEWAY} >/etc/resolv.conf")
         wait_until("Docker answers", 120, lambda: self.attempt("docker", "version").returncode == 0)
         return self
 
@@ -69,15 +86,11 @@ class Server:
         # The end of the first process ends all others in its namespace.
         os.kill(int(self.pid), 9)
         self.process.wait()
-        groups = Path("/sys/fs/cgroup")
-        for group in [groups / self.group, *groups.glob(f"*/{self.group}")]:
-            for directory, _, _ in os.walk(group, topdown=False):
-                with contextlib.suppress(OSError):
-                    os.rmdir(directory)
+        remove_cgroups(self.group)
 
     def command(self, *command, cwd="/"):
         """The command line that runs a command on the server."""
-        return ["nsenter", "--target", self.pid, "--net", "--mount", "--pid", "--uts", "env", "-i", f"--chdir={cwd}",
+        return ["nsenter", "--target", self.pid, "--all", "env", "-i", f"--chdir={cwd}",
                 f"HOME={self.directory}/user", f"PATH={os.environ['PATH']}", "LANG=C.UTF-8", *command]
 
     def run(self, *command, **options):
@@ -101,10 +114,19 @@ class Server:
         listener.bind((GATEWAY, 53))
         threading.Thread(target=serve_nxdomain, args=(listener,), daemon=True).start()
 
+    def go_offline(self):
+        """Gives the server an address and a default route, on which all traffic is refused."""
+        self.run("ip", "-batch", "-",
+                 input=f"link add eth0 up type veth peer name gateway\nlink set gateway up\n"
+                       f"addr add {ADDRESS}/24 dev eth0\nroute add default via {GATEWAY}\n")
+        self.run("nft", "add table ip offline; "
+                 "add chain ip offline output { type filter hook output priority 0; }; "
+                 "add rule ip offline output oifname eth0 reject")
+
     def save_logs(self, destination):
         """Copies the logs of Docker, of the containers that still exist, and of Warren."""
         shutil.copy(self.directory / "dockerd.log", destination)
-        for place in ("upper", "user"):
+        for place in ("warren", "user"):
             for log in (self.directory / place).rglob("*.log"):
                 shutil.copy(log, destination)
 

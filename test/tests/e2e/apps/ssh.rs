@@ -1,4 +1,4 @@
-//! From a laptop to the shop of the compose guide, on three servers that only let SSH in. See `test/helpers/ssh-server`.
+//! From a laptop to the shop of the compose guide, on three servers that only let SSH in. See `test/helpers/boot-server`.
 
 use super::example;
 use super::project::Project;
@@ -119,7 +119,7 @@ impl Servers {
         let group = machine.directory().parent().and_then(Path::file_name).context("a name")?;
 
         let _inside = machine.namespace.enter()?;
-        let mut boot = Command::new(tree::root().join("test/helpers/ssh-server"));
+        let mut boot = Command::new(tree::root().join("test/helpers/boot-server"));
         boot.arg(self.laptop.path("")).arg(&machine.name).arg(group);
         self.machines[index] = Some(Program::start(&mut boot, &self.laptop.path("boot.log"))?);
         Ok(())
