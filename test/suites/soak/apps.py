@@ -12,6 +12,8 @@ from sites import SITES, Visitors
 
 HTTPS_HOST = "shop.example"
 ORIGINS = {"wordpress": "http://blog.example:8080", "gitea": "http://git.example:3000", "queue": f"https://{HTTPS_HOST}"}
+# The shop keeps its orders in this directory of a server, where the trial has a volume.
+BIND_MOUNT = "/srv/shop"
 # Requests per second to each app.
 RATE = 1
 CONNECT_SECONDS = 2
@@ -40,6 +42,8 @@ class Browser(urllib.request.HTTPHandler, urllib.request.HTTPSHandler):
 
     def connect_to_any(self, port):
         machines = list(self.machines)
+        if not machines:
+            raise OSError("the site has no address")
         random.shuffle(machines)
         for machine in machines[:-1]:
             try:
@@ -64,7 +68,7 @@ class App:
         self.release = None
         # The value of a variable in `env_file`, which Warren stores as a secret.
         self.secret = None
-        # Acknowledged writes that were given up by `warren node replace`.
+        # Acknowledged writes that were given up by restoring a backup.
         self.abandoned = set()
 
     def site_at(self, machines):
@@ -82,6 +86,8 @@ class App:
             if old not in text:
                 return None
             files[name] = text.replace(old, new) if old else text + new
+
+        files["compose.yaml"] = files["compose.yaml"].replace("orders:/data", f"{BIND_MOUNT}:/data")
         return files
 
     def check_out(self, *releases):

@@ -24,6 +24,7 @@ PORTS = "3000,8000,8080"
 # Nodes renew their certificates as often in the soak as they usually do in a year.
 CERTIFICATE_LIFE = "15m"
 REDIS = ("service", "exec", "queue-redis", "--", "redis-cli")
+BACKUP_KEY = re.compile(r"^\S{64}$", re.MULTILINE)
 ELECTED = re.compile(r"^(\S+) .*leadership changed.* to=Leader", re.MULTILINE)
 
 
@@ -36,6 +37,7 @@ class Cluster:
         self.binary = binary
         self.group = group
         self.laptop = directory / "laptop"
+        self.backup_key = self.laptop / "backup.key"
         self.servers = directory / "servers"
         self.numbers = itertools.count(1)
         # The servers that are in the apps' DNS records.
@@ -98,14 +100,14 @@ class Cluster:
         latest = max(stamp for log in logs for stamp in ELECTED.findall(log))
         return datetime.datetime.fromisoformat(latest).timestamp()
 
-    def add_server(self):
-        """Rents a server, makes it a manager, sends visitors there, and returns it."""
+    def add_server(self, how=("--role=manager",)):
+        """Rents a server, sets it up with these options of `node add`, sends visitors there, and returns it."""
         machine = Machine(next(self.numbers), self.servers, self.template, self.group)
         machine.boot()
         machine.run(f"ufw allow {PORTS}/tcp")
         machine.run(f"echo '{self.internet.acme_certificate.read_text()}' >/etc/ssl/acme.pem")
 
-        self.warren("node", "add", f"root@{machine.address}", "--role=manager", "--yes", "--",
+        self.warren("node", "add", f"root@{machine.address}", *how, "--yes", "--",
                     f"--acme-directory={internet.ACME_DIRECTORY}", "--acme-ca=/etc/ssl/acme.pem",
                     f"--certificate-life={CERTIFICATE_LIFE}")
         self.machines.append(machine)
@@ -126,12 +128,15 @@ class Cluster:
 
         for app in self.apps.values():
             app.check_out()
-            route = [f"--route=web={HTTPS_HOST},tls=auto"] if HTTPS_HOST in ORIGINS[app.name] else []
-            self.warren("deploy", *route, app=app)
+            options = []
+            if app.name == "queue":
+                options = [f"--route=web={HTTPS_HOST},tls=auto", f"--on={self.machines[1].name}"]
+            self.warren("deploy", *options, app=app)
             app.site.install()
         self.warren(*REDIS, "set", "marker", "kept")
 
-        self.warren("backup", "setup", internet.BUCKET, f"--env-file={self.internet.bucket_credentials}")
+        said = self.warren("backup", "setup", internet.BUCKET, f"--env-file={self.internet.bucket_credentials}")
+        self.backup_key.write_text(BACKUP_KEY.search(said).group())
         self.warren("notify", "add", "json", internet.WEBHOOK)
         self.warren("notify", "add", "heartbeat", internet.WEBHOOK)
         wait_until("the first heartbeat", 120, lambda: self.inbox.last_heartbeat)

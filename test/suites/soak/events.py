@@ -8,7 +8,8 @@ import enum
 import socket
 import time
 
-from apps import HTTPS_HOST
+import internet
+from apps import BIND_MOUNT, HTTPS_HOST
 from case import RELEASES
 from machines import isolated
 from observer import FULL_DISK, MESSAGE_SECONDS_MAX
@@ -134,6 +135,23 @@ def back_up(soak, _):
 
 
 @event(Impact.BRIEF)
+def restore_bind_mount(soak, random):
+    """Only writes between the backup and the end of the restore may be lost, and those must be."""
+    app = soak.cluster.apps["queue"]
+    saved = len(app.visitors.acknowledged)
+    soak.cluster.warren("backup", "run", app.name)
+    mistake = f"mistake-{random.randbytes(4).hex()}"
+    if not app.site.write(mistake)[0]:
+        raise RuntimeError("the shop takes no orders after a backup")
+
+    soak.cluster.warren("volume", "restore", BIND_MOUNT, "--yes")
+    app.abandoned.update(app.visitors.acknowledged[saved:])
+    wait_until("the shop lists its orders", 60, lambda: app.site.stored() is not None)
+    if mistake in app.site.stored():
+        soak.report("the restore kept an order from after the backup")
+
+
+@event(Impact.BRIEF)
 def move_volume(soak, random):
     volume = random.choice(soak.cluster.volumes())
     target = random.choice([machine for machine in soak.cluster.machines if machine.name != volume["node"]])
@@ -237,6 +255,23 @@ def lose_server(soak, random):
     cluster.remove_from_dns(lost)
     new = cluster.add_server()
     cluster.warren("node", "replace", lost.name, "--with", new.name, "--yes")
+
+
+def lose_cluster(soak):
+    """Follows the guide to disaster recovery for the loss of all servers, and so can only come last."""
+    cluster = soak.cluster
+    saved = {app: len(app.visitors.acknowledged) for app in cluster.apps.values()}
+    cluster.warren("backup", "run")
+
+    for lost in list(cluster.machines):
+        lost.cut_power()
+        lost.disk_image.unlink()
+        cluster.remove_from_dns(lost)
+    for app, count in saved.items():
+        app.abandoned.update(app.visitors.acknowledged[count:])
+
+    cluster.add_server([f"--restore={internet.BUCKET}", f"--env-file={cluster.internet.bucket_credentials}",
+                        f"--key-file={cluster.backup_key}"])
 
 
 def schedule(random):
