@@ -27,8 +27,9 @@ fn make_help_lists_every_target() {
     assert!(make.status.success(), "{make:?}");
     let help = String::from_utf8(make.stdout).unwrap();
     let makefile = std::fs::read_to_string(tree::root().join("Makefile")).unwrap();
-    let targets = makefile.lines().find_map(|line| line.strip_prefix(".PHONY: ")).unwrap();
-    for target in targets.split(' ') {
+    let makefile = makefile.replace("\\\n", " ");
+    let targets = makefile.lines().find_map(|line| line.strip_prefix(".PHONY: help ")).unwrap();
+    for target in targets.split_whitespace() {
         assert!(help.contains(&format!("  make {target} ")), "{target} is missing from:\n{help}");
     }
 }
