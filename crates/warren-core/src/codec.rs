@@ -1,7 +1,7 @@
 //! The encoding of everything that Warren stores or replicates: MessagePack, with the names of fields and variants.
 //!
 //! Stored types have `#[serde(deny_unknown_fields)]`, so an older release stops rather than dropping data it doesn't
-//! understand. `docs/adr/0031-storage-by-name.md` explains how to add a field without triggering that.
+//! understand. `docs/adr/0031-store-fields-by-name.md` explains how to add a field without triggering that.
 
 use rmp_serde::config::BytesMode;
 use rmp_serde::{Deserializer, Serializer};

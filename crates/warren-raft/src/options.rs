@@ -35,7 +35,7 @@ pub struct Options {
 /// The storage engine of the log.
 #[derive(Clone, Debug, Default)]
 pub enum StoreKind {
-    /// One redb file. This is the default. docs/adr/0001-stores.md explains why.
+    /// One redb file. This is the default. docs/adr/0001-redb-for-the-raft-log.md explains why.
     #[default]
     Redb,
     /// A sled directory, with an additional fdatasync at each commit.

@@ -1,7 +1,7 @@
 //! A checked-in log with every command, and a snapshot from its middle, replay to the state in `state.txt`.
 //!
 //! A failure means that this build can't read what the last one wrote, writes what the last one can't read, or reaches
-//! another state from the same log. `docs/adr/0031-storage-by-name.md` explains how to avoid that. If the change is
+//! another state from the same log. `docs/adr/0031-store-fields-by-name.md` explains how to avoid that. If the change is
 //! intended, run `UPDATE_EXPECT=1 cargo test --workspace --test formats` and review the diff of `state.txt`.
 
 #![cfg(test)]
