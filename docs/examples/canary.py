@@ -44,7 +44,9 @@ class Cluster:
             ("grpc.http2.max_pings_without_data", 0),
         ]
         addresses = (directory / "addresses").read_text().split()
-        self.channels = [grpc.secure_channel(address, credentials, options) for address in addresses]
+        self.channels = [
+            grpc.secure_channel(address, credentials, options) for address in addresses
+        ]
         self.failing_since = None
 
     def services(self, method, request):
@@ -79,7 +81,10 @@ class Cluster:
 
     def fail_over(self, error):
         self.failing_since = self.failing_since or time.monotonic()
-        if error.code() not in TRANSIENT or time.monotonic() - self.failing_since > FAILOVER_SECONDS:
+        if (
+            error.code() not in TRANSIENT
+            or time.monotonic() - self.failing_since > FAILOVER_SECONDS
+        ):
             raise error
         self.channels.append(self.channels.pop(0))
         time.sleep(0.5)

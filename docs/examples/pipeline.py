@@ -29,12 +29,17 @@ def steer(cluster, method, request):
 
 def wait(cluster, service, image, rollout_id):
     """Approves the steps of a rollout, rolls it back if it fails, and returns it once it has ended."""
-    undo = rollout_pb2.RollbackServiceRequest(service_id=service, rollout_id=rollout_id, reason="it has failed")
+    undo = rollout_pb2.RollbackServiceRequest(
+        service_id=service, rollout_id=rollout_id, reason="it has failed"
+    )
     for rollout in cluster.watch(service, rollout_id):
         if rollout.action_needed == rollout_pb2.ACTION_NEEDED_APPROVE:
             # A real pipeline would run its tests against the new version here.
             approval = rollout_pb2.ApproveRolloutRequest(
-                service_id=service, rollout_id=rollout_id, step=rollout.step, comment=f"tested {image}"
+                service_id=service,
+                rollout_id=rollout_id,
+                step=rollout.step,
+                comment=f"tested {image}",
             )
             steer(cluster, "ApproveRollout", approval)
         elif rollout.paused_by_failure and not rollout.outcome:
@@ -48,7 +53,9 @@ def wait(cluster, service, image, rollout_id):
 
 def release(cluster, service, image):
     """Returns the rollout's ID, the result and the cause of a failure."""
-    update = cluster.services("UpdateService", service_pb2.UpdateServiceRequest(service_id=service, image=image))
+    update = cluster.services(
+        "UpdateService", service_pb2.UpdateServiceRequest(service_id=service, image=image)
+    )
     if not update.queued and update.version == update.service.stable_version:
         # The image is that of the stable version. A rollout in progress is somebody else's, and now rolls back.
         return "-", "live", ""
@@ -58,7 +65,10 @@ def release(cluster, service, image):
     rollout = wait(cluster, service, image, update.rollout_id)
     if rollout.outcome == rollout_pb2.ROLLOUT_OUTCOME_COMPLETED:
         return rollout.id, "live", ""
-    if rollout.outcome in (rollout_pb2.ROLLOUT_OUTCOME_SUPERSEDED, rollout_pb2.ROLLOUT_OUTCOME_CANCELLED):
+    if rollout.outcome in (
+        rollout_pb2.ROLLOUT_OUTCOME_SUPERSEDED,
+        rollout_pb2.ROLLOUT_OUTCOME_CANCELLED,
+    ):
         return rollout.id, "superseded", ""
     return rollout.id, "failed", rollout_pb2.RollbackCause.Name(rollout.failure or rollout.trigger)
 

@@ -21,6 +21,7 @@ simulate.py has the traffic of the design and the rules of the other tools. The 
   tasks use the same database. It becomes slower under load, and when it is full, requests fail.
 - retries: requests fail because of the data of single users, whichever version they reach. Their clients try again
   after 1, 2, 4, 8 and 16 s, and each request can reach another task. Nothing else fails."""
+
 import json
 import signal
 import sys
@@ -35,8 +36,14 @@ from simulate import H as STABLE, T as SECONDS
 CELL = 2  # seconds
 CELLS = SECONDS // CELL
 ERRORS = 0.001  # the share of requests to the stable version that fail
-CHUNK = {"errors": 100, "latency": 20}  # rollouts that are simulated together; more need more memory
-LIMIT = {"errors": 0.01, "latency": 200.0}  # of Flagger and Argo Rollouts: the error rate, and the p95 in ms
+CHUNK = {
+    "errors": 100,
+    "latency": 20,
+}  # rollouts that are simulated together; more need more memory
+LIMIT = {
+    "errors": 0.01,
+    "latency": 200.0,
+}  # of Flagger and Argo Rollouts: the error rate, and the p95 in ms
 # The names in simulate.py.
 SCENARIOS = {
     "errors": {"calm": "plain", "bursty": "mix", "bad-node": "badhost"},
@@ -89,7 +96,7 @@ def errors_of_retries(rng, runs, share, rate):
     after = np.cumsum([0, 1, 2, 4, 8, 16])
     # Some users had their first error before the rollout.
     users = rng.poisson(rate * ERRORS / len(after), (runs, after[-1] + SECONDS))
-    failed = sum(users[:, after[-1] - delay:][:, :SECONDS] for delay in after)
+    failed = sum(users[:, after[-1] - delay :][:, :SECONDS] for delay in after)
     bad = rng.multinomial(failed, shares(share))
     return bad, bad + rng.poisson(rate * shares(share), bad.shape)
 
@@ -106,8 +113,15 @@ def errors(rng, runs, traffic, fault, share, rate):
         new = np.s_[..., : new_tasks(share)]
         bad[new] += rng.binomial(every[new] - bad[new], (fault or 0) / 100)
         return np.stack([bad, every], 3)
-    found = simulate.sim(rng, runs, rate, simulate.const(share), pc=fault and fault / 100,
-                         scen=SCENARIOS["errors"][traffic], stable_only=not share)
+    found = simulate.sim(
+        rng,
+        runs,
+        rate,
+        simulate.const(share),
+        pc=fault and fault / 100,
+        scen=SCENARIOS["errors"][traffic],
+        stable_only=not share,
+    )
     sides = "cs" if share else "s"
     return np.stack([np.concatenate([found[what + side] for side in sides], 2) for what in "xn"], 3)
 
@@ -117,8 +131,16 @@ def latency(rng, runs, traffic, fault, share, rate):
     slower = fault or 1
     if traffic == "campaign":
         return latency_of_campaign(rng, runs, slower, share, rate)
-    found = simulate.simlat(rng, runs, rate, simulate.const(share), "logn", slower,
-                            SCENARIOS["latency"][traffic], not share)
+    found = simulate.simlat(
+        rng,
+        runs,
+        rate,
+        simulate.const(share),
+        "logn",
+        slower,
+        SCENARIOS["latency"][traffic],
+        not share,
+    )
     return np.concatenate([found["hc"], found["hs"]], 2) if share else found["hs"]
 
 
@@ -151,7 +173,9 @@ def records(rng, runs, history, metric, traffic, fault, share, rate):
 
 
 def main(table, *numbers):
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Ends without a traceback if nobody reads the rest.
+    signal.signal(
+        signal.SIGPIPE, signal.SIG_DFL
+    )  # Ends without a traceback if nobody reads the rest.
     rollouts, history, part, parts = map(int, numbers)
     lines = Path(__file__).with_name("tables.txt").read_text().splitlines()
     rows = [line.split()[1:] for line in lines if line.startswith(table + " ")]
@@ -163,15 +187,31 @@ def main(table, *numbers):
         numbers = [None if number in ("-", "none") else float(number) for number in numbers]
         fault, percent, rate, median, p90, found, bad = numbers
         share = percent / 100
-        design = dict(rollouts=500 if table == "errors" else 300, median=median, p90=p90, found=found, bad=bad or 0)
-        row = dict(metric=metric.capitalize(), traffic=traffic, fault=fault, share=int(percent), rate=int(rate),
-                   new_tasks=new_tasks(share), bad=bad_numbers[metric], design=None if found is None else design)
+        design = dict(
+            rollouts=500 if table == "errors" else 300,
+            median=median,
+            p90=p90,
+            found=found,
+            bad=bad or 0,
+        )
+        row = dict(
+            metric=metric.capitalize(),
+            traffic=traffic,
+            fault=fault,
+            share=int(percent),
+            rate=int(rate),
+            new_tasks=new_tasks(share),
+            bad=bad_numbers[metric],
+            design=None if found is None else design,
+        )
         sys.stdout.buffer.write(json.dumps(row).encode() + b"\n")
         # The number of parts does not change the traffic of a row.
         rng = np.random.default_rng([index, *table.encode()])
         for start in range(0, rollouts, CHUNK[metric]):
             runs = min(CHUNK[metric], rollouts - start)
-            sys.stdout.buffer.write(records(rng, runs, history // CELL, metric, traffic, fault, share, rate))
+            sys.stdout.buffer.write(
+                records(rng, runs, history // CELL, metric, traffic, fault, share, rate)
+            )
         sys.stdout.buffer.flush()
 
 

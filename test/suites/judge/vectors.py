@@ -5,6 +5,7 @@
 
 This is a second implementation of what docs/reference/statistics.md describes, in plain Python without libraries. The tests
 of crates/warren-core/src/judge compare the Rust code with it. It takes a few seconds."""
+
 import json
 import math
 import random
@@ -47,7 +48,10 @@ def past_vote(x, n, limit):
 
 
 def limit(worst, average, requests):
-    return min(max(worst, 0.005, min(10 / requests, 0.05), average + 4 * (average / requests) ** 0.5), max(0.2, 2 * average))
+    return min(
+        max(worst, 0.005, min(10 / requests, 0.05), average + 4 * (average / requests) ** 0.5),
+        max(0.2, 2 * average),
+    )
 
 
 class Evidence:
@@ -116,7 +120,9 @@ def worst(cells, at_least, tolerance):
             own = sums([cell[task] for cell in block], range(len(block)))
             both = sums([pair for cell in block for pair in cell], range(len(block) * tasks))
             others = (both[0] - own[0], both[1] - own[1])
-            most = max(most, evidence.block([vote([own + others], **tolerance)], float(len(block) * CELL)))
+            most = max(
+                most, evidence.block([vote([own + others], **tolerance)], float(len(block) * CELL))
+            )
         found.append(most)
     return found
 
@@ -141,24 +147,61 @@ def binomial(rng, n, p):
 def vote_cases():
     names = ("xc", "nc", "xs", "ns", "ratio", "delta")
     cases = [
-        (0, 50, 0, 950, 1, 0), (1, 50, 0, 950, 1, 0), (1, 50, 0, 950, 1.2, 0.001), (0, 50, 1, 950, 1.2, 0.001),
-        (3, 50, 1, 950, 1.2, 0.001), (25, 50, 1, 950, 1.2, 0.001), (50, 50, 0, 950, 1.2, 0.001), (1, 1, 0, 19, 1.2, 0.001),
-        (1, 1, 0, 1, 1.2, 0.001), (0, 1, 19, 19, 1.2, 0.001), (10, 100, 190, 1900, 1, 0), (14, 100, 190, 1900, 1, 0),
-        (100, 1000, 1900, 19000, 1, 0), (1000, 1000, 19000, 19000, 1, 0), (0, 0, 5, 900, 1.2, 0.001),
-        (5, 50, 0, 0, 1.2, 0.001), (0, 0, 0, 0, 1.2, 0.001), (2, 250, 1, 750, 1.2, 0.001), (40, 500, 3, 500, 1.2, 0.001),
-        (7, 900, 0, 100, 1.2, 0.001), (60, 100000, 100, 1900000, 1.2, 0.001), (1, 3, 0, 2, 1.5, 0.01),
-        (500, 1000, 9000, 19000, 1, 0), (1, 50, 0, 950, 1, 0.05),
+        (0, 50, 0, 950, 1, 0),
+        (1, 50, 0, 950, 1, 0),
+        (1, 50, 0, 950, 1.2, 0.001),
+        (0, 50, 1, 950, 1.2, 0.001),
+        (3, 50, 1, 950, 1.2, 0.001),
+        (25, 50, 1, 950, 1.2, 0.001),
+        (50, 50, 0, 950, 1.2, 0.001),
+        (1, 1, 0, 19, 1.2, 0.001),
+        (1, 1, 0, 1, 1.2, 0.001),
+        (0, 1, 19, 19, 1.2, 0.001),
+        (10, 100, 190, 1900, 1, 0),
+        (14, 100, 190, 1900, 1, 0),
+        (100, 1000, 1900, 19000, 1, 0),
+        (1000, 1000, 19000, 19000, 1, 0),
+        (0, 0, 5, 900, 1.2, 0.001),
+        (5, 50, 0, 0, 1.2, 0.001),
+        (0, 0, 0, 0, 1.2, 0.001),
+        (2, 250, 1, 750, 1.2, 0.001),
+        (40, 500, 3, 500, 1.2, 0.001),
+        (7, 900, 0, 100, 1.2, 0.001),
+        (60, 100000, 100, 1900000, 1.2, 0.001),
+        (1, 3, 0, 2, 1.5, 0.01),
+        (500, 1000, 9000, 19000, 1, 0),
+        (1, 50, 0, 950, 1, 0.05),
     ]
     for case in cases:
         yield dict(fn="vote", input=dict(zip(names, case)), output=vote([case[:4]], *case[4:]))
-    for proxies in ([(3, 50, 1, 950)], [(3, 40, 0, 400), (0, 30, 6, 70)], [(1, 5, 0, 0), (2, 20, 1, 380)]):
-        yield dict(fn="vote_of_proxies", input=dict(proxies=proxies, **ERRORS), output=vote(proxies, **ERRORS))
+    for proxies in (
+        [(3, 50, 1, 950)],
+        [(3, 40, 0, 400), (0, 30, 6, 70)],
+        [(1, 5, 0, 0), (2, 20, 1, 380)],
+    ):
+        yield dict(
+            fn="vote_of_proxies",
+            input=dict(proxies=proxies, **ERRORS),
+            output=vote(proxies, **ERRORS),
+        )
 
 
 def past_cases():
-    for x, n, most in ((50, 100, 0.02), (0, 100, 0.02), (1, 2, 0.05), (30, 100, 0.3), (5, 100, 0.02), (0, 0, 0.02)):
+    for x, n, most in (
+        (50, 100, 0.02),
+        (0, 100, 0.02),
+        (1, 2, 0.05),
+        (30, 100, 0.3),
+        (5, 100, 0.02),
+        (0, 0, 0.02),
+    ):
         yield dict(fn="past_vote", input=dict(x=x, n=n, limit=most), output=past_vote(x, n, most))
-    for worst_share, average, n in ((0.004, 0.001, 9000), (0.004, 0.001, 400), (0.5, 0.01, 50), (0.6, 0.3, 9000)):
+    for worst_share, average, n in (
+        (0.004, 0.001, 9000),
+        (0.004, 0.001, 400),
+        (0.5, 0.01, 50),
+        (0.6, 0.3, 9000),
+    ):
         given = dict(worst=worst_share, average=average, requests=n)
         yield dict(fn="limit", input=given, output=limit(worst_share, average, n))
 
@@ -173,17 +216,26 @@ def evidence_cases():
         "both arms fail alike": [block([[50, 100, 950, 1900]])] * 5,
         "one retry loop of 4 s in the canary": [
             block([group])
-            for group in ([0, 100, 1, 1900], [4, 100, 0, 1900], [5, 100, 0, 1900], [0, 100, 2, 1900], [0, 100, 0, 1900])
+            for group in (
+                [0, 100, 1, 1900],
+                [4, 100, 0, 1900],
+                [5, 100, 0, 1900],
+                [0, 100, 2, 1900],
+                [0, 100, 0, 1900],
+            )
         ],
-        "three canary tasks, 25 %": [block([[8, 166, 0, 500], [9, 166, 1, 500], [7, 166, 0, 500]])] * 4,
-        "late: 5 quiet minutes, then bad": [block([[0, 3000, 57, 57000]], 60.0)] * 5 + [block([[5, 100, 2, 1900]])] * 8,
+        "three canary tasks, 25 %": [block([[8, 166, 0, 500], [9, 166, 1, 500], [7, 166, 0, 500]])]
+        * 4,
+        "late: 5 quiet minutes, then bad": [block([[0, 3000, 57, 57000]], 60.0)] * 5
+        + [block([[5, 100, 2, 1900]])] * 8,
         "split changes, a task joins": [
             block([[0, 100, 2, 1900]]),
             block([[0, 166, 1, 500], [1, 166, 0, 500], [0, 166, 0, 500]], split_changed=True),
             block([[3, 166, 0, 500], [4, 166, 0, 500], [2, 166, 1, 500]]),
         ],
         "sparse: 1 rps, blocks of 40 s": [
-            block([group], 40.0) for group in ([1, 2, 0, 38], [0, 1, 0, 41], [2, 3, 0, 35], [1, 1, 0, 37], [2, 2, 0, 40])
+            block([group], 40.0)
+            for group in ([1, 2, 0, 38], [0, 1, 0, 41], [2, 3, 0, 35], [1, 1, 0, 37], [2, 2, 0, 40])
         ],
     }
     for name, blocks in cases.items():
@@ -191,7 +243,11 @@ def evidence_cases():
         for given in blocks:
             if given.get("split_changed"):
                 evidence.stake(0.25)
-            output.append(evidence.block([vote([group], **ERRORS) for group in given["groups"]], given["seconds"]))
+            output.append(
+                evidence.block(
+                    [vote([group], **ERRORS) for group in given["groups"]], given["seconds"]
+                )
+            )
         yield dict(fn="evidence", name=name, input=dict(blocks=blocks, **ERRORS), output=output)
 
 
@@ -200,15 +256,34 @@ def slow_cases():
     canary = [0, 0, 1, 3, 9, 20, 30, 25, 16, 10, 6, 4, 2, 1, 1]
     for quantile, tolerance in ((0.5, 1), (0.95, 1), (0.99, 2), (0.95, 0)):
         i = threshold(stable, quantile)
-        given = dict(stable_past=stable, quantile=quantile, tolerance_buckets=tolerance, canary=canary, stable=stable)
-        output = dict(threshold_bucket=i, xc=slow(canary, i + tolerance), nc=sum(canary), xs=slow(stable, i), ns=sum(stable))
+        given = dict(
+            stable_past=stable,
+            quantile=quantile,
+            tolerance_buckets=tolerance,
+            canary=canary,
+            stable=stable,
+        )
+        output = dict(
+            threshold_bucket=i,
+            xc=slow(canary, i + tolerance),
+            nc=sum(canary),
+            xs=slow(stable, i),
+            ns=sum(stable),
+        )
         yield dict(fn="slow_counts", input=given, output=output)
 
 
 def length_cases():
-    for at_least, weight, tasks, rate in ((2, 0.05, 1, 1000), (2, 0.05, 1, 1), (2, 0.25, 3, 10), (8, 0.5, 5, 100)):
+    for at_least, weight, tasks, rate in (
+        (2, 0.05, 1, 1000),
+        (2, 0.05, 1, 1),
+        (2, 0.25, 3, 10),
+        (8, 0.5, 5, 100),
+    ):
         given = dict(ladder=at_least, weight=weight, canary_tasks=tasks, requests_per_second=rate)
-        yield dict(fn="block_seconds", input=given, output=block_seconds(at_least, weight, tasks, rate))
+        yield dict(
+            fn="block_seconds", input=given, output=block_seconds(at_least, weight, tasks, rate)
+        )
 
 
 def decision_cases():
@@ -236,7 +311,9 @@ def decision_cases():
 
 def latency_cases():
     """One new task and two stable ones on other nodes; histograms of 24 buckets. Blocks of 2 s."""
-    for seed, (name, shift) in enumerate((("as fast", 0), ("one bucket slower", 1), ("a third slower", 3))):
+    for seed, (name, shift) in enumerate(
+        (("as fast", 0), ("one bucket slower", 1), ("a third slower", 3))
+    ):
         rng = random.Random(seed)
 
         def histogram(requests, shift=0):
@@ -254,12 +331,16 @@ def latency_cases():
             votes = [
                 e
                 for bucket in buckets
-                for e in vote([(slow(new, bucket + 1), sum(new), slow(both, bucket), sum(both))], **LATENCY)
+                for e in vote(
+                    [(slow(new, bucket + 1), sum(new), slow(both, bucket), sum(both))], **LATENCY
+                )
             ]
             blocks.append(dict(new=new, stable=stable))
             output.append([buckets, evidence.block([votes], 2.0)])
             past = [0.5 ** (CELL / 300) * old + count for old, count in zip(past, both)]
-        yield dict(fn="latency", name=name, input=dict(past=seed_counts, blocks=blocks), output=output)
+        yield dict(
+            fn="latency", name=name, input=dict(past=seed_counts, blocks=blocks), output=output
+        )
 
 
 def ladder_cases():
@@ -270,8 +351,16 @@ def ladder_cases():
     cases = (
         ("calm", 20, scattered),
         ("one task stalls for 12 s", 20, scattered + stall),
-        ("one task stalls for 12 s, another is an outlier", 20, scattered + stall + [(cell, 4, 2) for cell in range(0, 900, 2)]),
-        ("retry loops of 20 s", 20, [(cell, cell // 90 % 5, 3) for cell in range(900) if cell % 90 < 10]),
+        (
+            "one task stalls for 12 s, another is an outlier",
+            20,
+            scattered + stall + [(cell, 4, 2) for cell in range(0, 900, 2)],
+        ),
+        (
+            "retry loops of 20 s",
+            20,
+            [(cell, cell // 90 % 5, 3) for cell in range(900) if cell % 90 < 10],
+        ),
         ("few requests", 1, [(cell, cell // 35 % 5, 1) for cell in range(0, 900, 35)]),
     )
     for name, requests, bad in cases:
@@ -288,6 +377,15 @@ ABOUT = (
 )
 
 if __name__ == "__main__":
-    makers = (vote_cases, past_cases, evidence_cases, slow_cases, length_cases, decision_cases, latency_cases, ladder_cases)
+    makers = (
+        vote_cases,
+        past_cases,
+        evidence_cases,
+        slow_cases,
+        length_cases,
+        decision_cases,
+        latency_cases,
+        ladder_cases,
+    )
     lines = [json.dumps(vector) for maker in makers for vector in maker()]
     print('{"about": %s, "vectors": [\n%s\n]}' % (json.dumps(ABOUT), ",\n".join(lines)))

@@ -20,8 +20,12 @@ def build_disk(target, binaries, disk):
 
     for name, path in binaries.items():
         subprocess.run(["strip", "-o", files / name, path], check=True)
-    subprocess.run([ROOT / "cmd/warren/packaging/build", files / "warren", files / "dist"], check=True,
-                   env={**os.environ, "GZIP_LEVEL": "1"}, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [ROOT / "cmd/warren/packaging/build", files / "warren", files / "dist"],
+        check=True,
+        env={**os.environ, "GZIP_LEVEL": "1"},
+        stdout=subprocess.DEVNULL,
+    )
     for name in IMAGES:
         save_image(name, target / "test-images", files)
 
@@ -39,8 +43,19 @@ def save_image(name, cache, directory):
     settings.setdefault("Env", []).append("PATH=/usr/local/bin:/usr/sbin:/usr/bin")
     rootfs = {"type": "layers", "diff_ids": [f"sha256:{layer.stem}" for layer in layers]}
     documents = {
-        "config.json": {"architecture": "amd64", "os": "linux", "config": settings, "rootfs": rootfs},
-        "manifest.json": [{"Config": "config.json", "RepoTags": [name], "Layers": [layer.name for layer in layers]}],
+        "config.json": {
+            "architecture": "amd64",
+            "os": "linux",
+            "config": settings,
+            "rootfs": rootfs,
+        },
+        "manifest.json": [
+            {
+                "Config": "config.json",
+                "RepoTags": [name],
+                "Layers": [layer.name for layer in layers],
+            }
+        ],
     }
 
     with tarfile.open(directory / f"{recipe}.tar", "w") as archive:

@@ -32,7 +32,10 @@ def check_the_server(server):
     print(f"Linux {engine['KernelVersion']}, Docker {engine['ServerVersion']}")
     require(int(engine["ServerVersion"].split(".")[0]) >= 28, "Docker is too old")
     require(engine["CgroupVersion"] == "2", "there's no cgroup v2")
-    require(any("apparmor" in option for option in engine["SecurityOptions"]), "Docker doesn't use AppArmor")
+    require(
+        any("apparmor" in option for option in engine["SecurityOptions"]),
+        "Docker doesn't use AppArmor",
+    )
     require("127.0.0.53" in server.output("cat /etc/resolv.conf"), "there's no systemd-resolved")
 
 
@@ -45,7 +48,9 @@ def install(server):
 def follow_the_first_guide(server):
     for version in ("v1", "v2"):
         changes = f"--change 'ENTRYPOINT [\"/web\"]' --change 'ENV VERSION={version}'"
-        server.output(f"tar --create --directory /mnt web | docker import {changes} - web:{version}")
+        server.output(
+            f"tar --create --directory /mnt web | docker import {changes} - web:{version}"
+        )
 
     guide = "docs/guides/getting-started.md"
     compose = code_blocks(guide, "yaml")[0]
@@ -118,12 +123,23 @@ def run_kernel_tests(server):
     server.output("systemctl stop docker.socket docker containerd")
 
     for name in KERNEL_TESTS:
-        said = server.type(f"WARREN_BIN=/mnt/warren WARREN_WEB_BIN=/mnt/web /mnt/e2e --test-threads 1 --nocapture {name}")
+        said = server.type(
+            f"WARREN_BIN=/mnt/warren WARREN_WEB_BIN=/mnt/web /mnt/e2e --test-threads 1 --nocapture {name}"
+        )
         require("skipped " not in said and " 0 passed" not in said, f"{name} didn't run")
 
 
-STEPS = (check_the_server, install, follow_the_first_guide, follow_the_compose_guide, restart_docker, reboot, lose_power,
-         uninstall, run_kernel_tests)
+STEPS = (
+    check_the_server,
+    install,
+    follow_the_first_guide,
+    follow_the_compose_guide,
+    restart_docker,
+    reboot,
+    lose_power,
+    uninstall,
+    run_kernel_tests,
+)
 
 
 def code_blocks(document, language):
@@ -185,10 +201,15 @@ def writes_survive(server):
                 stop.wait(10)
 
     with ThreadPoolExecutor() as background:
-        writers = [background.submit(keep_writing, place_order, orders),
-                   background.submit(keep_writing, create_config, configs)]
+        writers = [
+            background.submit(keep_writing, place_order, orders),
+            background.submit(keep_writing, create_config, configs),
+        ]
         try:
-            wait_until("writes succeed", lambda: require(min(len(orders), len(configs)) >= WRITES_BEFORE, "too few"))
+            wait_until(
+                "writes succeed",
+                lambda: require(min(len(orders), len(configs)) >= WRITES_BEFORE, "too few"),
+            )
             yield
         finally:
             stop.set()

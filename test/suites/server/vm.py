@@ -30,7 +30,10 @@ def wait_until(what, check):
         try:
             return check()
         except (Failure, OSError) as error:
-            require(time.monotonic() < deadline, f"{what}: not within {TIMEOUT_SECONDS}s; last seen: {error}")
+            require(
+                time.monotonic() < deadline,
+                f"{what}: not within {TIMEOUT_SECONDS}s; last seen: {error}",
+            )
         time.sleep(3)
 
 
@@ -53,16 +56,41 @@ class Server:
         accelerator = ["-accel", "tcg,thread=multi", "-cpu", "Westmere"]
         if os.environ.get("KVM"):
             accelerator = ["-accel", "kvm", "-cpu", "host"]
-        forwards = ",".join(f"hostfwd=tcp:127.0.0.1:{outer}-:{inner}" for inner, outer in self.ports.items())
+        forwards = ",".join(
+            f"hostfwd=tcp:127.0.0.1:{outer}-:{inner}" for inner, outer in self.ports.items()
+        )
 
-        self.qemu = subprocess.Popen([
-            self.base / "qemu", *accelerator, "-smp", "2", "-m", "4G",
-            "-nodefaults", "-display", "none", "-no-reboot", "-serial", f"file:{self.work}/console.log",
-            "-kernel", self.base / "vmlinuz", "-initrd", self.base / "initrd.img", "-append", KERNEL_ARGUMENTS,
-            "-drive", f"file={self.work}/disk.img,format=raw,if=virtio,cache=unsafe",
-            "-drive", f"file={self.work}/files.img,format=raw,if=virtio,readonly=on",
-            "-netdev", f"user,id=uplink,{forwards}", "-device", "virtio-net-pci,netdev=uplink,romfile=",
-        ], stdin=subprocess.DEVNULL)
+        self.qemu = subprocess.Popen(
+            [
+                self.base / "qemu",
+                *accelerator,
+                "-smp",
+                "2",
+                "-m",
+                "4G",
+                "-nodefaults",
+                "-display",
+                "none",
+                "-no-reboot",
+                "-serial",
+                f"file:{self.work}/console.log",
+                "-kernel",
+                self.base / "vmlinuz",
+                "-initrd",
+                self.base / "initrd.img",
+                "-append",
+                KERNEL_ARGUMENTS,
+                "-drive",
+                f"file={self.work}/disk.img,format=raw,if=virtio,cache=unsafe",
+                "-drive",
+                f"file={self.work}/files.img,format=raw,if=virtio,readonly=on",
+                "-netdev",
+                f"user,id=uplink,{forwards}",
+                "-device",
+                "virtio-net-pci,netdev=uplink,romfile=",
+            ],
+            stdin=subprocess.DEVNULL,
+        )
 
         wait_until("SSH responds", lambda: self.output("true"))
         self.output("mount -o ro /dev/vdb /mnt")
@@ -79,8 +107,14 @@ class Server:
 
     def ssh_command(self):
         options = [
-            "BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR",
-            "ConnectTimeout=30", "ControlMaster=auto", "ControlPersist=600", "ControlPath=ssh.sock",
+            "BatchMode=yes",
+            "StrictHostKeyChecking=no",
+            "UserKnownHostsFile=/dev/null",
+            "LogLevel=ERROR",
+            "ConnectTimeout=30",
+            "ControlMaster=auto",
+            "ControlPersist=600",
+            "ControlPath=ssh.sock",
         ]
         command = ["ssh", "-F", "none", "-i", str(self.base / "key"), "-p", str(self.ports[22])]
         return command + [f"-o{option}" for option in options] + ["root@127.0.0.1"]
@@ -88,13 +122,23 @@ class Server:
     def attempt(self, command, stdin=""):
         """Runs a shell command as root. The result's `stdout` includes standard error."""
         # A socket's path is limited to about 100 bytes, so SSH gets a relative one.
-        return subprocess.run([*self.ssh_command(), f"exec 2>&1; set -e; {command}"], cwd=self.work, input=stdin,
-                              text=True, capture_output=True, timeout=TIMEOUT_SECONDS, check=False)
+        return subprocess.run(
+            [*self.ssh_command(), f"exec 2>&1; set -e; {command}"],
+            cwd=self.work,
+            input=stdin,
+            text=True,
+            capture_output=True,
+            timeout=TIMEOUT_SECONDS,
+            check=False,
+        )
 
     def output(self, command, stdin=""):
         """Like `attempt`, for a command that must succeed. Returns its output."""
         result = self.attempt(command, stdin)
-        require(result.returncode == 0, f"`{command}` exited with {result.returncode}: {result.stdout}{result.stderr}")
+        require(
+            result.returncode == 0,
+            f"`{command}` exited with {result.returncode}: {result.stdout}{result.stderr}",
+        )
         return result.stdout
 
     def type(self, command, status=0):
@@ -102,7 +146,10 @@ class Server:
         print(f"$ {command}", flush=True)
         result = self.attempt(command)
         print(result.stdout + result.stderr, flush=True)
-        require(result.returncode == status, f"`{command}` exited with {result.returncode}, not {status}")
+        require(
+            result.returncode == status,
+            f"`{command}` exited with {result.returncode}, not {status}",
+        )
         return result.stdout
 
     def write(self, path, text):
@@ -110,7 +157,9 @@ class Server:
 
     def get(self, port, path, host="localhost"):
         """The body of a successful HTTP response to a visitor."""
-        request = urllib.request.Request(f"http://127.0.0.1:{self.ports[port]}{path}", headers={"Host": host})
+        request = urllib.request.Request(
+            f"http://127.0.0.1:{self.ports[port]}{path}", headers={"Host": host}
+        )
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with direct.open(request, timeout=20) as response:
             return response.read().decode()

@@ -11,7 +11,11 @@ from server import HERE as TRIAL
 from sites import SITES, Visitors
 
 HTTPS_HOST = "shop.example"
-ORIGINS = {"wordpress": "http://blog.example:8080", "gitea": "http://git.example:3000", "queue": f"https://{HTTPS_HOST}"}
+ORIGINS = {
+    "wordpress": "http://blog.example:8080",
+    "gitea": "http://git.example:3000",
+    "queue": f"https://{HTTPS_HOST}",
+}
 # The shop keeps its orders in this directory of a server, where the trial has a volume.
 BIND_MOUNT = "/srv/shop"
 # Requests per second to each app.
@@ -28,7 +32,9 @@ class Browser(urllib.request.HTTPHandler, urllib.request.HTTPSHandler):
         self.tls = tls
 
     def http_open(self, request):
-        return self.do_open(lambda host, timeout: self.connect(host, timeout, is_tls=False), request)
+        return self.do_open(
+            lambda host, timeout: self.connect(host, timeout, is_tls=False), request
+        )
 
     def https_open(self, request):
         return self.do_open(lambda host, timeout: self.connect(host, timeout, is_tls=True), request)
@@ -37,7 +43,9 @@ class Browser(urllib.request.HTTPHandler, urllib.request.HTTPSHandler):
         connection = http.client.HTTPConnection(host)
         stream = self.connect_to_any(443 if is_tls else connection.port)
         stream.settimeout(timeout)
-        connection.sock = self.tls.wrap_socket(stream, server_hostname=connection.host) if is_tls else stream
+        connection.sock = (
+            self.tls.wrap_socket(stream, server_hostname=connection.host) if is_tls else stream
+        )
         return connection
 
     def connect_to_any(self, port):
@@ -62,7 +70,9 @@ class App:
         self.machines = machines
         self.tls = tls
         self.site = self.site_at(machines)
-        self.visitors = Visitors(self.site, RATE, name, lambda _, text: log(f"visitors-{name}", text))
+        self.visitors = Visitors(
+            self.site, RATE, name, lambda _, text: log(f"visitors-{name}", text)
+        )
 
         # The healthy release of the trial that should be running, or None for the original project.
         self.release = None
@@ -100,7 +110,10 @@ class App:
     def description(self):
         """A text in which a release's sign shows while it's in place. It comes from Docker and the site, not Warren."""
         script = DESCRIBE.replace("docker ps -q", f"docker ps -q --filter name={self.name}-")
-        return "".join(machine.attempt(script).stdout for machine in self.machines) + self.site.fetch("/")[1]
+        return (
+            "".join(machine.attempt(script).stdout for machine in self.machines)
+            + self.site.fetch("/")[1]
+        )
 
     def faults(self):
         """What doesn't work. Every server must serve the front page."""

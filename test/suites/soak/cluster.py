@@ -46,7 +46,10 @@ class Cluster:
         self.internet = internet.Internet(directory / "internet")
         self.inbox = internet.Inbox(self.log)
         self.environment = self.prepare_laptop(engine)
-        self.apps = {name: App(name, self.laptop, self.machines, self.internet.browser_tls, self.log) for name in ORIGINS}
+        self.apps = {
+            name: App(name, self.laptop, self.machines, self.internet.browser_tls, self.log)
+            for name in ORIGINS
+        }
 
     def prepare_laptop(self, engine):
         """Returns the environment of the owner's commands."""
@@ -56,12 +59,18 @@ class Cluster:
         # ssh finds its configuration by the user's ID, whatever HOME says.
         (self.laptop / "bin").mkdir(parents=True)
         (self.laptop / "ssh_config").write_text(SSH_CONFIG.format(self.servers))
-        (self.laptop / "bin/ssh").write_text(f'#!/bin/sh\nexec /usr/bin/ssh -F {self.laptop}/ssh_config "$@"\n')
+        (self.laptop / "bin/ssh").write_text(
+            f'#!/bin/sh\nexec /usr/bin/ssh -F {self.laptop}/ssh_config "$@"\n'
+        )
         (self.laptop / "bin/ssh").chmod(0o755)
 
         socket = Path("/proc", engine.pid, "root", "run/docker.sock")
-        return {"HOME": str(self.laptop), "USER": "owner", "PATH": f"{self.laptop}/bin:{os.environ['PATH']}",
-                "DOCKER_HOST": f"unix://{socket}"}
+        return {
+            "HOME": str(self.laptop),
+            "USER": "owner",
+            "PATH": f"{self.laptop}/bin:{os.environ['PATH']}",
+            "DOCKER_HOST": f"unix://{socket}",
+        }
 
     def log(self, name, text):
         """Appends to one of the soak's logs."""
@@ -72,9 +81,14 @@ class Cluster:
         """Runs a Warren command on the laptop, in an app's directory if there is one."""
         if is_logged:
             self.log("commands", f"$ warren {' '.join(arguments)}")
-        done = subprocess.run(["timeout", str(seconds), self.binary, *arguments], env=self.environment,
-                              cwd=app.directory if app else self.laptop, stdin=subprocess.DEVNULL, capture_output=True,
-                              text=True)
+        done = subprocess.run(
+            ["timeout", str(seconds), self.binary, *arguments],
+            env=self.environment,
+            cwd=app.directory if app else self.laptop,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+        )
         if is_logged:
             self.log("commands", f"(exit code {done.returncode})\n{done.stdout}{done.stderr}")
         return done
@@ -83,7 +97,9 @@ class Cluster:
         """Runs a command that has to succeed, and returns its standard output."""
         done = self.attempt(*arguments, app=app)
         if done.returncode:
-            raise RuntimeError(f"`warren {' '.join(arguments)}` exited with {done.returncode}: {done.stderr[-2000:]}")
+            raise RuntimeError(
+                f"`warren {' '.join(arguments)}` exited with {done.returncode}: {done.stderr[-2000:]}"
+            )
         return done.stdout
 
     def volumes(self):
@@ -107,9 +123,17 @@ class Cluster:
         machine.run(f"ufw allow {PORTS}/tcp")
         machine.run(f"echo '{self.internet.acme_certificate.read_text()}' >/etc/ssl/acme.pem")
 
-        self.warren("node", "add", f"root@{machine.address}", *how, "--yes", "--",
-                    f"--acme-directory={internet.ACME_DIRECTORY}", "--acme-ca=/etc/ssl/acme.pem",
-                    f"--certificate-life={CERTIFICATE_LIFE}")
+        self.warren(
+            "node",
+            "add",
+            f"root@{machine.address}",
+            *how,
+            "--yes",
+            "--",
+            f"--acme-directory={internet.ACME_DIRECTORY}",
+            "--acme-ca=/etc/ssl/acme.pem",
+            f"--certificate-life={CERTIFICATE_LIFE}",
+        )
         self.machines.append(machine)
         self.publish_records()
         return machine
@@ -135,7 +159,9 @@ class Cluster:
             app.site.install()
         self.warren(*REDIS, "set", "marker", "kept")
 
-        said = self.warren("backup", "setup", internet.BUCKET, f"--env-file={self.internet.bucket_credentials}")
+        said = self.warren(
+            "backup", "setup", internet.BUCKET, f"--env-file={self.internet.bucket_credentials}"
+        )
         self.backup_key.write_text(BACKUP_KEY.search(said).group())
         self.warren("notify", "add", "json", internet.WEBHOOK)
         self.warren("notify", "add", "heartbeat", internet.WEBHOOK)
@@ -143,7 +169,14 @@ class Cluster:
 
     def save_state(self):
         """Logs what helps to understand a finding."""
-        for command in ("status", "app ls", "node ls", "volume ls", "backup ls", "events --verbose"):
+        for command in (
+            "status",
+            "app ls",
+            "node ls",
+            "volume ls",
+            "backup ls",
+            "events --verbose",
+        ):
             self.attempt(*command.split(), seconds=60)
         for name in self.apps:
             self.attempt("app", "logs", name, "--tail=50", seconds=60)

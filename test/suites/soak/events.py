@@ -64,9 +64,15 @@ def choose_release(soak, random, names):
 
 def choose_machine(soak, random, spare_veteran=True):
     """Prefers servers with volumes, because losing them takes an app down."""
-    machines = [machine for machine in soak.cluster.machines if not (spare_veteran and machine is soak.veteran)]
+    machines = [
+        machine
+        for machine in soak.cluster.machines
+        if not (spare_veteran and machine is soak.veteran)
+    ]
     homes = {volume["node"] for volume in soak.cluster.volumes()}
-    [machine] = random.choices(machines, [3 if machine.name in homes else 1 for machine in machines])
+    [machine] = random.choices(
+        machines, [3 if machine.name in homes else 1 for machine in machines]
+    )
     soak.describe(machine.name)
     return machine
 
@@ -89,11 +95,17 @@ def bad_deploy(soak, random):
     error = done.stderr.partition("error: ")[2]
 
     if done.returncode in (0, EXIT_ROLLED_BACK):
-        wait_until("a message about the bad release", PROBATION_SECONDS, lambda: soak.cluster.inbox.since(start, "event"))
+        wait_until(
+            "a message about the bad release",
+            PROBATION_SECONDS,
+            lambda: soak.cluster.inbox.since(start, "event"),
+        )
     elif release not in REFUSED or REFUSED[release] not in error:
         soak.report(f"the deploy exited with {done.returncode}: {done.stderr[-500:]}")
 
-    wait_until("the bad release is gone", 120, lambda: RELEASES[release]["sign"] not in app.description())
+    wait_until(
+        "the bad release is gone", 120, lambda: RELEASES[release]["sign"] not in app.description()
+    )
 
 
 @event(Impact.BRIEF)
@@ -120,7 +132,11 @@ def served_certificates(cluster):
 def renew_certificate(soak, _):
     old = served_certificates(soak.cluster)
     soak.cluster.warren("certificate", "renew", HTTPS_HOST)
-    wait_until("every server has the new certificate", 60, lambda: old.isdisjoint(served_certificates(soak.cluster)))
+    wait_until(
+        "every server has the new certificate",
+        60,
+        lambda: old.isdisjoint(served_certificates(soak.cluster)),
+    )
 
 
 @event(Impact.UNNOTICED)
@@ -154,7 +170,9 @@ def restore_bind_mount(soak, random):
 @event(Impact.BRIEF)
 def move_volume(soak, random):
     volume = random.choice(soak.cluster.volumes())
-    target = random.choice([machine for machine in soak.cluster.machines if machine.name != volume["node"]])
+    target = random.choice(
+        [machine for machine in soak.cluster.machines if machine.name != volume["node"]]
+    )
     soak.describe(f"{volume['name']} from {volume['node']} to {target.name}")
     soak.cluster.warren("volume", "move", volume["name"], "--to", target.name)
 
@@ -217,7 +235,9 @@ def partition(soak, random):
 def fill_disk(soak, random):
     machine = choose_machine(soak, random)
     # fallocate keeps what it got before it failed, and dd takes the last blocks.
-    machine.attempt("fallocate --length 1T /var/lib/docker/filler; dd if=/dev/zero of=/var/lib/docker/filler.rest")
+    machine.attempt(
+        "fallocate --length 1T /var/lib/docker/filler; dd if=/dev/zero of=/var/lib/docker/filler.rest"
+    )
     soak.observer.expect_alarm(machine.name, FULL_DISK)
     time.sleep(random.uniform(*LINGER_SECONDS))
     machine.run("rm -f /var/lib/docker/filler /var/lib/docker/filler.rest")
@@ -242,7 +262,9 @@ def lose_server(soak, random):
     """Follows the guide to disaster recovery. Only writes after the backup may be lost."""
     cluster = soak.cluster
     lost = choose_machine(soak, random)
-    affected = {cluster.apps[volume["app"]] for volume in cluster.volumes() if volume["node"] == lost.name}
+    affected = {
+        cluster.apps[volume["app"]] for volume in cluster.volumes() if volume["node"] == lost.name
+    }
     saved = {app: len(app.visitors.acknowledged) for app in affected}
     cluster.warren("backup", "run")
 
@@ -250,7 +272,7 @@ def lose_server(soak, random):
     lost.disk_image.unlink()
     soak.observer.expect_alarm(lost.name, NODE_DOWN)
     for app in affected:
-        app.abandoned.update(app.visitors.acknowledged[saved[app]:])
+        app.abandoned.update(app.visitors.acknowledged[saved[app] :])
 
     cluster.remove_from_dns(lost)
     new = cluster.add_server()
@@ -270,8 +292,13 @@ def lose_cluster(soak):
     for app, count in saved.items():
         app.abandoned.update(app.visitors.acknowledged[count:])
 
-    cluster.add_server([f"--restore={internet.BUCKET}", f"--env-file={cluster.internet.bucket_credentials}",
-                        f"--key-file={cluster.backup_key}"])
+    cluster.add_server(
+        [
+            f"--restore={internet.BUCKET}",
+            f"--env-file={cluster.internet.bucket_credentials}",
+            f"--key-file={cluster.backup_key}",
+        ]
+    )
 
 
 def schedule(random):

@@ -21,8 +21,11 @@ SURPLUS_CONTAINERS = """docker ps --all --format '{{.Names}}' | sed -E 's/-t[0-9
 
 # These start afresh with a server, so they're read on the one that's never restarted.
 OF_VETERAN = {
-    "memory (MiB)": Gauge(f"{PROCESSES}; do cat /proc/$pid/status; done | awk '/^RssAnon/ {{ sum += $2 }} "
-                          "END { print int(sum / 1024) }'", 16),
+    "memory (MiB)": Gauge(
+        f"{PROCESSES}; do cat /proc/$pid/status; done | awk '/^RssAnon/ {{ sum += $2 }} "
+        "END { print int(sum / 1024) }'",
+        16,
+    ),
     "descriptors": Gauge(f"{PROCESSES}; do ls /proc/$pid/fd; done | wc --lines", 25),
     "data directory (MiB)": Gauge("du --summarize --block-size 1M /var/lib/warren | cut -f 1", 32),
 }
@@ -33,7 +36,9 @@ OF_CLUSTER = {
     "images": Gauge("docker images --quiet | wc --lines", 6),
     "Docker volumes": Gauge("docker volume ls --quiet | wc --lines", 8),
     "Docker without volumes (MiB)": Gauge(
-        "cd /var/lib/docker; du --summarize --one-file-system --block-size 1M --exclude ./volumes . | cut -f 1", 400),
+        "cd /var/lib/docker; du --summarize --one-file-system --block-size 1M --exclude ./volumes . | cut -f 1",
+        400,
+    ),
 }
 # With fewer readings, a third is too short for a median.
 READINGS_MIN = 12
@@ -56,8 +61,12 @@ class Gauges:
         for name, gauge in OF_VETERAN.items():
             self.readings[name].append(measure(self.veteran, gauge))
         for name, gauge in OF_CLUSTER.items():
-            self.readings[name].append(sum(measure(machine, gauge) for machine in self.cluster.machines))
-        self.cluster.log("gauges", ", ".join(f"{name} {values[-1]}" for name, values in self.readings.items()))
+            self.readings[name].append(
+                sum(measure(machine, gauge) for machine in self.cluster.machines)
+            )
+        self.cluster.log(
+            "gauges", ", ".join(f"{name} {values[-1]}" for name, values in self.readings.items())
+        )
 
     def thirds(self):
         """Each gauge's median in each third of the soak. Empty if that was too short."""
@@ -72,4 +81,8 @@ class Gauges:
     def growing(self):
         """The gauges that haven't levelled off. The first third is left for caches and histories to fill."""
         gauges = OF_VETERAN | OF_CLUSTER
-        return [name for name, (_, middle, last) in self.thirds().items() if last > middle + gauges[name].slack]
+        return [
+            name
+            for name, (_, middle, last) in self.thirds().items()
+            if last > middle + gauges[name].slack
+        ]

@@ -40,40 +40,104 @@ class Internet:
         for port in (53, 14000, 15000, BUCKET_PORT):
             wait_until(f"something listens on port {port}", 120, lambda: is_listening(port))
 
-        root = run("curl", "--silent", "--fail", "--noproxy", "*", "--cacert", self.acme_certificate, ACME_ROOT)
+        root = run(
+            "curl",
+            "--silent",
+            "--fail",
+            "--noproxy",
+            "*",
+            "--cacert",
+            self.acme_certificate,
+            ACME_ROOT,
+        )
         self.browser_tls = ssl.create_default_context(cadata=root)
 
     def start(self, name, *command, **variables):
         with open(self.directory / f"{name}.log", "w") as log:
-            return subprocess.Popen(command, cwd=self.directory, env=os.environ | variables, stdin=subprocess.DEVNULL,
-                                    stdout=log, stderr=log)
+            return subprocess.Popen(
+                command,
+                cwd=self.directory,
+                env=os.environ | variables,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
 
     def start_dns(self):
         """Names that aren't in the file `hosts` don't exist."""
         (self.directory / "hosts").touch()
-        return self.start("dns", "dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
-                          f"--addn-hosts={self.directory}/hosts", "--address=/#/")
+        return self.start(
+            "dns",
+            "dnsmasq",
+            "--no-daemon",
+            "--conf-file=/dev/null",
+            "--no-resolv",
+            "--no-hosts",
+            f"--addn-hosts={self.directory}/hosts",
+            "--address=/#/",
+        )
 
     def start_acme(self):
-        run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=acme", "-keyout", "acme.key",
-            "-addext", f"subjectAltName=IP:{GATEWAY}", "-addext", "basicConstraints=CA:FALSE",
-            "-out", self.acme_certificate, cwd=self.directory)
-        settings = {"listenAddress": ":14000", "managementListenAddress": ":15000", "certificate": "acme.pem",
-                    "privateKey": "acme.key", "httpPort": 80, "tlsPort": 443}
+        run(
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "rsa:2048",
+            "-nodes",
+            "-subj",
+            "/CN=acme",
+            "-keyout",
+            "acme.key",
+            "-addext",
+            f"subjectAltName=IP:{GATEWAY}",
+            "-addext",
+            "basicConstraints=CA:FALSE",
+            "-out",
+            self.acme_certificate,
+            cwd=self.directory,
+        )
+        settings = {
+            "listenAddress": ":14000",
+            "managementListenAddress": ":15000",
+            "certificate": "acme.pem",
+            "privateKey": "acme.key",
+            "httpPort": 80,
+            "tlsPort": 443,
+        }
         (self.directory / "pebble.json").write_text(json.dumps({"pebble": settings}))
-        self.start("pebble", "pebble", "-config", "pebble.json", "-dnsserver", f"{GATEWAY}:53", PEBBLE_VA_NOSLEEP="1")
+        self.start(
+            "pebble",
+            "pebble",
+            "-config",
+            "pebble.json",
+            "-dnsserver",
+            f"{GATEWAY}:53",
+            PEBBLE_VA_NOSLEEP="1",
+        )
 
     def start_bucket(self):
-        self.bucket_credentials.write_text("AWS_ACCESS_KEY_ID=soak\nAWS_SECRET_ACCESS_KEY=example\n")
+        self.bucket_credentials.write_text(
+            "AWS_ACCESS_KEY_ID=soak\nAWS_SECRET_ACCESS_KEY=example\n"
+        )
         (self.directory / "buckets/soak").mkdir(parents=True)
 
         # The cluster tests' SeaweedFS keeps half a core busy even when it's idle.
-        self.start("bucket", "rclone", "serve", "s3", f"--addr={GATEWAY}:{BUCKET_PORT}", "--auth-key=soak,example",
-                   "buckets")
+        self.start(
+            "bucket",
+            "rclone",
+            "serve",
+            "s3",
+            f"--addr={GATEWAY}:{BUCKET_PORT}",
+            "--auth-key=soak,example",
+            "buckets",
+        )
 
     def set_records(self, host, addresses):
         """Replaces all records with a hostname's addresses."""
-        (self.directory / "hosts").write_text("".join(f"{address} {host}\n" for address in addresses))
+        (self.directory / "hosts").write_text(
+            "".join(f"{address} {host}\n" for address in addresses)
+        )
         self.dns.send_signal(signal.SIGHUP)
 
 
@@ -114,7 +178,11 @@ class Inbox:
 
     def since(self, start, *kinds):
         """The messages of these kinds that have arrived since then."""
-        return [message for message in self.messages if message["received"] >= start and message["kind"] in kinds]
+        return [
+            message
+            for message in self.messages
+            if message["received"] >= start and message["kind"] in kinds
+        ]
 
     def open_problems(self, at=float("inf")):
         """What someone who reads all messages takes to be broken at that time, as (subject, text)."""
@@ -132,5 +200,9 @@ class Inbox:
 
     def times_announced(self, subject, words):
         """How many problems of a subject had these words."""
-        problems = [problem for message in self.since(0, "problem") for problem in message["problems"]]
-        return sum(problem["subject"] == subject and words in problem["text"] for problem in problems)
+        problems = [
+            problem for message in self.since(0, "problem") for problem in message["problems"]
+        ]
+        return sum(
+            problem["subject"] == subject and words in problem["text"] for problem in problems
+        )

@@ -35,7 +35,13 @@ class Machine:
         run("mkfs.ext4", "-q", self.disk_image)
         run("mount", "-o", "loop", self.disk_image, self.disk)
         (self.disk / "docker").mkdir()
-        run("cp", "-a", template / "docker/overlay2", template / "docker/image", self.disk / "docker")
+        run(
+            "cp",
+            "-a",
+            template / "docker/overlay2",
+            template / "docker/image",
+            self.disk / "docker",
+        )
 
         (self.disk / "upper/etc").mkdir(parents=True)
         (self.disk / "upper/etc/resolv.conf").write_text(f"nameserver {GATEWAY}\n")
@@ -45,16 +51,48 @@ class Machine:
         """Powers it on, with a new kernel network state, and waits until Docker is up."""
         run("mount", "-o", "loop", self.disk_image, self.disk)
         run("ip", "netns", "add", self.name)
-        run("ip", "link", "add", self.name, "up", "master", "switch", "type", "veth",
-            "peer", "name", "eth0", "address", self.hardware_address, "netns", self.name)
-        run("ip", "-netns", self.name, "-batch", "-",
+        run(
+            "ip",
+            "link",
+            "add",
+            self.name,
+            "up",
+            "master",
+            "switch",
+            "type",
+            "veth",
+            "peer",
+            "name",
+            "eth0",
+            "address",
+            self.hardware_address,
+            "netns",
+            self.name,
+        )
+        run(
+            "ip",
+            "-netns",
+            self.name,
+            "-batch",
+            "-",
             input=f"link set lo up\nlink set eth0 up\naddr add {self.address}/24 dev eth0\n"
-                  f"route add default via {GATEWAY}\n")
+            f"route add default via {GATEWAY}\n",
+        )
 
         with open(self.directory / f"{self.name}.boot.log", "a") as log:
             self.process = subprocess.Popen(
-                ["nsenter", f"--net=/run/netns/{self.name}", BOOT_SERVER, self.directory, self.name,
-                 self.group], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+                [
+                    "nsenter",
+                    f"--net=/run/netns/{self.name}",
+                    BOOT_SERVER,
+                    self.directory,
+                    self.name,
+                    self.group,
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
         wait_until(f"{self.name} has booted", BOOT_SECONDS_MAX, self.has_booted)
 
     def has_booted(self):
@@ -70,7 +108,9 @@ class Machine:
 
     def init(self):
         """The ID of its first process, or "" if it has none."""
-        children = subprocess.run(["pgrep", "--parent", str(self.process.pid)], stdout=subprocess.PIPE, text=True)
+        children = subprocess.run(
+            ["pgrep", "--parent", str(self.process.pid)], stdout=subprocess.PIPE, text=True
+        )
         return children.stdout.strip()
 
     def shut_down(self):
@@ -101,37 +141,68 @@ class Machine:
 
     def attempt(self, script, seconds=180):
         """Runs a shell script on its console, as root. Unlike ssh, that works whatever the network does."""
-        command = ["nsenter", "--target", self.init(), "--all", "env", "-i", "HOME=/root", "LANG=C.UTF-8",
-                   "PATH=/usr/local/bin:/usr/sbin:/usr/bin", "timeout", str(seconds), "sh", "-c", script]
-        return subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                              text=True, errors="replace")
+        command = [
+            "nsenter",
+            "--target",
+            self.init(),
+            "--all",
+            "env",
+            "-i",
+            "HOME=/root",
+            "LANG=C.UTF-8",
+            "PATH=/usr/local/bin:/usr/sbin:/usr/bin",
+            "timeout",
+            str(seconds),
+            "sh",
+            "-c",
+            script,
+        ]
+        return subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+        )
 
     def run(self, script, seconds=180):
         """Runs a script that has to succeed, and returns its output."""
         done = self.attempt(script, seconds)
         if done.returncode:
-            raise RuntimeError(f"`{script}` exited with {done.returncode} on {self.name}: {done.stdout[-2000:]}")
+            raise RuntimeError(
+                f"`{script}` exited with {done.returncode} on {self.name}: {done.stdout[-2000:]}"
+            )
         return done.stdout
 
 
 def create_switch():
     """Creates the servers' network. The caller's network and mounts must be private ones."""
     run("mount", "--mkdir", "-t", "tmpfs", "netns", "/run/netns")
-    run("ip", "-batch", "-",
+    run(
+        "ip",
+        "-batch",
+        "-",
         input=f"link set lo up\nlink add switch up address 02:00:00:00:00:fe type bridge\n"
-              f"addr add {GATEWAY}/24 dev switch\n")
+        f"addr add {GATEWAY}/24 dev switch\n",
+    )
 
 
 @contextlib.contextmanager
 def isolated(machine):
     """Cuts a machine off from the other servers. Visitors still reach it."""
-    run("nft", "-f", "-", input=f"""table bridge partition {{
+    run(
+        "nft",
+        "-f",
+        "-",
+        input=f"""table bridge partition {{
         chain forward {{
             type filter hook forward priority 0
             iifname {machine.name} drop
             oifname {machine.name} drop
         }}
     }}
-    """)
+    """,
+    )
     yield
     run("nft", "delete", "table", "bridge", "partition")

@@ -53,16 +53,25 @@ class Observer:
     def poll(self):
         while True:
             start = time.time()
-            done = self.cluster.attempt("status", "--check", "--output=json", seconds=60, is_logged=False)
+            done = self.cluster.attempt(
+                "status", "--check", "--output=json", seconds=60, is_logged=False
+            )
             problems = None
             if done.stdout.startswith("["):
                 listed = json.loads(done.stdout)
                 if bool(listed) != bool(done.returncode):
-                    self.report(f"`status --check` exited with {done.returncode} and listed {listed}")
+                    self.report(
+                        f"`status --check` exited with {done.returncode} and listed {listed}"
+                    )
                 problems = self.current_problems(listed)
 
             if not self.statuses or problems != self.statuses[-1].problems:
-                self.cluster.log("status", done.stderr if problems is None else "".join(f"\n  {item}" for item in problems))
+                self.cluster.log(
+                    "status",
+                    done.stderr
+                    if problems is None
+                    else "".join(f"\n  {item}" for item in problems),
+                )
             self.statuses.append(Status(start, problems))
             time.sleep(POLL_SECONDS)
 
@@ -81,7 +90,11 @@ class Observer:
 
     def listed_between(self, start, end=float("inf")):
         """Every problem that `status --check` listed in that time."""
-        return {problem for status in self.statuses_between(start, end) for problem in status.problems or []}
+        return {
+            problem
+            for status in self.statuses_between(start, end)
+            for problem in status.problems or []
+        }
 
     def statuses_between(self, start, end=float("inf")):
         return [status for status in self.statuses if start <= status.time <= end]
@@ -108,8 +121,12 @@ class Observer:
         if message["kind"] != "problem":
             return False
 
-        just_before = {subject for subject, _ in self.listed_between(start - CLEAR_SECONDS[0], start)}
-        recent = [status.problems or [] for status in self.statuses_between(start - RECOVERY_SECONDS_MAX)]
+        just_before = {
+            subject for subject, _ in self.listed_between(start - CLEAR_SECONDS[0], start)
+        }
+        recent = [
+            status.problems or [] for status in self.statuses_between(start - RECOVERY_SECONDS_MAX)
+        ]
         for problem in message["problems"]:
             polls = sum(problem["subject"] in dict(problems) for problems in recent)
             if problem["subject"] not in just_before or polls * POLL_SECONDS < STATUS_SECONDS_MAX:
@@ -122,7 +139,9 @@ class Observer:
         for app in self.cluster.apps.values():
             while faults := app.faults():
                 if time.time() > deadline:
-                    raise RuntimeError(f"{app.name} didn't return: {faults}; status lists {self.statuses[-1].problems}")
+                    raise RuntimeError(
+                        f"{app.name} didn't return: {faults}; status lists {self.statuses[-1].problems}"
+                    )
                 time.sleep(2)
 
         recovered = time.time()
@@ -131,14 +150,18 @@ class Observer:
 
         while not any(status.problems == [] for status in self.statuses_between(recovered)):
             if time.time() > recovered + RECOVERY_SECONDS_MAX:
-                raise RuntimeError(f"the apps work, but status still lists {self.statuses[-1].problems}")
+                raise RuntimeError(
+                    f"the apps work, but status still lists {self.statuses[-1].problems}"
+                )
             time.sleep(1)
         return recovered
 
     def check_data(self):
         for app in self.cluster.apps.values():
             if lost := app.lost_writes():
-                self.report(f"{app.name} has lost {len(lost)} acknowledged writes, from {lost[0]} to {lost[-1]}")
+                self.report(
+                    f"{app.name} has lost {len(lost)} acknowledged writes, from {lost[0]} to {lost[-1]}"
+                )
                 app.abandoned.update(lost)
 
         if not self.cluster.redis_has_marker():
@@ -150,7 +173,9 @@ class Observer:
             description = app.description()
             if app.release and RELEASES[app.release]["sign"] not in description:
                 self.report(f"{app.name} doesn't run its last healthy release, {app.release}")
-            if app.secret and description.count("SESSION_KEY=") != description.count(f"SESSION_KEY={app.secret}"):
+            if app.secret and description.count("SESSION_KEY=") != description.count(
+                f"SESSION_KEY={app.secret}"
+            ):
                 self.report(f"a task of {app.name} has an old secret")
 
     def check_outages(self, since):
@@ -162,12 +187,18 @@ class Observer:
                 self.cluster.log("soak", f"  {app.name} refused all writes for {end - start:.0f}s")
                 listed = self.listed_between(start, end)
                 if end - start > STATUS_SECONDS_MAX and not explains_outage(listed, app):
-                    self.report(f"{app.name} was down for {end - start:.0f}s, and status only listed {listed}")
-                if end - start > MESSAGE_SECONDS_MAX and not explains_outage(self.inbox.open_problems(end), app):
+                    self.report(
+                        f"{app.name} was down for {end - start:.0f}s, and status only listed {listed}"
+                    )
+                if end - start > MESSAGE_SECONDS_MAX and not explains_outage(
+                    self.inbox.open_problems(end), app
+                ):
                     self.report(f"{app.name} was down for {end - start:.0f}s without a message")
 
         # No event takes more than one of the three managers.
-        answers = [(status.time, status.problems is not None) for status in self.statuses_between(since)]
+        answers = [
+            (status.time, status.problems is not None) for status in self.statuses_between(since)
+        ]
         for start, end in outages(answers):
             if end - start > STATUS_SECONDS_MAX:
                 self.report(f"`status --check` didn't work for {end - start:.0f}s")
@@ -183,8 +214,14 @@ class Observer:
             # A new leader starts those timers again.
             since = time.time() - due
             is_known = all(status.problems is not None for status in self.statuses_between(since))
-            if is_known and self.cluster.last_election() < since and not mentions(self.listed_between(since), subject):
-                self.report(f"{subject} has been fine for {due}s, but no message clears this: {text}")
+            if (
+                is_known
+                and self.cluster.last_election() < since
+                and not mentions(self.listed_between(since), subject)
+            ):
+                self.report(
+                    f"{subject} has been fine for {due}s, but no message clears this: {text}"
+                )
                 self.overdue.add((subject, text))
 
         if time.time() > self.inbox.last_heartbeat + HEARTBEAT_SECONDS_MAX:
@@ -197,4 +234,6 @@ def mentions(problems, subject, words=""):
 
 def explains_outage(problems, app):
     """Whether one of the problems is about a service of the app, or about a full disk."""
-    return any(subject.startswith(f"{app.name}-") or FULL_DISK in text for subject, text in problems)
+    return any(
+        subject.startswith(f"{app.name}-") or FULL_DISK in text for subject, text in problems
+    )

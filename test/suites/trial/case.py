@@ -118,11 +118,23 @@ class Case:
         """Runs a long command of Warren or Compose, and logs it line by line. Returns the exit code and the output."""
         self.log(log, f"({self.tool} {' '.join(arguments)})")
         variables = ["DOCKER_BUILDKIT=0"] if self.control else []
-        command = self.server.command("timeout", str(DEPLOY_SECONDS_MAX), "env", *variables, self.binary, *arguments,
-                                      cwd=self.project)
+        command = self.server.command(
+            "timeout",
+            str(DEPLOY_SECONDS_MAX),
+            "env",
+            *variables,
+            self.binary,
+            *arguments,
+            cwd=self.project,
+        )
         output = ""
-        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-                              text=True) as process:
+        with subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as process:
             for line in process.stdout:
                 self.log(log, line)
                 output += line
@@ -140,7 +152,10 @@ class Case:
 
     def released(self):
         """Whether the release is in place, going by Docker and the site instead of by Warren."""
-        return self.release["sign"] in self.server.attempt("sh", "-c", DESCRIBE).stdout + self.site.fetch("/")[1]
+        return (
+            self.release["sign"]
+            in self.server.attempt("sh", "-c", DESCRIBE).stdout + self.site.fetch("/")[1]
+        )
 
     def baseline(self):
         """Brings up the good version."""
@@ -213,7 +228,11 @@ class Case:
         """The verdict."""
         if self.name.startswith("b"):
             if works:
-                return "stopped" if reported or not released else "harness error: the release did no harm"
+                return (
+                    "stopped"
+                    if reported or not released
+                    else "harness error: the release did no harm"
+                )
             return "reported, left broken" if reported else "missed"
         if not works:
             return "blocked, left broken" if reported else "accepted, but broken"

@@ -46,9 +46,13 @@ def read_runs(work, prefix):
 
 def summary_table(runs):
     """A column for each tool. Harm is only added up over cases that all tools finished, so that it's comparable."""
-    finished = [{name for name, result in run.items() if "requests" in result} for run in runs.values()]
+    finished = [
+        {name for name, result in run.items() if "requests" in result} for run in runs.values()
+    ]
     common = set.intersection(*finished)
-    unaided = {name for name in common if not any(run[name]["person needed"] for run in runs.values())}
+    unaided = {
+        name for name in common if not any(run[name]["person needed"] for run in runs.values())
+    }
 
     columns = [summary(run, common, unaided) for run in runs.values()]
     rows = [[label, *(column[label] for column in columns)] for label in columns[0]]
@@ -58,21 +62,31 @@ def summary_table(runs):
 def summary(run, common, unaided):
     """One tool's totals, by label."""
     outcomes = collections.Counter(result["outcome"] for result in run.values())
-    totals = {"Outcomes": "; ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common())}
+    totals = {
+        "Outcomes": "; ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common())
+    }
 
     if common:
         results = [run[name] for name in common]
         mean_load = statistics.mean(result["mean load"] for result in results)
         peak_load = max(result["peak load"] for result in results)
         watches = {result["watch option"] for result in results}
-        totals["Person needed"] = f"{sum(result['person needed'] for result in results)} of {len(results)}"
-        totals[f"Load average on {os.cpu_count()} cores"] = f"mean {mean_load:.1f}, peak {peak_load}"
-        totals["`--watch`"] = ", ".join(sorted("not set" if watch is None else f"{watch}s" for watch in watches))
+        totals["Person needed"] = (
+            f"{sum(result['person needed'] for result in results)} of {len(results)}"
+        )
+        totals[f"Load average on {os.cpu_count()} cores"] = (
+            f"mean {mean_load:.1f}, peak {peak_load}"
+        )
+        totals["`--watch`"] = ", ".join(
+            sorted("not set" if watch is None else f"{watch}s" for watch in watches)
+        )
 
     if unaided:
         scope = f"in cases where no tool needed a person ({len(unaided)})"
         totals[f"Failed requests, {scope}"] = sum(run[name]["failed"] for name in unaided)
-        totals["Longest wait, in the same cases"] = f"{max(run[name]['longest wait'] for name in unaided)}s"
+        totals["Longest wait, in the same cases"] = (
+            f"{max(run[name]['longest wait'] for name in unaided)}s"
+        )
     return totals
 
 

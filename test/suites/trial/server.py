@@ -20,7 +20,9 @@ NXDOMAIN_FLAGS = b"\x81\x83"
 
 def run(*command, **options):
     """Runs a command on the host and returns its output, or raises with it."""
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
+    done = subprocess.run(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options
+    )
     if done.returncode:
         raise RuntimeError(f"{command} exited with {done.returncode}: {done.stdout[-2000:]}")
     return done.stdout
@@ -71,9 +73,23 @@ class Server:
     def __enter__(self):
         with open(self.directory / "dockerd.log", "w") as log:
             self.process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", BOOT_SERVER, "--bare",
-                 self.directory, "server", self.group, *self.visible],
-                stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log)
+                [
+                    "setpriv",
+                    "--pdeathsig",
+                    "KILL",
+                    "unshare",
+                    "--net",
+                    BOOT_SERVER,
+                    "--bare",
+                    self.directory,
+                    "server",
+                    self.group,
+                    *self.visible,
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=log,
+            )
         if not self.process.stdout.readline():
             raise RuntimeError(f"the server did not boot: see {log.name}")
 
@@ -90,8 +106,19 @@ class Server:
 
     def command(self, *command, cwd="/"):
         """The command line that runs a command on the server."""
-        return ["nsenter", "--target", self.pid, "--all", "env", "-i", f"--chdir={cwd}",
-                f"HOME={self.directory}/user", f"PATH={os.environ['PATH']}", "LANG=C.UTF-8", *command]
+        return [
+            "nsenter",
+            "--target",
+            self.pid,
+            "--all",
+            "env",
+            "-i",
+            f"--chdir={cwd}",
+            f"HOME={self.directory}/user",
+            f"PATH={os.environ['PATH']}",
+            "LANG=C.UTF-8",
+            *command,
+        ]
 
     def run(self, *command, **options):
         """Runs a command that has to succeed."""
@@ -99,15 +126,30 @@ class Server:
 
     def attempt(self, *command, cwd="/"):
         """Runs a command that may fail."""
-        return subprocess.run(self.command("timeout", "90", *command, cwd=cwd), stdin=subprocess.DEVNULL,
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace")
+        return subprocess.run(
+            self.command("timeout", "90", *command, cwd=cwd),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+        )
 
     def plug_in(self):
         """Connects the server to the caller's network, which must be a private one."""
         run("ip", "link", "add", "site", "type", "veth", "peer", "name", "eth0", "netns", self.pid)
-        run("ip", "-batch", "-", input=f"addr add {GATEWAY}/24 dev site\nlink set site up\nlink set lo up\n")
-        self.run("ip", "-batch", "-",
-                 input=f"addr add {ADDRESS}/24 dev eth0\nlink set eth0 up\nroute add default via {GATEWAY}\n")
+        run(
+            "ip",
+            "-batch",
+            "-",
+            input=f"addr add {GATEWAY}/24 dev site\nlink set site up\nlink set lo up\n",
+        )
+        self.run(
+            "ip",
+            "-batch",
+            "-",
+            input=f"addr add {ADDRESS}/24 dev eth0\nlink set eth0 up\nroute add default via {GATEWAY}\n",
+        )
 
         # Docker forwards look-ups of a stopped service's name. Without a response, they'd stall requests for 10s.
         listener = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -116,12 +158,19 @@ class Server:
 
     def go_offline(self):
         """Gives the server an address and a default route, on which all traffic is refused."""
-        self.run("ip", "-batch", "-",
-                 input=f"link add eth0 up type veth peer name gateway\nlink set gateway up\n"
-                       f"addr add {ADDRESS}/24 dev eth0\nroute add default via {GATEWAY}\n")
-        self.run("nft", "add table ip offline; "
-                 "add chain ip offline output { type filter hook output priority 0; }; "
-                 "add rule ip offline output oifname eth0 reject")
+        self.run(
+            "ip",
+            "-batch",
+            "-",
+            input=f"link add eth0 up type veth peer name gateway\nlink set gateway up\n"
+            f"addr add {ADDRESS}/24 dev eth0\nroute add default via {GATEWAY}\n",
+        )
+        self.run(
+            "nft",
+            "add table ip offline; "
+            "add chain ip offline output { type filter hook output priority 0; }; "
+            "add rule ip offline output oifname eth0 reject",
+        )
 
     def save_logs(self, destination):
         """Copies the logs of Docker, of the containers that still exist, and of Warren."""
@@ -130,6 +179,8 @@ class Server:
             for log in (self.directory / place).rglob("*.log"):
                 shutil.copy(log, destination)
 
-        script = ('docker ps -a; for name in $(docker ps -a --format "{{.Names}}"); '
-                  'do echo "== $name"; docker logs -t --tail 150 "$name"; done')
+        script = (
+            'docker ps -a; for name in $(docker ps -a --format "{{.Names}}"); '
+            'do echo "== $name"; docker logs -t --tail 150 "$name"; done'
+        )
         (destination / "containers.log").write_text(self.attempt("sh", "-c", script).stdout)

@@ -34,11 +34,16 @@ class Site:
         """Follows redirects. Returns the status, or 0 if there was no answer, and the headers and body as text."""
         if isinstance(body, dict):
             body = urllib.parse.urlencode(body)
-        request = urllib.request.Request(self.origin + path, body and body.encode(),
-                                         {"User-Agent": "Mozilla/5.0", "Accept": "text/html,*/*", **(headers or {})})
+        request = urllib.request.Request(
+            self.origin + path,
+            body and body.encode(),
+            {"User-Agent": "Mozilla/5.0", "Accept": "text/html,*/*", **(headers or {})},
+        )
         try:
             with self.opener.open(request, timeout=timeout or self.timeout_seconds) as response:
-                return response.status, str(response.headers) + response.read().decode(errors="replace")
+                return response.status, str(response.headers) + response.read().decode(
+                    errors="replace"
+                )
         except urllib.error.HTTPError as error:
             return error.code, ""
         except (OSError, http.client.HTTPException) as error:
@@ -89,7 +94,9 @@ class Site:
         faults = [f"{what}: {status}" for what, (right, status) in answers.items() if not right]
         if not faults:
             try:
-                wait_until("a write takes effect", 30, lambda: self.completed(name, self.stored() or ""))
+                wait_until(
+                    "a write takes effect", 30, lambda: self.completed(name, self.stored() or "")
+                )
             except RuntimeError as error:
                 faults.append(str(error))
         return faults
@@ -99,10 +106,17 @@ class WordPress(Site):
     """A blog, whose author publishes posts."""
 
     port = 8080
-    pages = {"/": "Trial blog", "/?p=1": "Hello world", "/?feed=rss2": "Trial blog", "/?s=hello": "Hello world",
-             "/wp-content/themes/twentytwentyone/style.css": "Theme Name"}
+    pages = {
+        "/": "Trial blog",
+        "/?p=1": "Hello world",
+        "/?feed=rss2": "Trial blog",
+        "/?s=hello": "Hello world",
+        "/wp-content/themes/twentytwentyone/style.css": "Theme Name",
+    }
     noise = ["/wp-login.php", "/phpmyadmin/index.php"]
-    listing = "/?rest_route=/wp/v2/posts&per_page=100&offset={offset}&orderby=id&order=asc&_fields=title"
+    listing = (
+        "/?rest_route=/wp/v2/posts&per_page=100&offset={offset}&orderby=id&order=asc&_fields=title"
+    )
 
     def is_complete(self, text):
         # After a fatal error in the middle of a page, PHP has already sent the status 200.
@@ -110,12 +124,19 @@ class WordPress(Site):
 
     def install(self):
         super().install()
-        form = {"weblog_title": "Trial blog", "user_name": "owner", "admin_email": "owner@example.com",
-                "admin_password": PASSWORD, "admin_password2": PASSWORD}
+        form = {
+            "weblog_title": "Trial blog",
+            "user_name": "owner",
+            "admin_email": "owner@example.com",
+            "admin_password": PASSWORD,
+            "admin_password2": PASSWORD,
+        }
         self.fetch("/wp-admin/install.php?step=2", form, timeout=120)
 
     def write(self, name):
-        call = xmlrpc.client.dumps((1, "owner", PASSWORD, {"post_title": name, "post_status": "publish"}), "wp.newPost")
+        call = xmlrpc.client.dumps(
+            (1, "owner", PASSWORD, {"post_title": name, "post_status": "publish"}), "wp.newPost"
+        )
         status, text = self.fetch("/xmlrpc.php", call, {"Content-Type": "text/xml"})
         return status == 200 and "<params>" in text, status or text
 
@@ -124,15 +145,25 @@ class Gitea(Site):
     """A forge with one repository, in which issues are opened."""
 
     port = 3000
-    pages = {"/": "Gitea", "/explore/repos": "/owner/notes", "/owner/notes": "README.md",
-             "/owner/notes/issues": "issue-list", "/assets/img/logo.svg": "<svg"}
+    pages = {
+        "/": "Gitea",
+        "/explore/repos": "/owner/notes",
+        "/owner/notes": "README.md",
+        "/owner/notes/issues": "issue-list",
+        "/assets/img/logo.svg": "<svg",
+    }
     noise = ["/user/login", "/wp-login.php"]
     issues = "/api/v1/repos/owner/notes/issues"
     listing = issues + "?limit=50&page={page}"
 
     def install(self):
         super().install()
-        form = {"user_name": "owner", "email": "owner@example.com", "password": PASSWORD, "retype": PASSWORD}
+        form = {
+            "user_name": "owner",
+            "email": "owner@example.com",
+            "password": PASSWORD,
+            "retype": PASSWORD,
+        }
         self.fetch("/user/sign_up", form, timeout=60)
         self.fetch("/api/v1/user/repos", {"name": "notes", "auto_init": "true"}, LOGIN, timeout=60)
 
@@ -161,7 +192,12 @@ class Miniflux(Site):
     """A feed reader, whose owner adds categories from an app. There are no feeds, since there's no internet."""
 
     port = 8080
-    pages = {"/": "Miniflux", "/v1/me": '"owner"', "/v1/categories": "seed-entry", "/v1/entries": '"total"'}
+    pages = {
+        "/": "Miniflux",
+        "/v1/me": '"owner"',
+        "/v1/categories": "seed-entry",
+        "/v1/entries": '"total"',
+    }
     noise = ["/robots.txt", "/wp-login.php"]
     listing = "/v1/categories"
 
@@ -171,7 +207,9 @@ class Miniflux(Site):
         return super().fetch(path, body, headers, timeout)
 
     def write(self, name):
-        status, text = self.fetch("/v1/categories", json.dumps({"title": name}), {"Content-Type": "application/json"})
+        status, text = self.fetch(
+            "/v1/categories", json.dumps({"title": name}), {"Content-Type": "application/json"}
+        )
         return status == 201, status or text
 
 
@@ -217,7 +255,13 @@ class ServerHandler(urllib.request.HTTPSHandler):
         return connection
 
 
-SITES = {"wordpress": WordPress, "gitea": Gitea, "queue": Queue, "miniflux": Miniflux, "bookings": Bookings}
+SITES = {
+    "wordpress": WordPress,
+    "gitea": Gitea,
+    "queue": Queue,
+    "miniflux": Miniflux,
+    "bookings": Bookings,
+}
 
 
 class Visitors:
@@ -246,9 +290,15 @@ class Visitors:
         for number in itertools.count():
             if self.over.wait(self.random.uniform(0, 2 / self.rate)):
                 return
-            targets = {"page": list(self.site.pages), "write": [f"entry-{number:05}"], "noise": self.site.noise}
+            targets = {
+                "page": list(self.site.pages),
+                "write": [f"entry-{number:05}"],
+                "noise": self.site.noise,
+            }
             [kind] = self.random.choices(list(targets), (70, 15, 15))
-            self.threads.append(threading.Thread(target=self.visit, args=(kind, self.random.choice(targets[kind]))))
+            self.threads.append(
+                threading.Thread(target=self.visit, args=(kind, self.random.choice(targets[kind])))
+            )
             self.threads[-1].start()
 
     def visit(self, kind, target):
@@ -264,5 +314,8 @@ class Visitors:
             self.writes.append((start, right))
             if right:
                 self.acknowledged.append(target)
-        self.log("visitors", f"{'ok' if right else 'FAILED'} {kind} {target} {status} {time.time() - start:.2f}s")
+        self.log(
+            "visitors",
+            f"{'ok' if right else 'FAILED'} {kind} {target} {status} {time.time() - start:.2f}s",
+        )
         return right

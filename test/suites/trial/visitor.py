@@ -58,7 +58,9 @@ class SteadyVisitor(Visitors):
         return {
             "requests": len(visits),
             "failed": sum(visit.failed for visit in visits),
-            "longest wait": round(min(max(visit.seconds() for visit in visits), TIMEOUT_SECONDS), 1),
+            "longest wait": round(
+                min(max(visit.seconds() for visit in visits), TIMEOUT_SECONDS), 1
+            ),
             "failed before": sum(visit.failed for visit in self.visits if visit.start < since),
             "mean load": round(statistics.mean(visit.load for visit in visits), 1),
             "peak load": round(max(visit.load for visit in visits), 1),

@@ -5,6 +5,7 @@ STATUS    the status of every response but the smoke test's, so that the request
 AFTER     the seconds from the first request until STATUS applies
 CHECKOUT  "broken": /checkout raises an exception
 """
+
 import os
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -32,7 +33,9 @@ class Handler(BaseHTTPRequestHandler):
         first_request = first_request or time.monotonic()
         if self.path == "/boom":
             return 500
-        if "STATUS" in os.environ and time.monotonic() - first_request >= int(os.getenv("AFTER", "0")):
+        if "STATUS" in os.environ and time.monotonic() - first_request >= int(
+            os.getenv("AFTER", "0")
+        ):
             return int(os.environ["STATUS"])
         if self.path.startswith("/checkout") and os.getenv("CHECKOUT") == "broken":
             return self.total

@@ -6,11 +6,14 @@ import socketserver
 
 OK = b"HTTP/1.1 200 OK\r\n"
 UNUSUAL = {
-    b"/many-headers": OK + b"".join(b"x-%d: 1\r\n" % n for n in range(150)) + b"content-length: 2\r\n\r\nok",
+    b"/many-headers": OK
+    + b"".join(b"x-%d: 1\r\n" % n for n in range(150))
+    + b"content-length: 2\r\n\r\nok",
     b"/large-header": OK + b"set-cookie: a=" + b"b" * 3000 + b"\r\ncontent-length: 2\r\n\r\nok",
     b"/folded": OK + b"x: 1\r\n 2\r\ncontent-length: 2\r\n\r\nok",
     b"/space-before-colon": OK + b"x : 1\r\ncontent-length: 2\r\n\r\nok",
-    b"/latin-1": OK + b"content-disposition: attachment; filename=\xe4\r\ncontent-length: 2\r\n\r\nok",
+    b"/latin-1": OK
+    + b"content-disposition: attachment; filename=\xe4\r\ncontent-length: 2\r\n\r\nok",
     b"/no-reason": b"HTTP/1.1 200\r\ncontent-length: 2\r\n\r\nok",
     b"/bare-lf": b"HTTP/1.1 200 OK\ncontent-length: 2\n\nok",
     b"/until-close": b"HTTP/1.0 200 OK\r\n\r\nok",

@@ -36,7 +36,10 @@ class Sql:
     def __init__(self, connection, *settings):
         self.connection = connection
         self.cursor = connection.cursor()
-        for statement in [*settings, "create table if not exists ledger (id integer primary key, value text)"]:
+        for statement in [
+            *settings,
+            "create table if not exists ledger (id integer primary key, value text)",
+        ]:
             self.cursor.execute(statement)
 
     def commit(self, rows):
@@ -54,7 +57,9 @@ class Lmdb:
     """Writes through a map that it never syncs, so that no timestamp shows the changes."""
 
     def __init__(self):
-        self.store = lmdb.open("/data", map_size=64 << 20, writemap=True, sync=False, metasync=False)
+        self.store = lmdb.open(
+            "/data", map_size=64 << 20, writemap=True, sync=False, metasync=False
+        )
 
     def commit(self, rows):
         with self.store.begin(write=True) as transaction:
@@ -69,13 +74,21 @@ class Lmdb:
 def postgres():
     programs = glob.glob("/usr/lib/postgresql/*/bin")[0]
     if not os.listdir("/data"):
-        subprocess.run([f"{programs}/initdb", "--data-checksums", "/data"], stdout=sys.stderr, check=True)
+        subprocess.run(
+            [f"{programs}/initdb", "--data-checksums", "/data"], stdout=sys.stderr, check=True
+        )
     command = [f"{programs}/postgres", "-D", "/data", "-k", "/tmp"]
     return Sql(serve(command, lambda: psycopg2.connect(host="/tmp")))
 
 
 def mariadb():
-    command = ["mariadbd", "--no-defaults", "--datadir=/data", "--socket=/tmp/socket", "--skip-grant-tables"]
+    command = [
+        "mariadbd",
+        "--no-defaults",
+        "--datadir=/data",
+        "--socket=/tmp/socket",
+        "--skip-grant-tables",
+    ]
     command += ["--innodb-flush-method=O_DIRECT", "--innodb-log-file-size=8M"]
     if not os.listdir("/data"):
         # As in the official image. InnoDB doesn't survive a crash before its first clean shutdown.

@@ -141,5 +141,8 @@ if "exits" in FAULTS:
 http.server.ThreadingHTTPServer.request_queue_size = 128
 if "saves-port" in FAULTS:
     (DATA / "other-port").touch()
-address = ("127.0.0.1" if "loopback" in FAULTS else "", 8001 if (DATA / "other-port").exists() else 8000)
+address = (
+    "127.0.0.1" if "loopback" in FAULTS else "",
+    8001 if (DATA / "other-port").exists() else 8000,
+)
 http.server.ThreadingHTTPServer(address, Handler).serve_forever()

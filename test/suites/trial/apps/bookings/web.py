@@ -19,7 +19,9 @@ sql("CREATE TABLE IF NOT EXISTS bookings (name TEXT)")
 
 @app.get("/")
 def front():
-    return f"<h1>Trial studio</h1><p>{sql('SELECT count(*) FROM bookings')[0][0]} bookings so far</p>"
+    return (
+        f"<h1>Trial studio</h1><p>{sql('SELECT count(*) FROM bookings')[0][0]} bookings so far</p>"
+    )
 
 
 @app.get("/bookings")

@@ -11,4 +11,8 @@ def sql(statement, *values):
 
 
 def send_receipt(name):
-    sql("UPDATE orders SET receipt = ? WHERE item = ?", f"receipt for {name} from {os.environ['SENDER']}", name)
+    sql(
+        "UPDATE orders SET receipt = ? WHERE item = ?",
+        f"receipt for {name} from {os.environ['SENDER']}",
+        name,
+    )

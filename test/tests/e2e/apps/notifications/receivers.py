@@ -4,6 +4,7 @@
 
 While DIRECTORY/down exists, POST requests get a 503. Mail needs STARTTLS and a login.
 """
+
 import email
 import email.policy
 import http.server
@@ -48,6 +49,14 @@ def authenticate(_server, _session, _envelope, _mechanism, login):
 
 tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 tls.load_cert_chain(directory / "certificate.pem", directory / "key.pem")
-Controller(Mailbox(), address, 587, tls_context=tls, require_starttls=True, auth_required=True,
-           authenticator=authenticate, ready_timeout=60).start()
+Controller(
+    Mailbox(),
+    address,
+    587,
+    tls_context=tls,
+    require_starttls=True,
+    auth_required=True,
+    authenticator=authenticate,
+    ready_timeout=60,
+).start()
 http.server.ThreadingHTTPServer((address, 8080), Webhooks).serve_forever()

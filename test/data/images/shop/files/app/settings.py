@@ -30,7 +30,9 @@ DATABASES = {
         "HOST": os.environ.get("DB_HOST", "db"),
         "NAME": "shop",
         "USER": "shop",
-        "PASSWORD": Path(os.environ.get("DB_PASSWORD_FILE", "/run/secrets/db-password")).read_text().strip(),
+        "PASSWORD": Path(os.environ.get("DB_PASSWORD_FILE", "/run/secrets/db-password"))
+        .read_text()
+        .strip(),
         "CONN_MAX_AGE": 600,
     }
 }

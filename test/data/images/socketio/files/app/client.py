@@ -1,4 +1,5 @@
 """Opens 40 long-polling sessions, and prints how many work and how many servers they reached."""
+
 import os
 import sys
 

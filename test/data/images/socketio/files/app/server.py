@@ -1,4 +1,5 @@
 """A Socket.IO server whose sessions live in its own memory."""
+
 import socket
 
 import socketio

@@ -17,7 +17,12 @@ def respond(**fields):
 
 def home(request):
     last = Order.objects.order_by("-id").first()
-    return respond(script=f"/{SCRIPT}", order=last and last.id, shipped=last and last.shipped, hits=cache.incr("hits"))
+    return respond(
+        script=f"/{SCRIPT}",
+        order=last and last.id,
+        shipped=last and last.shipped,
+        hits=cache.incr("hits"),
+    )
 
 
 def checkout(request):
