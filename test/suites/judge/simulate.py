@@ -7,7 +7,10 @@
 Needs numpy and scipy. This is the reference implementation, written for many rollouts at once. It decided how the judge works,
 before there was any Rust code. vectors.py has the same formulas in a form that is easier to read."""
 
-import json, math, sys, time
+import json
+import math
+import sys
+import time
 import numpy as np
 
 # ============================================================ 1. constants
@@ -302,7 +305,6 @@ NB, LO, BASE = 60, 4.0, 2  # upper edges LO*2^(i/8) ms; the last bucket is overf
 EDGE = LO * 2 ** (np.arange(1, NB) / 8)
 QS = (0.5, 0.95, 0.99)
 TOL = 1  # tolerance in buckets: 1 = +9 %, 2 = +19 %
-from math import sqrt
 
 
 def cdf(shape, x):
@@ -474,7 +476,9 @@ def kayenta(c, s, at=(10, 20, 30)):
 
 
 def minute_rate(d):
-    f = lambda x, n: np.where(n > 0, x / np.maximum(n, 1), np.nan)
+    def f(x, n):
+        return np.where(n > 0, x / np.maximum(n, 1), np.nan)
+
     a = [blk(d[k].astype(float).sum(2), 60) for k in ("xc", "nc", "xs", "ns")]
     return f(a[0], a[1]), f(a[2], a[3])
 
@@ -701,14 +705,14 @@ def streams(d):
 
     xc, nc, xs, ns = [a.cumsum(1) for a in pooled(d)]
     p = (xc + xs) / np.maximum(nc + ns, 1)
-    l = (
+    log_evidence = (
         betaln(xc + 0.5, nc - xc + 0.5)
         + betaln(xs + 0.5, ns - xs + 0.5)
         - 2 * betaln(0.5, 0.5)
         - xlogy(xc + xs, p)
         - xlogy(nc + ns - xc - xs, 1 - p)
     )
-    return np.where(xc * ns > xs * nc, np.exp(np.minimum(l, 100)), 0)
+    return np.where(xc * ns > xs * nc, np.exp(np.minimum(log_evidence, 100)), 0)
 
 
 def betting(d):
@@ -755,7 +759,10 @@ def band(d, thr=100.0, tol=TOL):
     C = d["hc"].sum(2).cumsum(1).cumsum(-1)
     S = d["hs"].sum(2).cumsum(1).cumsum(-1)
     nc, ns = np.maximum(C[..., -1], 1), np.maximum(S[..., -1], 1)
-    u = lambda n: 0.85 * np.sqrt((np.log(np.log(np.e * n)) + 0.8 * np.log(1612 / al)) / n)
+
+    def u(n):
+        return 0.85 * np.sqrt((np.log(np.log(np.e * n)) + 0.8 * np.log(1612 / al)) / n)
+
     gap = (S / ns[..., None])[..., : NB - 1 - tol] - (C / nc[..., None])[..., tol : NB - 1]
     return first_hit(gap.max(-1) > u(nc) + u(ns), float(BASE))
 
@@ -1204,7 +1211,10 @@ def c_verify():
 if __name__ == "__main__":
     a = sys.argv[1:] + [None] * 3
     cmd = a[0]
-    num = lambda x, d: int(x) if x else d
+
+    def num(x, d):
+        return int(x) if x else d
+
     if cmd == "compare":
         SKIP = num(a[3], 0)
         c_compare(a[1], num(a[2], 300))

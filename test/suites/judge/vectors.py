@@ -295,7 +295,7 @@ def decision_cases():
         ("a good canary task on a bad node", 1, [0.05], bad_node),
         ("three good canary tasks, one on a bad node", 3, [0.05, 0.001, 0.001], bad_node),
     )
-    for seed, (name, count, bad_new, bad_stable) in enumerate(cases):
+    for seed, (name, _, bad_new, bad_stable) in enumerate(cases):
         rng = random.Random(seed)
         whole, own, blocks, output = Evidence(4), Evidence(4), [], []
         for _ in range(12):
@@ -316,7 +316,7 @@ def latency_cases():
     ):
         rng = random.Random(seed)
 
-        def histogram(requests, shift=0):
+        def histogram(requests, shift=0, rng=rng):
             counts = [0] * 24
             for _ in range(requests):
                 counts[min(23, max(0, round(rng.gauss(9, 2.5))) + shift)] += 1

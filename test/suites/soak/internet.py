@@ -38,7 +38,9 @@ class Internet:
         self.start_acme()
         self.start_bucket()
         for port in (53, 14000, 15000, BUCKET_PORT):
-            wait_until(f"something listens on port {port}", 120, lambda: is_listening(port))
+            wait_until(
+                f"something listens on port {port}", 120, lambda port=port: is_listening(port)
+            )
 
         root = run(
             "curl",

@@ -1,4 +1,4 @@
-//! Linters for what isn't Rust: dependencies, workflows, shell scripts and links. `test/helpers/setup` installs them.
+//! Linters for what isn't Rust: dependencies, workflows, shell scripts, Python and links. `test/helpers/setup` installs them.
 
 mod schema;
 
@@ -10,6 +10,7 @@ use nix::sched::{CloneFlags, setns};
 use warren_test::{skip, tree};
 
 const DENY_CONFIG: &str = "--config=.config/deny.toml";
+const RUFF_CONFIG: &str = "--config=.config/ruff.toml";
 
 /// Runs a linter in the root of the repository, or skips the test if it isn't installed.
 fn run(test: &str, linter: &str, arguments: &[&str]) -> Option<Output> {
@@ -83,6 +84,21 @@ fn scripts_pass_shellcheck() {
     let mut arguments = vec!["--severity=warning"];
     arguments.extend(files.iter().filter(is_script).map(|file| file.path.as_str()));
     passes(concat!(module_path!(), "::scripts_pass_shellcheck"), "shellcheck", &arguments);
+}
+
+#[test]
+fn python_passes_ruff() {
+    let files = tree::files();
+    let is_python = |file: &&tree::File| {
+        let first_line = file.text.lines().next().unwrap_or_default();
+        file.path.ends_with(".py") || first_line.starts_with("#!") && first_line.contains("python")
+    };
+    let paths: Vec<&str> = files.iter().filter(is_python).map(|file| file.path.as_str()).collect();
+
+    let test = concat!(module_path!(), "::python_passes_ruff");
+    for command in [["check", "--quiet"], ["format", "--diff"]] {
+        passes(test, "ruff", &[&command[..], &[RUFF_CONFIG, "--no-cache"], &paths].concat());
+    }
 }
 
 // req: C30, C34, D33, D34, E30

@@ -12,7 +12,7 @@ from pathlib import Path
 VERSION = os.environ["VERSION"]
 RELEASE = int(VERSION.removeprefix("v"))
 if RELEASE == 6:
-    import stripe  # Deliberately not installed.
+    import stripe  # noqa: F401 (deliberately not installed)
 
 SECRET_KEY = "only for tests"
 ROOT_URLCONF = "shop.views"
