@@ -52,7 +52,8 @@ test-cluster: ## real clusters; installs packages [SHARD=node|cluster|traffic|ap
 e2e: ## some of the cluster tests: make e2e ONLY=apps::shop
 	@./test/run e2e '$(value ONLY)'
 
-# How many machines a testbed has, whether each has a Docker engine (1) or none (0), and which one to open a shell in.
+# How many machines a testbed has, whether each has a Docker engine (1) or none (0), and which one
+# to open a shell in.
 N ?= 3
 DOCKER ?= 0
 M ?= m1

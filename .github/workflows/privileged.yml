@@ -27,9 +27,10 @@ jobs:
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           init-shell: none
-      # The tests build their images from Debian's packages, and they need root for network namespaces, mounts and
-      # Docker engines of their own. Hence a privileged Debian container, with volumes where those engines keep their
-      # data, because overlayfs can't be stacked on itself.
+      # The tests build their images from Debian's packages, and they need root for network
+      # namespaces, mounts and Docker engines of their own. Hence a privileged Debian container,
+      # with volumes where those engines keep their data, because overlayfs can't be stacked on
+      # itself.
       - name: Test
         env:
           ARGUMENTS: ${{ inputs.make }}

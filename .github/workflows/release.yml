@@ -19,7 +19,8 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    # A binary needs a glibc at least as new as the one it was built with, so build on the oldest supported Debian.
+    # A binary needs a glibc at least as new as the one it was built with, so build on the oldest
+    # supported Debian.
     container: rust:1.100-bookworm
     timeout-minutes: 90
     steps:

@@ -13,7 +13,8 @@ fn main() {
         println!("cargo::rustc-cfg=node");
     }
 
-    // The tests start the binary thousands of times, and would spend half of each start on its 500,000 relocations.
+    // The tests start the binary thousands of times, and would spend half of each start on its
+    // 500,000 relocations.
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }

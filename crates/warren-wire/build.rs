@@ -21,7 +21,8 @@ const SILENT: [&str; 13] = [
     "FetchFileResponse",
     "Certificate",
 ];
-/// Messages that only exist to tell an empty collection from an absent one. JSON has the collection itself.
+/// Messages that only exist to tell an empty collection from an absent one. JSON has the collection
+/// itself.
 const WRAPPERS: [&str; 3] = ["MetricChecks", "RollbackTriggers", "StepAnalysis"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -41,8 +42,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut config = tonic_prost_build::configure()
         .type_attribute(".", "#[derive(serde::Serialize)]")
-        // Makes handlers native async functions. Under `async_trait`, each has its own lifetime bounds, so rustc proves
-        // again for every one that the whole cluster state is `Send` (rust-lang/rust#87012).
+        // Makes handlers native async functions. Under `async_trait`, each has its own lifetime
+        // bounds, so rustc proves again for every one that the whole cluster state is `Send`
+        // (rust-lang/rust#87012).
         .trait_attribute(".", "#[trait_variant::make(Send)]")
         .codec_path("crate::codec::SmallBufferCodec")
         .btree_map(".")
@@ -62,7 +64,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Makes enums print as words such as `rolled-back`, in text and in JSON. An unspecified value prints as nothing.
+/// Makes enums print as words such as `rolled-back`, in text and in JSON. An unspecified value
+/// prints as nothing.
 fn name_enums(mut config: Builder, file: &FileDescriptorProto) -> Builder {
     for enumeration in &file.enum_type {
         let path = format!(".warren.v1.{}", enumeration.name());
@@ -94,7 +97,8 @@ fn name_enums(mut config: Builder, file: &FileDescriptorProto) -> Builder {
     config
 }
 
-/// The JSON form of the spec's messages is the manifest, which is how they convert to core's types and back.
+/// The JSON form of the spec's messages is the manifest, which is how they convert to core's types
+/// and back.
 fn mirror_manifest(mut config: Builder, file: &FileDescriptorProto) -> Builder {
     for message in &file.message_type {
         if message.name() == "ImageVerdict" || message.name().ends_with("Response") {

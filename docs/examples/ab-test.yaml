@@ -1,5 +1,6 @@
-# An A/B test. Employees try the new version for 15m, then 10% of users get it. Each user sticks to one version.
-# The test ends when somebody runs `warren rollout approve` or `warren service rollback`.
+# An A/B test. Employees try the new version for 15m, then 10% of users get it. Each user sticks to
+# one version. The test ends when somebody runs `warren rollout approve` or
+# `warren service rollback`.
 name: landing-page
 image: registry.example/team/landing-page:v1
 replicas: 4

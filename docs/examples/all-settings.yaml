@@ -1,6 +1,7 @@
-# Every key of a manifest, to look up. No service needs them all: in a new service, keys that you leave out have their
-# defaults. Two keys do not work with a canary: `standby` is in blue-green.yaml, and `volume_per_task` in the guide on
-# storage. The bind mount needs the role `host`. To switch a check off, write `health: {disable: true}`.
+# Every key of a manifest, to look up. No service needs them all: in a new service, keys that you
+# leave out have their defaults. Two keys do not work with a canary: `standby` is in
+# blue-green.yaml, and `volume_per_task` in the guide on storage. The bind mount needs the role
+# `host`. To switch a check off, write `health: {disable: true}`.
 name: everything
 image: registry.example/team/everything:v1
 mode: replicated

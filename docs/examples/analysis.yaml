@@ -1,5 +1,5 @@
-# For a low-traffic service: the new version gets 25% of requests, for 10m and until it has had at least 20. If it has
-# a higher error rate than the old version, or is slower, Warren rolls it back.
+# For a low-traffic service: the new version gets 25% of requests, for 10m and until it has had at
+# least 20. If it has a higher error rate than the old version, or is slower, Warren rolls it back.
 name: reports
 image: registry.example/team/reports:v1
 replicas: 4

@@ -1,4 +1,5 @@
-# Both versions run at full size. All traffic moves to the new one at once. For 10m, you can switch back instantly.
+# Both versions run at full size. All traffic moves to the new one at once. For 10m, you can switch
+# back instantly.
 name: checkout
 image: registry.example/team/checkout:v1
 replicas: 3

@@ -2,7 +2,8 @@
 
 Usage: canary.py DIRECTORY SERVICE IMAGE
 
-`warren context export` writes DIRECTORY. The guide "Use the gRPC API" shows how to generate the `warren` package.
+`warren context export` writes DIRECTORY. The guide "Use the gRPC API" shows how to generate the
+`warren` package.
 """
 
 import sys
@@ -19,7 +20,8 @@ from warren.v1 import rollout_pb2, rollout_pb2_grpc, service_pb2, service_pb2_gr
 TIMEOUT_SECONDS = 600
 # How long to keep trying while no manager responds.
 FAILOVER_SECONDS = 120
-# After these, a call may or may not have been carried out, so it's repeated with the same request ID.
+# After these, a call may or may not have been carried out, so it's repeated with the same request
+# ID.
 TRANSIENT = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.UNKNOWN,
@@ -91,7 +93,9 @@ class Cluster:
 
 
 def follow(cluster, service, rollout_id, until_phase=None):
-    """Prints each phase of a rollout. Returns it once it has ended, or has reached `until_phase`."""
+    """Prints each phase of a rollout. Returns it once it has ended, or has reached
+    `until_phase`.
+    """
     last_phase = None
     for rollout in cluster.watch(service, rollout_id):
         if rollout.phase != last_phase:
@@ -118,7 +122,8 @@ def try_canary(cluster, service, image):
         sys.exit(f"the canary ended early: {rollout.reason}")
     print(f"v{rollout.to_version} gets {rollout.weight_per_mille / 10:g}% of the traffic")
 
-    # Naming the rollout is safe even if Warren has just rolled it back, or somebody else has started another.
+    # Naming the rollout is safe even if Warren has just rolled it back, or somebody else has
+    # started another.
     rollback = rollout_pb2.RollbackServiceRequest(service_id=service, rollout_id=rollout_id)
     undoing = cluster.rollouts("RollbackService", rollback).rollout
     print(rollout_pb2.RolloutOutcome.Name(follow(cluster, service, undoing.id).outcome))

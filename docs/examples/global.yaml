@@ -1,4 +1,5 @@
-# One task on every node. Each task binds a host port, so an update stops the old task before it starts the new one.
+# One task on every node. Each task binds a host port, so an update stops the old task before it
+# starts the new one.
 name: collector
 image: registry.example/team/collector:v1
 mode: global

@@ -1,5 +1,6 @@
-# Other systems control this rollout: the pipeline before anything changes, smoke tests before the switch, and acceptance
-# tests after it. The hooks for `rollback` and `event` only notify. `key` signs the calls (X-Warren-Signature).
+# Other systems control this rollout: the pipeline before anything changes, smoke tests before the
+# switch, and acceptance tests after it. The hooks for `rollback` and `event` only notify. `key`
+# signs the calls (X-Warren-Signature).
 name: orders
 image: registry.example/team/orders:v1
 replicas: 3

@@ -1,9 +1,11 @@
-"""Releases an image, approves its steps, and reports what became of it. Several can run against one service.
+"""Releases an image, approves its steps, and reports what became of it. Several can run against one
+service.
 
 Usage: pipeline.py DIRECTORY SERVICE IMAGE
 
-It needs canary.py beside it, and a token with the roles deployer and approver. Its last line is the result: `live`,
-`superseded`, or `failed` with the cause, after the rollout's ID. The exit code is 0, 7 or 6, as in the CLI.
+It needs canary.py beside it, and a token with the roles deployer and approver. Its last line is the
+result: `live`, `superseded`, or `failed` with the cause, after the rollout's ID. The exit code is
+0, 7 or 6, as in the CLI.
 """
 
 import sys
@@ -28,7 +30,9 @@ def steer(cluster, method, request):
 
 
 def wait(cluster, service, image, rollout_id):
-    """Approves the steps of a rollout, rolls it back if it fails, and returns it once it has ended."""
+    """Approves the steps of a rollout, rolls it back if it fails, and returns it once it has
+    ended.
+    """
     undo = rollout_pb2.RollbackServiceRequest(
         service_id=service, rollout_id=rollout_id, reason="it has failed"
     )
@@ -57,7 +61,8 @@ def release(cluster, service, image):
         "UpdateService", service_pb2.UpdateServiceRequest(service_id=service, image=image)
     )
     if not update.queued and update.version == update.service.stable_version:
-        # The image is that of the stable version. A rollout in progress is somebody else's, and now rolls back.
+        # The image is that of the stable version. A rollout in progress is somebody else's, and now
+        # rolls back.
         return "-", "live", ""
     if not update.rollout_id:
         return "-", "failed", "its first deployment has failed"

@@ -1,4 +1,5 @@
-# All traffic moves to the new version at once. Warren watches it for 5m, and then stops the old version.
+# All traffic moves to the new version at once. Warren watches it for 5m, and then stops the old
+# version.
 name: portal
 image: registry.example/team/portal:v1
 replicas: 2

@@ -1,4 +1,5 @@
-# The default settings by name: a rolling update, one task at a time. The profile also sets an error rate threshold.
+# The default settings by name: a rolling update, one task at a time. The profile also sets an error
+# rate threshold.
 name: web
 image: registry.example/team/web:v1
 replicas: 3

@@ -1,4 +1,5 @@
-# A canary in 30m steps. Somebody with the role `release-captain` or `sre-lead` must approve the last one.
+# A canary in 30m steps. Somebody with the role `release-captain` or `sre-lead` must approve the
+# last one.
 name: billing
 image: registry.example/team/billing:v1
 replicas: 4

@@ -1,6 +1,7 @@
-# A language model on nodes with a GPU. It has 30m to load, and 10m to finish its responses. An update needs a second
-# node. The profile compares the latency of both versions, and the trigger adds a threshold of its own. An update fails
-# if the KV cache is full. If yours always is, remove that threshold: the guide on language models says how.
+# A language model on nodes with a GPU. It has 30m to load, and 10m to finish its responses. An
+# update needs a second node. The profile compares the latency of both versions, and the trigger
+# adds a threshold of its own. An update fails if the KV cache is full. If yours always is, remove
+# that threshold: the guide on language models says how.
 name: model
 image: registry.example/team/model:v1
 replicas: 1

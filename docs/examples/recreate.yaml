@@ -1,4 +1,5 @@
-# The old task stops before the new one starts, so two never run at once. The service is down during each update.
+# The old task stops before the new one starts, so two never run at once. The service is down during
+# each update.
 name: ledger
 image: registry.example/team/ledger:v1
 replicas: 1

@@ -1,4 +1,5 @@
-# An update replaces two tasks at a time, and four are always ready. If a new task fails, Warren rolls back.
+# An update replaces two tasks at a time, and four are always ready. If a new task fails, Warren
+# rolls back.
 name: shop
 image: registry.example/team/shop:v1
 replicas: 4

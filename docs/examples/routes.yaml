@@ -1,5 +1,5 @@
-# A website at https://shop.example, with a certificate that Warren orders and renews. Before you apply it, make sure
-# that both hostnames point to your nodes.
+# A website at https://shop.example, with a certificate that Warren orders and renews. Before you
+# apply it, make sure that both hostnames point to your nodes.
 name: storefront
 image: registry.example/team/storefront:v1
 replicas: 3

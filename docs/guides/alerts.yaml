@@ -1,5 +1,6 @@
-# Alerts for Warren. Load this file with `rule_files` of Prometheus. Each alert has a section in operational-runbooks.md.
-# The label `sev` says how soon somebody must respond: sev1 5 minutes, sev2 15 minutes, sev3 1 hour, sev4 next working day.
+# Alerts for Warren. Load this file with `rule_files` of Prometheus. Each alert has a section in
+# operational-runbooks.md. The label `sev` says how soon somebody must respond: sev1 5 minutes, sev2
+# 15 minutes, sev3 1 hour, sev4 next working day.
 groups:
   - name: warren-cluster
     interval: 30s
@@ -192,7 +193,8 @@ groups:
           summary: The certificate of {{ $labels.host }} is missing or expires within a week
           description: To see why, run `warren certificate ls`.
           runbook: operational-runbooks.md#warrencertificateexpires
-  # These need metrics of your own services, with the labels `service` and `version` as in observability.md.
+  # These need metrics of your own services, with the labels `service` and `version` as in
+  # observability.md.
   - name: warren-canaries
     interval: 30s
     rules:

@@ -1,5 +1,6 @@
-# Each alert of docs/guides/alerts.yaml, when it fires and when not: `promtool test rules test/data/alerts.yaml`.
-# `0+0x4` is five minutes of 0, and `0+1x4` counts from 0 to 4. No other alert may fire in the same minute.
+# Each alert of docs/guides/alerts.yaml, when it fires and when not:
+# `promtool test rules test/data/alerts.yaml`. `0+0x4` is five minutes of 0, and `0+1x4` counts from
+# 0 to 4. No other alert may fire in the same minute.
 rule_files: [../../docs/guides/alerts.yaml]
 evaluation_interval: 30s
 tests:

@@ -36,8 +36,8 @@ pub struct Acme {
 }
 
 impl Acme {
-    /// Starts a server on a local address. It validates challenges on port 80 of whatever `names` resolves to. An inner
-    /// `None` means that `pebble` isn't installed.
+    /// Starts a server on a local address. It validates challenges on port 80 of whatever `names`
+    /// resolves to. An inner `None` means that `pebble` isn't installed.
     ///
     /// # Errors
     /// The server does not respond in time.

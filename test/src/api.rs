@@ -1,4 +1,5 @@
-//! A client for a node's API over its Unix socket, for tests where the CLI is too slow or too limited.
+//! A client for a node's API over its Unix socket, for tests where the CLI is too slow or too
+//! limited.
 
 use std::path::Path;
 

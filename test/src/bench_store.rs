@@ -1,7 +1,9 @@
-//! Measures durable writes per second: of the storage engines alone, of the engines with Raft, and of the disk alone.
+//! Measures durable writes per second: of the storage engines alone, of the engines with Raft, and
+//! of the disk alone.
 //!
-//! All of them are measured in the same way. Writers hand 256-byte records to one committer, which commits everything
-//! that has arrived together. The ratios therefore show the cost of an engine, not of the benchmark.
+//! All of them are measured in the same way. Writers hand 256-byte records to one committer, which
+//! commits everything that has arrived together. The ratios therefore show the cost of an engine,
+//! not of the benchmark.
 
 use std::io;
 use std::ops::Range;
@@ -27,8 +29,8 @@ const COMMIT_RECORDS_MAX: usize = 1_024;
 /// The size of a segment. It is filled with zeros first, so that a write does not change metadata.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// The number of records that an engine keeps. A real log is also truncated after each snapshot, so it does not grow
-/// forever.
+/// The number of records that an engine keeps. A real log is also truncated after each snapshot, so
+/// it does not grow forever.
 const KEPT: u64 = 20_000;
 
 /// The result of one run.
@@ -42,7 +44,8 @@ pub struct Rate {
     pub p99: Duration,
 }
 
-/// Measures the disk alone: a preallocated file and one fdatasync per commit. No store can be faster.
+/// Measures the disk alone: a preallocated file and one fdatasync per commit. No store can be
+/// faster.
 ///
 /// # Errors
 /// A file operation fails.

@@ -11,8 +11,8 @@ use anyhow::{Context as _, ensure};
 
 use crate::tree;
 
-/// The path of the `warren` binary. It is the one in `WARREN_BIN`, or one built from this tree in the profile of the
-/// test.
+/// The path of the `warren` binary. It is the one in `WARREN_BIN`, or one built from this tree in
+/// the profile of the test.
 ///
 /// # Errors
 /// The build fails. The compiler's messages are on standard error.
@@ -24,8 +24,8 @@ pub fn warren() -> anyhow::Result<&'static Path> {
         }
         let dir = profile_dir()?;
         let mut cargo = cargo();
-        // Builds exactly the binaries that `make test` builds before the tests. A different selection would enable
-        // different library features, and rebuild half of them.
+        // Builds exactly the binaries that `make test` builds before the tests. A different
+        // selection would enable different library features, and rebuild half of them.
         cargo.args(["build", "--workspace", "--bin", "warren", "--bin", "sweep"]);
         if dir.ends_with("release") {
             cargo.arg("--release");
@@ -35,8 +35,8 @@ pub fn warren() -> anyhow::Result<&'static Path> {
     })
 }
 
-/// The path of the demo workload: the one in `WARREN_WEB_BIN`, or one built from this tree. It is a static binary, so
-/// it runs in an image without any other file.
+/// The path of the demo workload: the one in `WARREN_WEB_BIN`, or one built from this tree. It is a
+/// static binary, so it runs in an image without any other file.
 ///
 /// # Errors
 /// The same as for [`warren`].
@@ -56,8 +56,9 @@ pub fn web() -> anyhow::Result<&'static Path> {
     })
 }
 
-/// Returns a path where any user can run `program`, which the process runtime's tasks need. If the home directory
-/// containing this tree isn't accessible to others, copies the binary to the temporary directory.
+/// Returns a path where any user can run `program`, which the process runtime's tasks need. If the
+/// home directory containing this tree isn't accessible to others, copies the binary to the
+/// temporary directory.
 ///
 /// # Errors
 /// The program cannot be copied.

@@ -18,7 +18,8 @@ use crate::http::{self, Client};
 use crate::program::Program;
 use crate::{pool, sweep, wait};
 
-/// The command timeout. The slowest command starts the browser, on a machine that's also running other tests.
+/// The command timeout. The slowest command starts the browser, on a machine that's also running
+/// other tests.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);
 /// The timeout for expected page content, some of which depends on a rollout.
 const SEEN_TIME_MAX: Duration = Duration::from_secs(90);
@@ -69,8 +70,8 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts a browser with a fresh profile. An inner `None` means that `chromedriver` (Debian's `chromium-driver`)
-    /// isn't installed.
+    /// Starts a browser with a fresh profile. An inner `None` means that `chromedriver` (Debian's
+    /// `chromium-driver`) isn't installed.
     ///
     /// # Errors
     /// The browser does not start in time. The message contains its log.
@@ -300,7 +301,8 @@ impl Drop for Browser {
     fn drop(&mut self) {
         let _ = self.program.0.kill();
         let _ = self.program.0.wait();
-        // The driver has no time to close the browser, so find that by the profile path in its arguments.
+        // The driver has no time to close the browser, so find that by the profile path in its
+        // arguments.
         sweep::processes_below(self.dir.path());
     }
 }

@@ -1,5 +1,5 @@
-//! A proxy for the Docker engine's socket that a test can close. A node uses it as if it were the engine. Stopping the
-//! real engine would disturb all other tests.
+//! A proxy for the Docker engine's socket that a test can close. A node uses it as if it were the
+//! engine. Stopping the real engine would disturb all other tests.
 
 use std::path::{Path, PathBuf};
 

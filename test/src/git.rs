@@ -27,8 +27,8 @@ http { access_log DIR/access.log; server {
   }
 } }";
 
-/// A repository with the branch `main`. Its servers run in the hub of a testbed, which the calling thread must have
-/// entered.
+/// A repository with the branch `main`. Its servers run in the hub of a testbed, which the calling
+/// thread must have entered.
 pub struct Repository {
     servers: Vec<Program>,
     directory: TempDir,
@@ -76,8 +76,8 @@ impl Repository {
         Ok(format!("https://{HUB}/shop"))
     }
 
-    /// Serves the repository over SSH with the host key of this name, which is created if necessary, and returns its
-    /// URL. Any previous server stops.
+    /// Serves the repository over SSH with the host key of this name, which is created if
+    /// necessary, and returns its URL. Any previous server stops.
     ///
     /// # Errors
     /// `sshd` isn't installed, or doesn't start.

@@ -54,7 +54,8 @@ impl Site {
         Self { address, host: host.to_owned(), tls: None }
     }
 
-    /// The site with this hostname, over HTTPS. `tls` determines which certificates the client trusts.
+    /// The site with this hostname, over HTTPS. `tls` determines which certificates the client
+    /// trusts.
     #[must_use]
     pub fn https(address: SocketAddr, host: &str, tls: &TlsConnector) -> Self {
         Self { address, host: host.to_owned(), tls: Some(tls.clone()) }
@@ -109,8 +110,8 @@ where
     Ok(open)
 }
 
-/// A keep-alive client. If the server has closed the connection, the next request opens a new one. The connection is
-/// tied to the tokio runtime that the client sends its requests from.
+/// A keep-alive client. If the server has closed the connection, the next request opens a new one.
+/// The connection is tied to the tokio runtime that the client sends its requests from.
 pub struct Client {
     site: Site,
     open: Option<SendRequest<Body>>,

@@ -1,5 +1,5 @@
-//! Images of the demo workload, built without a registry. Each contains one static binary and is loaded into the engine
-//! as an archive.
+//! Images of the demo workload, built without a registry. Each contains one static binary and is
+//! loaded into the engine as an archive.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,19 +17,21 @@ use crate::binary;
 
 /// The repository of all images that this module creates.
 pub const REPOSITORY: &str = "warren-test-web";
-/// The timeout of a request to the engine. Without an engine, the socket fails at once. A running engine may be busy
-/// with the containers of other tests.
+/// The timeout of a request to the engine. Without an engine, the socket fails at once. A running
+/// engine may be busy with the containers of other tests.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A client for the local engine, or `None` if there isn't one, in which case the test calls [`crate::skip`].
+/// A client for the local engine, or `None` if there isn't one, in which case the test calls
+/// [`crate::skip`].
 pub async fn docker() -> Option<Docker> {
     let docker = Docker::connect_with_local_defaults().ok()?.negotiate_version().await.ok()?;
     let response = tokio::time::timeout(RESPONSE_TIME_MAX, docker.ping()).await;
     response.is_ok_and(|ping| ping.is_ok()).then_some(docker)
 }
 
-/// Creates an image of the workload that reports `version`, and returns its name. The name contains a digest of the
-/// content, so tests that need the same image share it. Images of earlier builds of this tree are removed.
+/// Creates an image of the workload that reports `version`, and returns its name. The name contains
+/// a digest of the content, so tests that need the same image share it. Images of earlier builds of
+/// this tree are removed.
 ///
 /// # Errors
 /// The workload cannot be built, or the engine refuses the archive.
@@ -37,12 +39,14 @@ pub async fn web(docker: &Docker, version: &str) -> anyhow::Result<String> {
     made(docker, version, version, None).await
 }
 
-/// Like [`web`], but the image also defines a health check for the engine. Other tools need it for the comparison.
+/// Like [`web`], but the image also defines a health check for the engine. Other tools need it for
+/// the comparison.
 ///
 /// # Errors
 /// The same as for [`web`].
 pub async fn checked(docker: &Docker, version: &str) -> anyhow::Result<String> {
-    // Each check starts a process in the container. Twelve containers doing that twice a second keep two cores busy.
+    // Each check starts a process in the container. Twelve containers doing that twice a second
+    // keep two cores busy.
     const INTERVAL_NS: u64 = 2_000_000_000;
     let test = ["CMD", "/web", "get", "http://127.0.0.1:8080/health"];
     let check = json!({ "Test": test, "Interval": INTERVAL_NS });
@@ -102,8 +106,8 @@ pub(crate) async fn load(
     Ok(())
 }
 
-/// Removes every image created from this target directory. The next test that needs one recreates it within a second.
-/// Other trees' images stay.
+/// Removes every image created from this target directory. The next test that needs one recreates
+/// it within a second. Other trees' images stay.
 ///
 /// # Errors
 /// The engine stops responding.
@@ -177,7 +181,8 @@ pub(crate) fn web_parts(program: &[u8], version: &str, check: Option<&Value>) ->
     (layer, config)
 }
 
-/// The OCI configuration of an image for this machine, from the defaults of its containers and its layers' digests.
+/// The OCI configuration of an image for this machine, from the defaults of its containers and its
+/// layers' digests.
 pub(crate) fn config(container: &Value, layers: &[String]) -> String {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -21,8 +21,8 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(90);
 /// The phases that these rollouts always reach: staging, shifting, finalizing and one that waits.
 const PHASES_MIN: usize = 4;
 
-/// The update for the service `name`. `rolling` and `canary` get a rollout of that strategy, `blue` a blue-green
-/// switch, and [`BAD`] a canary that must be rolled back.
+/// The update for the service `name`. `rolling` and `canary` get a rollout of that strategy, `blue`
+/// a blue-green switch, and [`BAD`] a canary that must be rolled back.
 #[must_use]
 pub fn change(name: &str) -> Change {
     let slow = Settings { min_ready_ms: Some(1500), ..Settings::default() };
@@ -65,7 +65,8 @@ pub async fn killed_in_each_phase(
     Ok(())
 }
 
-/// Waits for a new phase and returns the phases of all rollouts in progress. `None` if all rollouts have ended.
+/// Waits for a new phase and returns the phases of all rollouts in progress. `None` if all rollouts
+/// have ended.
 async fn next_phases(
     webs: &[Web],
     killed: &BTreeSet<RolloutPhase>,
@@ -83,8 +84,8 @@ async fn next_phases(
     .await
 }
 
-/// Checks that each rollout ended as expected and that no request failed. If one did, the error contains the events and
-/// tasks that `asked` reports.
+/// Checks that each rollout ended as expected and that no request failed. If one did, the error
+/// contains the events and tasks that `asked` reports.
 ///
 /// # Errors
 /// The message contains the rollout or the failed requests.

@@ -1,7 +1,7 @@
 //! Shared code of the tests: the source tree as text, the reference pages, and real clusters.
 //!
-//! Nothing here is part of the product. A test that can't run on this machine calls [`skip`], which fails the run
-//! unless `test/data/skips` lists it.
+//! Nothing here is part of the product. A test that can't run on this machine calls [`skip`], which
+//! fails the run unless `test/data/skips` lists it.
 
 pub mod acme;
 pub mod api;
@@ -43,8 +43,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Reports that a test did not run here, or a part of it, and why. The message goes to standard error and to the file
-/// named by `WARREN_SKIPS`, which `test/helpers/report` checks against `test/data/skips`. The caller must not run that part.
+/// Reports that a test did not run here, or a part of it, and why. The message goes to standard
+/// error and to the file named by `WARREN_SKIPS`, which `test/helpers/report` checks against
+/// `test/data/skips`. The caller must not run that part.
 ///
 /// # Panics
 /// The file can't be written, which would make the skip a silent one.
@@ -70,8 +71,8 @@ pub fn allow_files(count: u64) -> Result<(), String> {
     allowed.map_err(|error| error.to_string())
 }
 
-/// Locks state shared by a test's threads, ignoring poisoning: it stays consistent even if a thread panicked while
-/// holding the lock.
+/// Locks state shared by a test's threads, ignoring poisoning: it stays consistent even if a thread
+/// panicked while holding the lock.
 pub fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

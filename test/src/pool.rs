@@ -1,14 +1,16 @@
 //! Hands out addresses and ports that no other running test has.
 //!
-//! Checking that an address is free isn't enough: its owner may be a node that a test has stopped for a moment. So each
-//! is reserved with a lock file, which the kernel releases when the test's process exits.
+//! Checking that an address is free isn't enough: its owner may be a node that a test has stopped
+//! for a moment. So each is reserved with a lock file, which the kernel releases when the test's
+//! process exits.
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
-/// An address pool for a cluster of containers: two /24 subnets in 10.128.0.0/9 that this machine has no route to.
+/// An address pool for a cluster of containers: two /24 subnets in 10.128.0.0/9 that this machine
+/// has no route to.
 #[must_use]
 pub fn own() -> String {
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
@@ -24,8 +26,9 @@ pub fn own() -> String {
 
 /// A subnet in 127.96.0.0/11 for the tasks of a node with the process runtime.
 ///
-/// It has to be unique even across network namespaces. A task's user ID is derived from its address, and when a task
-/// exits, Warren kills every process of that user. The tests of `warren-drivers` use 127.64.0.0/11.
+/// It has to be unique even across network namespaces. A task's user ID is derived from its
+/// address, and when a task exits, Warren kills every process of that user. The tests of
+/// `warren-drivers` use 127.64.0.0/11.
 #[must_use]
 pub fn process_subnet() -> String {
     let octets = |index: u16| (0x6000 + index * 4).to_be_bytes();
@@ -33,14 +36,15 @@ pub fn process_subnet() -> String {
     format!("127.{b}.{c}.0/22")
 }
 
-/// Whether 127.B.C.0/22 has a TCP socket. Those of a previous owner stay in TIME_WAIT for a minute, and a server
-/// without `SO_REUSEADDR` can't bind their port.
+/// Whether 127.B.C.0/22 has a TCP socket. Those of a previous owner stay in TIME_WAIT for a minute,
+/// and a server without `SO_REUSEADDR` can't bind their port.
 fn has_sockets([b, c]: [u8; 2]) -> bool {
     let sockets = std::fs::read_to_string("/proc/thread-self/net/tcp").unwrap_or_default();
     (c..=c + 3).any(|c| sockets.contains(&format!("{c:02X}{b:02X}7F:")))
 }
 
-/// An address in 127.1.0.0/16 for the published ports of a node, so that several nodes can publish the same port.
+/// An address in 127.1.0.0/16 for the published ports of a node, so that several nodes can publish
+/// the same port.
 #[must_use]
 pub fn loopback() -> Ipv4Addr {
     let [c, d] = reserve("loopback", 1..u16::MAX, |_| true).to_be_bytes();

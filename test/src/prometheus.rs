@@ -11,7 +11,8 @@ use tempfile::TempDir;
 use crate::program::Program;
 use crate::{http, pool, wait};
 
-/// The server's startup timeout. It normally takes less than a second, but longer on a busy machine.
+/// The server's startup timeout. It normally takes less than a second, but longer on a busy
+/// machine.
 const READY_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The server. It runs until the value is dropped.
@@ -32,8 +33,8 @@ pub struct Sample {
 }
 
 impl Prometheus {
-    /// Starts a server that scrapes every second. `jobs` is its `scrape_configs` list. An inner `None` means that
-    /// `prometheus` isn't installed.
+    /// Starts a server that scrapes every second. `jobs` is its `scrape_configs` list. An inner
+    /// `None` means that `prometheus` isn't installed.
     ///
     /// # Errors
     /// The server does not respond in time.

@@ -1,5 +1,5 @@
-//! A single manager on a data directory, and writes that are easy to find again. The torture test and the store
-//! benchmark use it.
+//! A single manager on a data directory, and writes that are easy to find again. The torture test
+//! and the store benchmark use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -34,8 +34,8 @@ pub struct Lone {
 }
 
 impl Lone {
-    /// Opens a data directory and waits until the manager is the leader. If the directory contains no cluster, it
-    /// creates one.
+    /// Opens a data directory and waits until the manager is the leader. If the directory contains
+    /// no cluster, it creates one.
     ///
     /// # Errors
     /// The manager refuses the directory, or does not become the leader in time.
@@ -100,8 +100,8 @@ async fn leads(raft: &Raft) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Like [`Lone::write`], but retries until the result is known. If the machine stalls for seconds, a single attempt can
-/// be indeterminate.
+/// Like [`Lone::write`], but retries until the result is known. If the machine stalls for seconds,
+/// a single attempt can be indeterminate.
 ///
 /// # Errors
 /// The manager refuses the write permanently.

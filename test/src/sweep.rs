@@ -1,4 +1,5 @@
-//! Removes what a test's node leaves behind: the processes and containers that outlive it by design.
+//! Removes what a test's node leaves behind: the processes and containers that outlive it by
+//! design.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,12 +16,13 @@ use warren_drivers::network::{Change, NodeNetwork as _, Owner};
 
 use crate::image;
 
-/// How long a killed process may take to exit. That's milliseconds, unless the kernel is writing its memory to disk.
+/// How long a killed process may take to exit. That's milliseconds, unless the kernel is writing
+/// its memory to disk.
 const GONE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Kills the tasks and data planes of the node that had this data directory, and waits for them to exit. A task is any
-/// process whose working directory is under `dir`, or whose arguments contain that path: the process runtime starts
-/// its tasks there and passes the path to their supervisors.
+/// Kills the tasks and data planes of the node that had this data directory, and waits for them to
+/// exit. A task is any process whose working directory is under `dir`, or whose arguments contain
+/// that path: the process runtime starts its tasks there and passes the path to their supervisors.
 pub fn processes_below(dir: &Path) {
     let start = Instant::now();
     loop {
@@ -45,8 +47,8 @@ fn running_below(dir: &Path) -> Vec<Pid> {
     processes(belongs)
 }
 
-/// The data planes of the node whose data is under `dir`. Only root can find them. Otherwise, they exit by
-/// themselves once the directory is gone.
+/// The data planes of the node whose data is under `dir`. Only root can find them. Otherwise, they
+/// exit by themselves once the directory is gone.
 #[must_use]
 pub fn data_planes_below(dir: &Path) -> Vec<Pid> {
     processes(|process| is_data_plane_below(process, dir))
@@ -83,13 +85,14 @@ pub(crate) fn processes(is_wanted: impl Fn(&Path) -> bool) -> Vec<Pid> {
         .collect()
 }
 
-/// Unmounts the tmpfs where a node kept its tasks' secrets. Its directory couldn't be removed otherwise.
+/// Unmounts the tmpfs where a node kept its tasks' secrets. Its directory couldn't be removed
+/// otherwise.
 pub fn memory_of(files: &Path) {
     let _ = umount2(&files.join("memory"), MntFlags::MNT_DETACH);
 }
 
-/// Removes the containers and networks with the label of this cluster, and its image tags. It has its own thread and
-/// runtime, because a destructor calls it, possibly inside another runtime.
+/// Removes the containers and networks with the label of this cluster, and its image tags. It has
+/// its own thread and runtime, because a destructor calls it, possibly inside another runtime.
 pub fn containers_of(cluster: &str) {
     let cluster = cluster.to_owned();
     let thread = std::thread::spawn(move || {

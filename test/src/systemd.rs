@@ -1,4 +1,5 @@
-//! A machine that runs systemd: a container with read-only access to the host's binaries, sharing nothing else.
+//! A machine that runs systemd: a container with read-only access to the host's binaries, sharing
+//! nothing else.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -22,8 +23,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Boots a machine with the `warren` binary at `/opt/warren` and `web` at `/opt/web`. An inner `Err` says why this
-    /// host can't run one.
+    /// Boots a machine with the `warren` binary at `/opt/warren` and `web` at `/opt/web`. An inner
+    /// `Err` says why this host can't run one.
     ///
     /// # Errors
     /// The machine does not boot in time.
@@ -136,7 +137,8 @@ impl Said {
     }
 }
 
-/// systemd writes to the hierarchies of cgroup v1. They're submounts, which `ro` includes since Docker 25.
+/// systemd writes to the hierarchies of cgroup v1. They're submounts, which `ro` includes since
+/// Docker 25.
 fn cgroup_volume() -> &'static str {
     if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         return "/sys/fs/cgroup:/sys/fs/cgroup:ro";
@@ -144,7 +146,8 @@ fn cgroup_volume() -> &'static str {
     "/sys/fs/cgroup:/sys/fs/cgroup"
 }
 
-/// Creates what a machine needs besides binaries: directories, links to the binaries, and the root user.
+/// Creates what a machine needs besides binaries: directories, links to the binaries, and the root
+/// user.
 fn furnish(root: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::symlink;
     for dir in ["etc", "proc", "sys", "dev", "run", "tmp", "var/lib", "root", "usr"] {

@@ -59,8 +59,8 @@ impl Dialer {
     }
 }
 
-/// A server that pretends to be a manager, with stolen credentials. It claims to be the only manager and records all
-/// calls.
+/// A server that pretends to be a manager, with stolen credentials. It claims to be the only
+/// manager and records all calls.
 pub struct Impostor {
     calls: Arc<Mutex<Vec<Call>>>,
     server: tokio::task::JoinHandle<()>,

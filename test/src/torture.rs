@@ -1,9 +1,10 @@
 //! Repeatedly kills a manager that's writing, and checks that no acknowledged write is lost.
 //!
-//! A child process writes under load and reports each acknowledged write to its parent through a pipe. The parent kills
-//! it with SIGKILL at a random point: during the start, or after a random number of acknowledgements. Then the parent
-//! opens the directory and checks it. Each writer writes increasing numbers. The stored number must be the last
-//! acknowledged one, or the next one, which was in progress.
+//! A child process writes under load and reports each acknowledged write to its parent through a
+//! pipe. The parent kills it with SIGKILL at a random point: during the start, or after a random
+//! number of acknowledgements. Then the parent opens the directory and checks it. Each writer
+//! writes increasing numbers. The stored number must be the last acknowledged one, or the next one,
+//! which was in progress.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -21,10 +22,12 @@ use warren_raft::StoreKind;
 
 use crate::store::{Lone, write_surely};
 
-/// The number of parallel writers. With so many, entries contain several writes, and kills can hit between them.
+/// The number of parallel writers. With so many, entries contain several writes, and kills can hit
+/// between them.
 const WRITERS: usize = 8;
 
-/// The number of entries between snapshots. It's small so that kills also hit snapshots and log truncation.
+/// The number of entries between snapshots. It's small so that kills also hit snapshots and log
+/// truncation.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
 /// The maximum number of acknowledgements before a kill.
@@ -48,7 +51,8 @@ pub struct Report {
 /// Runs `program` as a child and kills it `cycles` times, always with the same directory.
 ///
 /// # Errors
-/// An acknowledged write is missing, the manager refuses the directory, or the child fails by itself.
+/// An acknowledged write is missing, the manager refuses the directory, or the child fails by
+/// itself.
 pub fn run(program: &Path, store: &StoreKind, cycles: u32, seed: u64) -> anyhow::Result<Report> {
     let dir = tempfile::tempdir()?;
     let mut chance = SplitMix::new(seed);
@@ -73,7 +77,8 @@ pub fn run(program: &Path, store: &StoreKind, cycles: u32, seed: u64) -> anyhow:
     Ok(report)
 }
 
-/// Reads the reports of a child until it is time to kill it, and kills it. Returns the number of acknowledgements.
+/// Reads the reports of a child until it is time to kill it, and kills it. Returns the number of
+/// acknowledgements.
 fn watch(
     child: &mut Child,
     chance: &mut SplitMix,

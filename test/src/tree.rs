@@ -24,7 +24,8 @@ impl File {
             || self.path.contains("/benches/")
     }
 
-    /// The number of lines before the file's test module. If that is a file of its own, all lines count.
+    /// The number of lines before the file's test module. If that is a file of its own, all lines
+    /// count.
     pub fn lines_before_tests(&self) -> usize {
         let lines: Vec<&str> = self.text.lines().collect();
         let begins = |pair: &[&str]| matches!(pair, ["#[cfg(test)]", next] if next.contains("mod ") && next.ends_with('{'));
@@ -41,7 +42,8 @@ pub fn root() -> PathBuf {
     test.parent().expect("the test crate lies in the root").to_path_buf()
 }
 
-/// All text files of the source tree, sorted by path. Build output, `.git` and the fuzz corpus are left out.
+/// All text files of the source tree, sorted by path. Build output, `.git` and the fuzz corpus are
+/// left out.
 ///
 /// # Panics
 /// A directory of the tree cannot be read.
@@ -75,8 +77,8 @@ pub fn rust_files() -> Vec<File> {
     files().into_iter().filter(|file| file.path.ends_with(".rs")).collect()
 }
 
-/// Replaces the content of comments, strings and character literals with spaces, so that a search finds only code.
-/// Lines and quotes stay the same.
+/// Replaces the content of comments, strings and character literals with spaces, so that a search
+/// finds only code. Lines and quotes stay the same.
 ///
 /// # Panics
 /// Never: only whole characters are replaced.

@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-/// The pause between two polls grows from the first to the second with the time waited so far. Many polls start a CLI
-/// process, and at the shortest pause a few waiting tests would saturate a core.
+/// The pause between two polls grows from the first to the second with the time waited so far. Many
+/// polls start a CLI process, and at the shortest pause a few waiting tests would saturate a core.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Polls `look` until it returns a value. After `deadline`, fails with the condition's name and the last error.
+/// Polls `look` until it returns a value. After `deadline`, fails with the condition's name and the
+/// last error.
 ///
 /// # Errors
 /// The deadline has passed.

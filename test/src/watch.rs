@@ -1,5 +1,5 @@
-//! Records when the DNS answers for a service change from one set of tasks to another. Clients send queries
-//! continuously meanwhile.
+//! Records when the DNS answers for a service change from one set of tasks to another. Clients send
+//! queries continuously meanwhile.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -51,7 +51,8 @@ impl Watch {
     /// Waits until answers no longer contain any old task.
     ///
     /// # Errors
-    /// The answers do not change in time, none of them named an old task before, or a query got no answer.
+    /// The answers do not change in time, none of them named an old task before, or a query got no
+    /// answer.
     pub async fn over(mut self) -> anyhow::Result<Change> {
         let change = wait::until("no answer names an old task", TIME_MAX, async || {
             let seen = *self.seen.lock().map_err(|_| anyhow!("a resolver panicked"))?;

@@ -34,7 +34,8 @@ main() {
     done
     mkdir -p "$directory" && [ -w "$directory" ] ||
         fail "cannot write to $directory; run this as root, or set WARREN_INSTALL_DIR"
-    # On the same file system, so that the last step is an atomic rename, even over a running binary.
+    # On the same file system, so that the last step is an atomic rename, even over a running
+    # binary.
     work=$(mktemp -d "$directory/.warren.XXXXXX")
     trap 'rm -rf "$work"' EXIT
     trap 'exit 1' INT TERM

@@ -3,8 +3,8 @@
 use crate::error::{Error, Result};
 use tokio::runtime::Builder;
 
-/// Runs `work` on this thread. Connections have a separate thread, so that they stay alive while a pager does not read
-/// the output.
+/// Runs `work` on this thread. Connections have a separate thread, so that they stay alive while a
+/// pager does not read the output.
 ///
 /// # Errors
 /// Returns the error of `work`.

@@ -218,7 +218,8 @@ const CREATE_FLAGS: &[&str] = &["image", "replicas", "env", "publish", "mount", 
 const UPDATE_FLAGS: &[&str] =
     &["dry-run", "image", "replicas", "env", "set", "strategy", "canary-steps", "detach"];
 
-/// Limits `-h` to the flags in `shown`, so that it fits on a screen. `--help` still has all of them.
+/// Limits `-h` to the flags in `shown`, so that it fits on a screen. `--help` still has all of
+/// them.
 fn with_short_help(command: clap::Command, shown: &[&str], globals: &[Arg]) -> clap::Command {
     // clap only adds the global flags later, and not to a command that has its own copies.
     command.args(globals).mut_args(|arg| {
@@ -227,7 +228,8 @@ fn with_short_help(command: clap::Command, shown: &[&str], globals: &[Arg]) -> c
     })
 }
 
-/// Removes the default from the help of a flag, because `update` keeps the settings that are not given.
+/// Removes the default from the help of a flag, because `update` keeps the settings that are not
+/// given.
 fn without_default(arg: Arg) -> Arg {
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     match help.split_once(" [default: ") {
@@ -236,7 +238,8 @@ fn without_default(arg: Arg) -> Arg {
     }
 }
 
-/// Lets flags for amounts accept negative values. Their own parsers then explain what is wrong with `-5M`.
+/// Lets flags for amounts accept negative values. Their own parsers then explain what is wrong with
+/// `-5M`.
 fn with_amounts(command: clap::Command) -> clap::Command {
     let is_amount = |arg: &Arg| {
         let names = arg.get_value_names().unwrap_or_default();
@@ -341,8 +344,8 @@ fn parse_args() -> Result<Cli> {
     })
 }
 
-/// Keeps only those of clap's suggestions that fix a typo or complete a word. It finds `--monitor` similar to
-/// `--network`.
+/// Keeps only those of clap's suggestions that fix a typo or complete a word. It finds `--monitor`
+/// similar to `--network`.
 fn without_guesses(mut error: clap::Error) -> clap::Error {
     // clap's tip to write `-- --flag` would replace the arguments of a service's containers.
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
@@ -423,8 +426,8 @@ fn misplaced(unknown_verb: &str, args: &[OsString]) -> Option<Error> {
     // If several nouns have this verb, prefer `service`, which people mean most often.
     let (noun, verb) = verbs.min_by_key(|(noun, _)| noun.get_name() != "service")?;
 
-    // Don't replace a noun that the user typed: `cluster backup` isn't `volume backup`. The exception is `job`,
-    // because a job is a service.
+    // Don't replace a noun that the user typed: `cluster backup` isn't `volume backup`. The
+    // exception is `job`, because a job is a service.
     let mut earlier_args = args.iter().skip(1).take_while(|word| *word != unknown_verb);
     let typed_noun = earlier_args.find_map(|word| tree.find_subcommand(word));
     if typed_noun.is_some_and(|typed| typed.get_name() != "job" || noun.get_name() != "service") {

@@ -9,7 +9,8 @@ pub const CONFIG_FILE: &str = "/etc/warren/warren.toml";
 /// The maximum size of the configuration file. It has room for every key a thousand times.
 const CONFIG_BYTES_MAX: u64 = 256 * 1024;
 
-/// The data directory that a configuration file sets. `None` also if the file is unreadable or invalid.
+/// The data directory that a configuration file sets. `None` also if the file is unreadable or
+/// invalid.
 pub fn data_dir_in(file: &Path) -> Option<PathBuf> {
     Some(read_table(file).ok()?.get("data_dir")?.as_str()?.into())
 }

@@ -17,7 +17,8 @@ use warren_wire::v1;
 pub enum Exit {
     /// The cluster refused, or something broke.
     Failed = 1,
-    /// The command line, the manifest or the configuration is wrong, or lacks a consent. Nothing was changed.
+    /// The command line, the manifest or the configuration is wrong, or lacks a consent. Nothing
+    /// was changed.
     Usage = 2,
     /// The service, task, node or version does not exist.
     NotFound = 3,
@@ -127,7 +128,8 @@ impl From<warren_node::error::Error> for Error {
 
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        // The reader is gone, so the outcome is unknown. Exit silently, with the code that shells report for SIGPIPE.
+        // The reader is gone, so the outcome is unknown. Exit silently, with the code that shells
+        // report for SIGPIPE.
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             return Self::code(141);
         }

@@ -20,8 +20,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("max_downtime_ms", "--max-downtime"),
 ];
 
-/// The flag that sets `field`, a path in the API such as `spec.health.interval`. Without such a flag, the field itself.
-/// `exists` says whether there is a flag of this name.
+/// The flag that sets `field`, a path in the API such as `spec.health.interval`. Without such a
+/// flag, the field itself. `exists` says whether there is a flag of this name.
 pub fn flag_or(field: &str, exists: impl Fn(&str) -> bool) -> String {
     let field = key_of(field);
     let is_within = |start: &str| {
@@ -32,7 +32,8 @@ pub fn flag_or(field: &str, exists: impl Fn(&str) -> bool) -> String {
         return (*flag).to_owned();
     }
 
-    // `stop.timeout` is --stop-timeout, `resources.memory` is --memory, and `mounts[0].target` is --mount.
+    // `stop.timeout` is --stop-timeout, `resources.memory` is --memory, and `mounts[0].target` is
+    // --mount.
     let path = field.split('[').next().unwrap_or_default();
     let path = path.replace('_', "-");
     let keys: Vec<&str> = path.split('.').collect();

@@ -1,4 +1,5 @@
-//! The warren binary: manager, agent, DNS server and command line in one. This crate is the command line.
+//! The warren binary: manager, agent, DNS server and command line in one. This crate is the command
+//! line.
 
 #![allow(unreachable_pub, reason = "in a binary, pub says what a module offers to the others")]
 
@@ -34,8 +35,8 @@ mod top;
 
 use std::process::ExitCode;
 
-/// Keeps secrets and keys in memory out of core dumps, and hides them from other processes of the same user. This does
-/// not affect child processes. If it fails, Warren works as usual.
+/// Keeps secrets and keys in memory out of core dumps, and hides them from other processes of the
+/// same user. This does not affect child processes. If it fails, Warren works as usual.
 fn disable_core_dumps() {
     #[cfg(target_os = "linux")]
     let _ = nix::sys::prctl::set_dumpable(false);
@@ -43,8 +44,8 @@ fn disable_core_dumps() {
     let _ = nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_CORE, 0, 0);
 }
 
-/// Shows this process as `warren` in `ps` and `top`. A node in the background would be `exe`, because it re-executes
-/// itself through `/proc/self/exe`.
+/// Shows this process as `warren` in `ps` and `top`. A node in the background would be `exe`,
+/// because it re-executes itself through `/proc/self/exe`.
 #[cfg(node)]
 fn name_process() {
     let _ = nix::sys::prctl::set_name(c"warren");

@@ -1,5 +1,6 @@
-//! The output of commands. Data goes to standard output as a table, JSON or YAML. Messages go to standard error.
-//! Invisible characters are escaped, because texts may come from other people and machines.
+//! The output of commands. Data goes to standard output as a table, JSON or YAML. Messages go to
+//! standard error. Invisible characters are escaped, because texts may come from other people and
+//! machines.
 
 use crate::error::{Error, Result};
 use clap::{Args, ValueEnum};
@@ -30,7 +31,8 @@ pub fn detail(text: String) -> String {
     if is_verbose() { text } else { String::new() }
 }
 
-/// A text without its digits. Two lines of progress with the same pattern only differ in a count or a countdown.
+/// A text without its digits. Two lines of progress with the same pattern only differ in a count or
+/// a countdown.
 pub fn pattern(text: &str) -> String {
     text.replace(|letter: char| letter.is_ascii_digit(), "")
 }
@@ -58,15 +60,17 @@ pub struct OutputArgs {
 /// Writes `text` unchanged to standard output.
 ///
 /// # Errors
-/// Standard output cannot be written. If its reader has seen enough, as in `warren service ls | head -1`, the error has
-/// exit code 0, so commands whose exit code matters must use [`ignore_broken_pipe`].
+/// Standard output cannot be written. If its reader has seen enough, as in
+/// `warren service ls | head -1`, the error has exit code 0, so commands whose exit code matters
+/// must use [`ignore_broken_pipe`].
 pub fn raw(text: impl AsRef<[u8]>) -> Result {
     let mut out = std::io::stdout().lock();
     out.write_all(text.as_ref()).and_then(|()| out.flush()).map_err(write_error)
 }
 
-/// Waits for the next item to print, unless the reader of standard output goes away first. Otherwise
-/// `warren service logs -f | grep -q ready` would hang until the service logs another line.
+/// Waits for the next item to print, unless the reader of standard output goes away first.
+/// Otherwise `warren service logs -f | grep -q ready` would hang until the service logs another
+/// line.
 ///
 /// # Errors
 /// As [`raw`] after its reader has seen enough.
@@ -88,9 +92,9 @@ fn write_error(error: std::io::Error) -> Error {
     if error.kind() == std::io::ErrorKind::BrokenPipe { Error::code(0) } else { error.into() }
 }
 
-/// Makes untrusted lines safe for terminals and CI logs. Besides escaping invisible characters, this breaks up the
-/// workflow commands of GitHub Actions (`::name::`, `##[name]`) and Azure Pipelines (`##vso[name]`), with which a task
-/// could set outputs in the job that deploys it.
+/// Makes untrusted lines safe for terminals and CI logs. Besides escaping invisible characters,
+/// this breaks up the workflow commands of GitHub Actions (`::name::`, `##[name]`) and Azure
+/// Pipelines (`##vso[name]`), with which a task could set outputs in the job that deploys it.
 pub fn inert(text: &str) -> String {
     let text = safe_text::lines(text).replace("##[", "## [").replace("##vso[", "## vso[");
 
@@ -128,8 +132,8 @@ pub fn line(text: impl std::fmt::Display) -> Result {
     page(&format!("{text}\n"))
 }
 
-/// Ignores a broken pipe on standard output. Commands use this if they have more to do than to print, or if their exit
-/// code matters.
+/// Ignores a broken pipe on standard output. Commands use this if they have more to do than to
+/// print, or if their exit code matters.
 ///
 /// # Errors
 /// Standard output cannot be written for another reason.
@@ -190,8 +194,8 @@ pub fn json_line<T: Serialize>(data: &T) -> Result<String> {
     Ok(inert_json(&json.map_err(|e| Error::from(anyhow::Error::new(e)))?))
 }
 
-/// `data` as YAML, with a newline at the end. If a text has invisible characters, the result is JSON, which is also
-/// valid YAML and can escape them.
+/// `data` as YAML, with a newline at the end. If a text has invisible characters, the result is
+/// JSON, which is also valid YAML and can escape them.
 ///
 /// # Errors
 /// The value cannot be written as YAML.

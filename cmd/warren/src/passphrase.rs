@@ -1,5 +1,5 @@
-//! The passphrase of a backup: from a file, from the environment, or typed. Never from a flag, which every user of the
-//! machine can see.
+//! The passphrase of a backup: from a file, from the environment, or typed. Never from a flag,
+//! which every user of the machine can see.
 
 use crate::error::{Error, Result};
 use clap::Args;
@@ -90,7 +90,8 @@ fn from_terminal(purpose: Purpose) -> Result<Zeroizing<String>> {
 /// There is no terminal.
 pub fn prompt_hidden(prompt: &str) -> Result<Zeroizing<String>> {
     let stdin = std::io::stdin();
-    // Before the prompt, because this discards earlier input, and a program may answer the prompt at once.
+    // Before the prompt, because this discards earlier input, and a program may answer the prompt
+    // at once.
     let quiet = EchoGuard::begin(&stdin)?;
     write!(std::io::stderr(), "{prompt}")?;
     let mut line = Zeroizing::new(String::new());

@@ -1,4 +1,5 @@
-//! Gives the compose converter what it needs from this machine: files, whether Git tracks them, and built images.
+//! Gives the compose converter what it needs from this machine: files, whether Git tracks them, and
+//! built images.
 
 use crate::client::{Client, failover_request};
 use crate::error::{Error, Exit, Result};
@@ -17,7 +18,8 @@ use warren_compose::{Build, Deployed, FileTree, FileType, Plan, Problem, Project
 use warren_core::spec::{FileKind, PullPolicy};
 use warren_wire::v1;
 
-/// More files don't fit into an upload, so there's no point in walking through the rest of a photo library.
+/// More files don't fit into an upload, so there's no point in walking through the rest of a photo
+/// library.
 const FILES_MAX: usize = 10_000;
 /// How many images are inspected at once.
 const INSPECT_CONCURRENCY: usize = 8;
@@ -100,7 +102,8 @@ impl FileTree for LocalFiles {
     }
 }
 
-/// The files below `directory` that `git ls-files` lists with these options. Empty outside a repository.
+/// The files below `directory` that `git ls-files` lists with these options. Empty outside a
+/// repository.
 fn git_ls_files(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
     let mut git = Command::new("git");
     git.args(["ls-files", "-z"]).args(options).current_dir(directory).stderr(Stdio::null());
@@ -109,10 +112,12 @@ fn git_ls_files(directory: &Path, options: &[&str]) -> Vec<PathBuf> {
     names.map(|name| std::ffi::OsStr::from_bytes(name).into()).collect()
 }
 
-/// The remote `origin` of the repository that `directory` is in. Empty if there is none, or if it's a local path.
+/// The remote `origin` of the repository that `directory` is in. Empty if there is none, or if it's
+/// a local path.
 pub fn git_remote(directory: &Path) -> String {
     let mut git = Command::new("git");
-    // Under sudo, the repository belongs to another user. Reading its settings runs none of its hooks.
+    // Under sudo, the repository belongs to another user. Reading its settings runs none of its
+    // hooks.
     git.args(["-c", "safe.directory=*", "config", "--get", "remote.origin.url"]);
     let output = git.current_dir(directory).stderr(Stdio::null()).output();
     host_and_path(
@@ -120,7 +125,8 @@ pub fn git_remote(directory: &Path) -> String {
     )
 }
 
-/// Spells a repository in the same way whether it's cloned over HTTPS or SSH, and leaves out any credentials.
+/// Spells a repository in the same way whether it's cloned over HTTPS or SSH, and leaves out any
+/// credentials.
 fn host_and_path(remote: &str) -> String {
     const BYTES_MAX: usize = 256;
     let (authority, path) = match remote.split_once("://") {
@@ -156,7 +162,8 @@ pub fn warn_of_untracked(plan: &Plan) {
     }
 }
 
-/// Warns if the app mounts paths of this directory from another node than `node_id`, as it does after a move.
+/// Warns if the app mounts paths of this directory from another node than `node_id`, as it does
+/// after a move.
 pub async fn warn_of_moved_paths(client: &Client, project: &Project, node_id: &str) {
     let request = failover_request(v1::ListVolumesRequest::default());
     let Ok(listed) = client.volumes().list_all_volumes(request).await else { return };
@@ -227,7 +234,8 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
     let mut docker = tokio::process::Command::new("docker");
     docker.args(["build", "--tag", image]);
 
-    // Cross-build if no node has this machine's platform. Never add a second --platform, or buildx would build both.
+    // Cross-build if no node has this machine's platform. Never add a second --platform, or buildx
+    // would build both.
     let has_platform = build.arguments.iter().any(|argument| argument.starts_with("--platform="));
     if let Some(platform) = platforms.first()
         && !platforms.contains(&local_platform)
@@ -257,7 +265,8 @@ async fn docker_build(image: &str, build: &Build, platforms: &[String]) -> Resul
     Ok(())
 }
 
-/// The configs of a plan's images, by name. The tags of the `refreshed` members are looked up again.
+/// The configs of a plan's images, by name. The tags of the `refreshed` members are looked up
+/// again.
 pub async fn inspect(
     client: &Client,
     plan: &Plan,

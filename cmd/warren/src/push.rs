@@ -1,4 +1,5 @@
-//! Sends an image from the local engine to the cluster, without the layers that it has already (ADR-035).
+//! Sends an image from the local engine to the cluster, without the layers that it has already
+//! (ADR-035).
 
 use crate::client::{Client, change, failover_request};
 use crate::error::{Error, Exit, Result};
@@ -44,7 +45,8 @@ pub async fn push(client: &Client, image: &str, name: &str, archive: Option<&Pat
     let archive = match archive {
         Some(archive) => archive.to_owned(),
         None => {
-            // With the classic store, this is the config's digest. If the cluster has it, there's no need to save.
+            // With the classic store, this is the config's digest. If the cluster has it, there's
+            // no need to save.
             let id = docker(&["image", "inspect", "--format={{.Id}}", image]).await?;
             if let Ok(managers) = commit(client, name, id.trim()).await {
                 output::say(format_args!("{name}: unchanged, stored on {managers}"));
@@ -121,7 +123,8 @@ async fn commit(client: &Client, name: &str, id: &str) -> Result<String, tonic::
     Ok(warren_core::units::counted(managers, "manager"))
 }
 
-/// An archive of `docker save`. All of its formats have `manifest.json`, which names the config and the layers.
+/// An archive of `docker save`. All of its formats have `manifest.json`, which names the config and
+/// the layers.
 struct SavedImage {
     archive: PathBuf,
     id: String,

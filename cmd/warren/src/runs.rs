@@ -19,7 +19,8 @@ const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 const STEP_AGE_SLACK: Duration = Duration::from_secs(2);
 /// How long polls may fail, which they do while a new leader is elected.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
-/// How long to wait for the last output of `pre_start` steps. The result of the command doesn't depend on it.
+/// How long to wait for the last output of `pre_start` steps. The result of the command doesn't
+/// depend on it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prints a line of a run's output.
@@ -132,8 +133,8 @@ pub async fn logs(
     Ok(())
 }
 
-/// Prints a run's output until it ends, and returns it as it ended. If the stream breaks, say because the leader
-/// changes, it resumes after the last line.
+/// Prints a run's output until it ends, and returns it as it ended. If the stream breaks, say
+/// because the leader changes, it resumes after the last line.
 pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v1::Run> {
     let mut newest_ns = 0_u64;
     let mut was_followed = false;
@@ -162,14 +163,16 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
 
             let printed = print(log);
             if let Err(error) = &printed {
-                // A closed pipe has another code: its reader has seen enough, and the run's result still matters.
+                // A closed pipe has another code: its reader has seen enough, and the run's result
+                // still matters.
                 has_write_failed = error.exit == Exit::Failed as u8;
             }
             printed
         };
 
         match logs(client, request, print_new).await {
-            // Docker ends the stream when the container exits, even if its reader is behind, so read once more.
+            // Docker ends the stream when the container exits, even if its reader is behind, so
+            // read once more.
             Ok(()) if follow => was_followed = true,
             Ok(()) => {
                 if was_followed && newest_ns > resume_ns {
@@ -190,8 +193,8 @@ pub async fn follow(client: &Client, mut run: v1::Run, print: Print) -> Result<v
     }
 }
 
-/// Awaits `work`, and meanwhile prints the output of the `pre_start` steps of `rollout`, or of any rollout without it.
-/// Steps that ended before `since` are left out. It defaults to now.
+/// Awaits `work`, and meanwhile prints the output of the `pre_start` steps of `rollout`, or of any
+/// rollout without it. Steps that ended before `since` are left out. It defaults to now.
 pub async fn with_steps<T>(
     client: &Client,
     name: &str,

@@ -78,7 +78,8 @@ pub fn expanding(
         return None;
     }
 
-    // A service that's really called `db` wins, so that a name never changes its meaning with the directory.
+    // A service that's really called `db` wins, so that a name never changes its meaning with the
+    // directory.
     let existing = existing_names(client).ok()?;
     names.retain(|short, full| existing.contains(full) && !existing.contains(short));
     Some(with_expansion(tree(), &path, &names))

@@ -37,8 +37,8 @@ pub fn is_enabled() -> bool {
     run(&["is-enabled", "warren"]).is_ok_and(|output| output.stdout.trim_ascii() == b"enabled")
 }
 
-/// Whether the node's binary has been replaced since it started, as the install script does. If that
-/// can't be checked, it may have been.
+/// Whether the node's binary has been replaced since it started, as the install script does. If
+/// that can't be checked, it may have been.
 ///
 /// # Errors
 /// `systemctl` is not installed.

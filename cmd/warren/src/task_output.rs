@@ -50,7 +50,8 @@ pub async fn show(client: &Client, snapshot: &v1::WatchServiceResponse) {
 /// The exit code after SIGKILL: 128 + 9.
 const SIGKILL_CODE: i32 = 137;
 
-/// Warns if a task of the service had to be killed since `started_at`, which for a database means crash recovery.
+/// Warns if a task of the service had to be killed since `started_at`, which for a database means
+/// crash recovery.
 pub async fn warn_of_kills(client: &Client, name: &str, started_at: Instant) {
     let message = v1::ListTasksRequest { service_id: name.to_owned(), ..Default::default() };
     let Ok(listed) = client.tasks().list_all_tasks(request(message)).await else { return };
@@ -94,7 +95,8 @@ fn plain(line: &[u8]) -> String {
     output::inert(&without_colours(line))
 }
 
-/// Like [`plain`], except that the line keeps its colours. They end with it, so that it can't hide the next one.
+/// Like [`plain`], except that the line keeps its colours. They end with it, so that it can't hide
+/// the next one.
 fn coloured(line: &[u8]) -> String {
     const RESET: &str = "\u{1b}[0m";
 

@@ -1,7 +1,9 @@
-//! Generates the guides' sample output that a real cluster wouldn't repeat, from fixed API responses.
+//! Generates the guides' sample output that a real cluster wouldn't repeat, from fixed API
+//! responses.
 
-/// Checks the lines that follow the one starting with `anchor` in a guide, up to the next command or the end of the
-/// code block. The anchor is a command, or a comment above the block. `UPDATE_EXPECT=1` writes `output` there.
+/// Checks the lines that follow the one starting with `anchor` in a guide, up to the next command
+/// or the end of the code block. The anchor is a command, or a comment above the block.
+/// `UPDATE_EXPECT=1` writes `output` there.
 pub fn sample(guide: &str, anchor: &str, output: &str) {
     let path = format!("{}/../../docs/guides/{guide}", env!("CARGO_MANIFEST_DIR"));
     // Several tests may update one guide at once.

@@ -1,4 +1,5 @@
-//! The agent's event loop. It waits for an event, decides without blocking, and hands slow work to child tasks.
+//! The agent's event loop. It waits for an event, decides without blocking, and hands slow work to
+//! child tasks.
 
 use crate::blobs::Managers;
 use crate::cache::Cache;
@@ -28,7 +29,8 @@ use warren_drivers::files::FileStore;
 use warren_wire::internal;
 use warren_wire::pki::random;
 
-/// Queue capacity for messages from the leader. Handling one takes microseconds, so there are never more than a few.
+/// Queue capacity for messages from the leader. Handling one takes microseconds, so there are never
+/// more than a few.
 const MESSAGES_QUEUED: usize = 64;
 /// Queue capacity for task runners' progress reports: two per step of each running one.
 pub(crate) const PROGRESS_QUEUED: usize = 128;
@@ -61,7 +63,8 @@ enum AgentEvent {
 }
 
 impl Agent {
-    /// Prepares an agent, which does nothing before [`run`](Self::run). `open` opens the container runtime.
+    /// Prepares an agent, which does nothing before [`run`](Self::run). `open` opens the container
+    /// runtime.
     ///
     /// # Errors
     /// The data directory cannot be used.
@@ -77,16 +80,16 @@ impl Agent {
         Ok((Self { options, boot, open, acked: None, counts: None, history, publish }, published))
     }
 
-    /// Acknowledges a traffic epoch only once `acked` says that the node's DNS server and proxy use it. Without this,
-    /// the agent acknowledges an epoch as soon as it has published it.
+    /// Acknowledges a traffic epoch only once `acked` says that the node's DNS server and proxy use
+    /// it. Without this, the agent acknowledges an epoch as soon as it has published it.
     #[must_use]
     pub fn acknowledged_by(mut self, acked: watch::Receiver<Acked>) -> Self {
         self.acked = Some(acked);
         self
     }
 
-    /// Forwards the proxy's request counts for [`Published::count_requests`] to the leader. Without a session, they're
-    /// dropped.
+    /// Forwards the proxy's request counts for [`Published::count_requests`] to the leader. Without
+    /// a session, they're dropped.
     #[must_use]
     pub fn with_counts(mut self, counts: mpsc::Receiver<internal::RequestCounts>) -> Self {
         self.counts = Some(counts);
@@ -100,7 +103,8 @@ impl Agent {
         self
     }
 
-    /// Starts with the certificates that a previous agent published, until the leader sends new ones.
+    /// Starts with the certificates that a previous agent published, until the leader sends new
+    /// ones.
     #[must_use]
     pub fn with_certificates(self, certificates: internal::Certificates) -> Self {
         self.publish.certificates.send_replace(Arc::new(certificates));
@@ -181,8 +185,8 @@ impl Agent {
     }
 }
 
-/// Creates the store for task files. Tasks that run as processes open them by path, so they must be able to traverse
-/// the directory.
+/// Creates the store for task files. Tasks that run as processes open them by path, so they must be
+/// able to traverse the directory.
 pub(crate) fn task_files(options: &Options, link: watch::Receiver<Option<Channel>>) -> TaskFiles {
     let containers = options.resolver;
     let mode = if containers { 0o700 } else { 0o711 };
@@ -290,7 +294,8 @@ impl EventLoop {
         let now = self.now();
         self.last_turn = now;
 
-        // A data plane that outlived the previous agent may already use a view that this one has only just received.
+        // A data plane that outlived the previous agent may already use a view that this one has
+        // only just received.
         let acked = match &self.inbox.acked {
             Some(acked) => acked.borrow().clone(),
             None => Acked { epoch: u64::MAX, ..Acked::default() },
@@ -309,8 +314,8 @@ impl EventLoop {
     }
 }
 
-/// Waits for room in the queue to the leader and then for request counts, since reports for a thousand services may
-/// arrive at once. Without a sender, it waits forever.
+/// Waits for room in the queue to the leader and then for request counts, since reports for a
+/// thousand services may arrive at once. Without a sender, it waits forever.
 async fn next_counts(
     counts: &mut Option<mpsc::Receiver<internal::RequestCounts>>,
     outbound: Option<mpsc::Sender<internal::AgentMessage>>,

@@ -20,8 +20,8 @@ pub(crate) struct AssignmentSet {
 /// Why new assignments are rejected. The old ones stay valid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The manager and the node have diverged. A heartbeat with the node's digest makes the manager send a full
-    /// snapshot.
+    /// The manager and the node have diverged. A heartbeat with the node's digest makes the manager
+    /// send a full snapshot.
     #[error("the change applies to revision {wanted}, but this node has {held}")]
     Diverged { wanted: u64, held: u64 },
     /// The result differs from what the manager has.
@@ -53,11 +53,12 @@ impl AssignmentSet {
         &self.digest
     }
 
-    /// Accepts a full snapshot, unless it would stop too many of the `running` tasks. The message may set that limit;
-    /// otherwise it's [`stop_limit`]. A snapshot older than the current assignments may not stop any. Tasks that were
-    /// already stopping don't count, nor do containers without an assignment, which have their own limit. `restored`
-    /// means that the cluster was restored from a backup, in which case tasks missing from the snapshot are kept and
-    /// its revision restarts the numbering.
+    /// Accepts a full snapshot, unless it would stop too many of the `running` tasks. The message
+    /// may set that limit; otherwise it's [`stop_limit`]. A snapshot older than the current
+    /// assignments may not stop any. Tasks that were already stopping don't count, nor do
+    /// containers without an assignment, which have their own limit. `restored` means that the
+    /// cluster was restored from a backup, in which case tasks missing from the snapshot are kept
+    /// and its revision restarts the numbering.
     pub(crate) fn replace(
         &mut self,
         snapshot: internal::AssignmentSnapshot,
@@ -76,7 +77,8 @@ impl AssignmentSet {
         };
         let was_meant_to_run = |task: &TaskId| match self.assignments.get(task) {
             Some(assignment) => assignment.want == Want::Run,
-            // 0 means that the node has no assignments. If it lost them, assume that the task was meant to run.
+            // 0 means that the node has no assignments. If it lost them, assume that the task was
+            // meant to run.
             None => self.revision == 0,
         };
         let stop_count =
@@ -106,8 +108,8 @@ impl AssignmentSet {
         Ok(())
     }
 
-    /// Stops every task, because this node was removed. They have been replaced elsewhere, and would go on serving from
-    /// outdated data, and sending mail or money. The data stays.
+    /// Stops every task, because this node was removed. They have been replaced elsewhere, and
+    /// would go on serving from outdated data, and sending mail or money. The data stays.
     pub(crate) fn stop_all(&mut self) {
         if self.assignments.values().all(|assignment| assignment.want != Want::Run) {
             return;
@@ -245,7 +247,8 @@ pub(crate) mod tests {
         assert_eq!(assigned.assignments().len(), 6);
     }
 
-    // As happens after a node was declared lost: the abandoned tasks keep running for a few seconds.
+    // As happens after a node was declared lost: the abandoned tasks keep running for a few
+    // seconds.
     #[test]
     fn tasks_already_stopping_do_not_hold_a_snapshot() {
         let (mut assigned, mut running) = ten();

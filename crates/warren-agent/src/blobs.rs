@@ -10,10 +10,12 @@ use warren_wire::channel::{Dialer, Target};
 use warren_wire::internal::FetchBlobRequest;
 use warren_wire::internal::sessions_client::SessionsClient;
 
-/// How long a manager may take to start a blob. It checks the whole file before it serves it for the first time.
+/// How long a manager may take to start a blob. It checks the whole file before it serves it for
+/// the first time.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The managers. Each blob gets a connection of its own, so that it can't delay the session's heartbeats.
+/// The managers. Each blob gets a connection of its own, so that it can't delay the session's
+/// heartbeats.
 #[derive(Clone, Debug)]
 pub(crate) struct Managers {
     pub(crate) dialer: Dialer,

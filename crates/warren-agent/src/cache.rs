@@ -1,5 +1,5 @@
-//! The agent's on-disk cache, which lets it work without a manager. It's a single file that's replaced atomically.
-//! Nothing in it is the only copy, so a corrupt cache just costs one resync.
+//! The agent's on-disk cache, which lets it work without a manager. It's a single file that's
+//! replaced atomically. Nothing in it is the only copy, so a corrupt cache just costs one resync.
 
 use crate::metrics;
 use ipnet::Ipv4Net;
@@ -21,7 +21,8 @@ use warren_core::traffic::TrafficView;
 use warren_drivers::private;
 use warren_wire::pki::sha256;
 
-/// The file format version. A cache with any other version is replaced by an empty one. A new field doesn't change it.
+/// The file format version. A cache with any other version is replaced by an empty one. A new field
+/// doesn't change it.
 const FORMAT: u32 = 7;
 
 /// This node's identity in the cluster.
@@ -41,7 +42,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The node's own address in its subnet. It's the tasks' gateway, and the DNS server listens there.
+    /// The node's own address in its subnet. It's the tasks' gateway, and the DNS server listens
+    /// there.
     #[must_use]
     pub fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.subnet.network()) + 1)
@@ -113,7 +115,8 @@ impl Cache {
         }
     }
 
-    /// Forgets the runs of removed tasks that will start again. Otherwise the next agent would count that as a restart.
+    /// Forgets the runs of removed tasks that will start again. Otherwise the next agent would
+    /// count that as a restart.
     pub(crate) async fn forget_removed(&mut self) {
         let mut next = Cached::clone(&self.stored);
         let Cached { assignments, ready, .. } = &mut next;
@@ -140,8 +143,8 @@ impl Cache {
     }
 }
 
-/// The number of tasks that a node should run, according to the cache in `data_dir`. Its agent doesn't have to be
-/// running. Returns 0 if the cache is missing or corrupt.
+/// The number of tasks that a node should run, according to the cache in `data_dir`. Its agent
+/// doesn't have to be running. Returns 0 if the cache is missing or corrupt.
 pub async fn assigned_tasks(data_dir: &Path) -> usize {
     let cached = read(&data_dir.join("cache")).await.unwrap_or_default();
     cached.assignments.values().filter(|task| task.want != Want::Keep).count()

@@ -1,5 +1,5 @@
-//! The connection to the leader. It finds the leader, sends the first message, and passes messages on without
-//! interpreting them.
+//! The connection to the leader. It finds the leader, sends the first message, and passes messages
+//! on without interpreting them.
 
 use crate::metrics;
 use std::time::Duration;
@@ -21,17 +21,17 @@ use warren_wire::status::{LEADER, REMOVED};
 
 /// Capacity of the outbound queue, enough for the statuses of 16,000 tasks.
 const OUTBOUND: usize = 64;
-/// The timeout for the reply to Hello. The manager may have to commit this node's registration first, which has a
-/// shorter timeout.
+/// The timeout for the reply to Hello. The manager may have to commit this node's registration
+/// first, which has a shorter timeout.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(20);
-/// The initial reconnect backoff, which doubles after each round of all managers. A manager in the same process starts
-/// faster than this.
+/// The initial reconnect backoff, which doubles after each round of all managers. A manager in the
+/// same process starts faster than this.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// The maximum backoff between rounds. A node reconnects this soon after its managers are back, and 1,000 nodes with
-/// three managers make 1,200 attempts per second.
+/// The maximum backoff between rounds. A node reconnects this soon after its managers are back, and
+/// 1,000 nodes with three managers make 1,200 attempts per second.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// A session that lasts this long resets the backoff. If leaders change often, a node must not wait longer each time,
-/// or the leader would consider it lost.
+/// A session that lasts this long resets the backoff. If leaders change often, a node must not wait
+/// longer each time, or the leader would consider it lost.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(2);
 /// The minimum lease. Without a lease, the agent would never notice a dead session.
 const LEASE_MIN: Duration = Duration::from_millis(100);
@@ -146,8 +146,8 @@ impl Connection {
                 return;
             }
 
-            // Back off only between rounds, not between managers: if only one of them is left, this node must reach it
-            // before being considered lost.
+            // Back off only between rounds, not between managers: if only one of them is left, this
+            // node must reach it before being considered lost.
             if started_at.elapsed() >= BACKOFF_RESET_AFTER {
                 backoff = BACKOFF_MIN;
             } else if ends_round {
@@ -260,8 +260,8 @@ async fn changed(encryption: &mut watch::Receiver<Encryption>) {
     }
 }
 
-/// A manager acknowledges every heartbeat, and there are three per lease, so a whole lease of silence means that it's
-/// gone.
+/// A manager acknowledges every heartbeat, and there are three per lease, so a whole lease of
+/// silence means that it's gone.
 fn lease(ms: u64) -> Duration {
     Duration::from_millis(ms).max(LEASE_MIN)
 }
@@ -279,8 +279,8 @@ fn redirect_target(error: &ConnectionError) -> Option<Target> {
     status.metadata().get(LEADER)?.to_str().ok()?.parse().ok()
 }
 
-/// Jitters `wait` to between half and all of it, so that nodes that lost the same leader don't reconnect in a
-/// thundering herd.
+/// Jitters `wait` to between half and all of it, so that nodes that lost the same leader don't
+/// reconnect in a thundering herd.
 fn jittered(wait: Duration) -> Duration {
     let draw = random::<1>().map_or(128, |[byte]| u32::from(byte));
     wait / 2 + wait / 2 * draw / 255

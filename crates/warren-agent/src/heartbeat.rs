@@ -30,7 +30,8 @@ pub(super) struct OpenSession {
 }
 
 impl OpenSession {
-    /// Queues a message for the leader. Returns `false` if the queue is full or the session has ended.
+    /// Queues a message for the leader. Returns `false` if the queue is full or the session has
+    /// ended.
     pub(super) fn try_send(&self, message: agent_message::Message) -> bool {
         self.outbound.try_send(AgentMessage { message: Some(message) }).is_ok()
     }

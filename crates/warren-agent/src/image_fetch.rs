@@ -62,7 +62,8 @@ impl ImageFetch<'_> {
     }
 }
 
-/// There's no percentage, because the engine only reports a layer's size once it has begun to download it.
+/// There's no percentage, because the engine only reports a layer's size once it has begun to
+/// download it.
 pub(crate) fn progress_text(progress: PullProgress) -> String {
     let PullProgress { layers_done, layers, bytes_done, .. } = progress;
     format!("pulling, {layers_done} of {layers} layers, {} MiB so far", bytes_done >> 20)

@@ -1,21 +1,23 @@
-//! Which images a node keeps: those of its tasks and of earlier revisions, so that a rollback is fast.
+//! Which images a node keeps: those of its tasks and of earlier revisions, so that a rollback is
+//! fast.
 
 use std::collections::{BTreeMap, BTreeSet};
 use warren_core::assignment::Assignments;
 use warren_core::id::TaskId;
 use warren_core::spec::{PinnedImage, ServiceName};
 
-/// How many images are kept per service, so that every retained revision can start without a registry.
+/// How many images are kept per service, so that every retained revision can start without a
+/// registry.
 const KEPT_PER_SERVICE: usize = warren_core::objects::service::REVISIONS_KEPT;
-/// How many services' images are kept even without a task on this node, because a service that moved away may come
-/// back.
+/// How many services' images are kept even without a task on this node, because a service that
+/// moved away may come back.
 const SERVICES_KEPT: usize = 64;
 
 /// The images of each service's recent revisions, newest last.
 pub(crate) type Recent = BTreeMap<ServiceName, Vec<PinnedImage>>;
 
-/// Remembers the images of all assigned tasks, and forgets services that have been deleted according to `exists`.
-/// `resolved` has the digests for revisions that don't pin one.
+/// Remembers the images of all assigned tasks, and forgets services that have been deleted
+/// according to `exists`. `resolved` has the digests for revisions that don't pin one.
 pub(crate) fn remember(
     recent: &mut Recent,
     assignments: &Assignments,

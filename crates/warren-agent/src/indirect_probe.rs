@@ -1,4 +1,5 @@
-//! Indirect probes: when the leader stops hearing from a node, it asks whether this node can reach it.
+//! Indirect probes: when the leader stops hearing from a node, it asks whether this node can reach
+//! it.
 
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -7,7 +8,8 @@ use warren_wire::channel::Dialer;
 use warren_wire::internal;
 use warren_wire::internal::{AgentMessage, agent_message};
 
-/// Maximum number of concurrent probes. A leader requests 100 probes per lease, from two nodes each.
+/// Maximum number of concurrent probes. A leader requests 100 probes per lease, from two nodes
+/// each.
 const CONCURRENT_MAX: usize = 200;
 
 /// The running probes.
@@ -21,8 +23,8 @@ impl IndirectProbe {
         Self { dialer: Arc::new(dialer), probes: JoinSet::new() }
     }
 
-    /// Probes the node and reports the result. If too many probes are running, it doesn't reply, which the leader
-    /// tolerates.
+    /// Probes the node and reports the result. If too many probes are running, it doesn't reply,
+    /// which the leader tolerates.
     pub(crate) fn probe(
         &mut self,
         request: internal::Probe,

@@ -1,8 +1,9 @@
 //! The agent runs the tasks that are assigned to its node.
 //!
 //! [`Agent`] keeps a session with the leader. It receives assignments and the traffic view, lets
-//! [`warren_core::converge`] decide what to start and stop, and reports the statuses of tasks. Without a manager it
-//! continues from its local cache: containers keep running and restart, and DNS answers stay the same.
+//! [`warren_core::converge`] decide what to start and stop, and reports the statuses of tasks.
+//! Without a manager it continues from its local cache: containers keep running and restart, and
+//! DNS answers stay the same.
 //!
 //! # What the agent must not know
 //! Raft, the public API, the tasks of other nodes, DNS queries, and Docker.
@@ -61,17 +62,21 @@ use warren_wire::channel::{Dialer, Target};
 pub struct Options {
     /// The directory for its cache, created if it doesn't exist. Only one process may use it.
     pub data_dir: PathBuf,
-    /// The directory for tasks' secrets and configs. Tasks that run as processes must be able to traverse it.
+    /// The directory for tasks' secrets and configs. Tasks that run as processes must be able to
+    /// traverse it.
     pub files: PathBuf,
     /// The fingerprint of the node's key, by which managers recognise the machine.
     pub key: String,
     /// Opens connections to managers.
     pub dialer: Dialer,
-    /// The managers to try first, such as the one in the same process. The managers that `dialer` knows follow.
+    /// The managers to try first, such as the one in the same process. The managers that `dialer`
+    /// knows follow.
     pub managers: Vec<Target>,
-    /// The machine's facts. Their `encryption` isn't used, because it can change while the agent runs.
+    /// The machine's facts. Their `encryption` isn't used, because it can change while the agent
+    /// runs.
     pub facts: NodeFacts,
-    /// The encryption that the node supports, instead of the value in `facts`. A change starts a new session.
+    /// The encryption that the node supports, instead of the value in `facts`. A change starts a
+    /// new session.
     pub encryption: watch::Receiver<Encryption>,
     /// Whether this node is also a manager.
     pub manager: bool,
@@ -81,8 +86,8 @@ pub struct Options {
     pub labels: BTreeMap<String, String>,
     /// Whether the node is an entry point, which needs the certificates of routes.
     pub ingress: bool,
-    /// Whether containers use the DNS server at the node's address in their network, with the cluster's zone as search
-    /// domain.
+    /// Whether containers use the DNS server at the node's address in their network, with the
+    /// cluster's zone as search domain.
     pub resolver: bool,
     /// The MTU of the containers' network. If absent, the runtime chooses it.
     pub mtu: Option<u16>,
@@ -90,7 +95,8 @@ pub struct Options {
     pub problems: watch::Receiver<BTreeSet<NodeProblem>>,
     /// The results of the node's network probes, once there are any.
     pub paths: watch::Receiver<Option<Paths>>,
-    /// How far the machine is with shutting down. The node begins that, and the agent reports the leader's response.
+    /// How far the machine is with shutting down. The node begins that, and the agent reports the
+    /// leader's response.
     pub shutdown: watch::Sender<Shutdown>,
 }
 

@@ -18,7 +18,8 @@ struct CpuReading {
     busy_ms: u64,
 }
 
-/// One clock tick of `/proc/stat` in milliseconds. Linux reports 100 ticks a second on every architecture.
+/// One clock tick of `/proc/stat` in milliseconds. Linux reports 100 ticks a second on every
+/// architecture.
 const TICK_MS: u64 = 10;
 
 impl LoadMeter {

@@ -6,7 +6,8 @@ use warren_core::objects::task::TaskPhase;
 warren_core::metrics! {
     /// Tasks assigned to this node, by state (running, ready).
     gauge warren_agent_tasks(state);
-    /// Steps of tasks on this node, by step (fetch, create, start, stop, kill, remove) and result (ok, failed).
+    /// Steps of tasks on this node, by step (fetch, create, start, stop, kill, remove) and result
+    /// (ok, failed).
     counter warren_agent_steps_total(step, result);
     /// Seconds that the steps of tasks took, by step.
     histogram warren_agent_step_seconds(step);
@@ -22,7 +23,8 @@ warren_core::metrics! {
     gauge warren_agent_status_queue();
     /// 1 while the container runtime responds, otherwise 0.
     gauge warren_agent_runtime_up();
-    /// 1 while the agent keeps containers running until a manager confirms that they must stop, otherwise 0.
+    /// 1 while the agent keeps containers running until a manager confirms that they must stop,
+    /// otherwise 0.
     gauge warren_agent_held();
     /// The epoch of the traffic view that the agent last gave to the node's DNS server.
     gauge warren_agent_traffic_epoch();
@@ -36,7 +38,8 @@ warren_core::metrics! {
     counter warren_agent_cache_rebuilds_total();
 }
 
-/// Sets the gauges of running tasks in the current recorder. A recorder never forgets a series, so use a fresh one.
+/// Sets the gauges of running tasks in the current recorder. A recorder never forgets a series, so
+/// use a fresh one.
 pub fn set_usage(samples: &crate::Samples) {
     for (id, crate::Sample { usage, name, .. }) in samples.iter() {
         if let Some(cpu) = usage.cpu {

@@ -1,4 +1,5 @@
-//! Tells the rest of the agent when tasks are paused for a snapshot. A node has one pause at a time.
+//! Tells the rest of the agent when tasks are paused for a snapshot. A node has one pause at a
+//! time.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -18,8 +19,8 @@ struct Latest {
     containers: Vec<ContainerKey>,
     /// Absent while it lasts.
     ended: Option<Instant>,
-    /// Whether it's certain that nothing is left paused. At first it isn't, since the last agent may have been killed
-    /// together with its helper process.
+    /// Whether it's certain that nothing is left paused. At first it isn't, since the last agent
+    /// may have been killed together with its helper process.
     is_resumed: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Runs tasks' health and readiness probes, and reports when a result changes. Each probe of each run has its own loop,
-//! which is aborted when the task leaves the target list.
+//! Runs tasks' health and readiness probes, and reports when a result changes. Each probe of each
+//! run has its own loop, which is aborted when the task leaves the target list.
 
 use crate::pauses::Pauses;
 use crate::runtime::unix_nanos;
@@ -20,16 +20,19 @@ use warren_core::time::Tick;
 use warren_drivers::probe::{ProbeOutcome, Target, probe};
 use warren_drivers::runtime::{ContainerKey, ContainerRuntime};
 
-/// Maximum number of concurrent probes, not counting slow ones. 252 tasks whose probes take 2s every 10s need 51.
+/// Maximum number of concurrent probes, not counting slow ones. 252 tasks whose probes take 2s
+/// every 10s need 51.
 const CONCURRENT_MAX: usize = 64;
-/// A probe that takes this long gives up its permit: by then it's only waiting for its task, and must not hold up other
-/// probes.
+/// A probe that takes this long gives up its permit: by then it's only waiting for its task, and
+/// must not hold up other probes.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
-/// How long a snapshot's pause waits for an exec probe. A command that has run for this long is past its start.
+/// How long a snapshot's pause waits for an exec probe. A command that has run for this long is
+/// past its start.
 const COMMAND_START_MAX: Duration = Duration::from_secs(10);
 /// Capacity of the result queue: two per task on a node.
 pub(crate) const PROBE_RESULTS_QUEUED: usize = 512;
-/// Probes of tasks that started together are staggered over one part in this many of their interval.
+/// Probes of tasks that started together are staggered over one part in this many of their
+/// interval.
 const STAGGER_DIVISOR: u32 = 10;
 /// The number of different delays. A task's ID selects one.
 const STAGGER_STEPS: u32 = 16;
@@ -47,7 +50,8 @@ pub(crate) struct ProbeTarget {
 /// All probes that must run.
 pub(crate) type ProbeTargets = BTreeMap<(TaskId, Check), ProbeTarget>;
 
-/// A probe result. It's reported when it changes the task's state, and when a probe fails before there is a state.
+/// A probe result. It's reported when it changes the task's state, and when a probe fails before
+/// there is a state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ProbeResult {
     pub(crate) task: TaskId,
@@ -165,7 +169,8 @@ impl ProbeLoop {
                 Err(_) => attempt.await,
             };
 
-            // A task can't respond while it's paused for a snapshot, so repeat the probe after that.
+            // A task can't respond while it's paused for a snapshot, so repeat the probe after
+            // that.
             if !outcome.passed() && self.pauses.has_paused(&self.target.container, started_at) {
                 drop(self.pauses.exclude().await);
                 continue;
@@ -205,7 +210,8 @@ impl ProbeLoop {
         let mut attempt =
             pin!(probe(&check.probe, check.timeout.max(Duration::from_millis(1)), target));
 
-        // If Docker pauses a container while `runc exec` is entering it, the two deadlock and it stays frozen.
+        // If Docker pauses a container while `runc exec` is entering it, the two deadlock and it
+        // stays frozen.
         if matches!(check.probe, Probe::Exec { .. }) {
             let _no_pause = self.pauses.exclude().await;
             if let Ok(outcome) = timeout(COMMAND_START_MAX, &mut attempt).await {

@@ -44,9 +44,11 @@ pub struct Published {
     pub draining: watch::Receiver<bool>,
     /// The managers and the CA, as the leader last sent them.
     pub managers: watch::Receiver<Option<Managers>>,
-    /// The services for which the leader wants request counts, as in `CountRequests`. Empty without a session.
+    /// The services for which the leader wants request counts, as in `CountRequests`. Empty without
+    /// a session.
     pub count_requests: watch::Receiver<BTreeMap<ServiceName, u64>>,
-    /// The certificates and ACME challenges for the node's proxy. Empty if the node is not an entry point.
+    /// The certificates and ACME challenges for the node's proxy. Empty if the node is not an entry
+    /// point.
     pub certificates: watch::Receiver<Arc<Certificates>>,
     /// The channel to the leader, for requests outside of the session. Absent without a session.
     pub leader: watch::Receiver<Option<Channel>>,

@@ -1,4 +1,5 @@
-//! How the agent opens the container runtime, and how it converts containers and errors to core's types.
+//! How the agent opens the container runtime, and how it converts containers and errors to core's
+//! types.
 
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ pub(crate) struct TaskContainer {
 
 pub(crate) use warren_drivers::runtime::unix_nanos;
 
-/// Opens the container runtime for a cluster and a node. The agent calls this again if the runtime stops responding.
+/// Opens the container runtime for a cluster and a node. The agent calls this again if the runtime
+/// stops responding.
 pub type OpenRuntime = Box<
     dyn Fn(Scope) -> BoxFuture<'static, Result<Arc<dyn ContainerRuntime>, RuntimeError>>
         + Send

@@ -10,7 +10,8 @@ use warren_core::converge::{Failure, FailureKind};
 use warren_core::spec::ExtraHost;
 use warren_core::traffic::TrafficView;
 
-/// How long to wait before the task's status says why. A new leader may hold back views for almost as long.
+/// How long to wait before the task's status says why. A new leader may hold back views for almost
+/// as long.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug)]
@@ -21,8 +22,9 @@ pub(crate) struct ScopeGate {
 }
 
 impl ScopeGate {
-    /// Waits until the task may start, and returns the entries for its `/etc/hosts`: applications bind to their own
-    /// names, and health checks call them. A run, on the other hand, calls the service.
+    /// Waits until the task may start, and returns the entries for its `/etc/hosts`: applications
+    /// bind to their own names, and health checks call them. A run, on the other hand, calls the
+    /// service.
     pub(crate) async fn pass(&self, task: &Assignment) -> Result<Vec<ExtraHost>, Failure> {
         if !task.is_scoped || task.template.container.network_mode.is_some() {
             return Ok(Vec::new());
@@ -33,8 +35,8 @@ impl ScopeGate {
             let scope = view.services.get(&task.name)?.scope.clone();
             scope.filter(|scope| scope.addresses.contains(&task.address))
         };
-        // Wait for a view whose scope includes the task, and then for this node to enforce that view. If nothing
-        // acknowledges views, or a channel closes, fail as after a timeout.
+        // Wait for a view whose scope includes the task, and then for this node to enforce that
+        // view. If nothing acknowledges views, or a channel closes, fail as after a timeout.
         let enforced = async {
             let view = Arc::clone(&*traffic.wait_for(|view| scope_in(view).is_some()).await.ok()?);
             let mut acks = acked?;

@@ -1,4 +1,5 @@
-//! Measures for how long this process didn't get to run, as when its machine is overloaded, swapping or paused.
+//! Measures for how long this process didn't get to run, as when its machine is overloaded,
+//! swapping or paused.
 
 use std::pin::pin;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The record of which runs this node has started.
 //!
-//! A run's container normally proves that. But somebody may prune it while the agent is down, before the leader has
-//! heard how it ended, and a migration must not run again because of that. So each run gets an empty file, which is on
-//! disk before its container starts.
+//! A run's container normally proves that. But somebody may prune it while the agent is down,
+//! before the leader has heard how it ended, and a migration must not run again because of that. So
+//! each run gets an empty file, which is on disk before its container starts.
 
 use std::io;
 use std::path::PathBuf;

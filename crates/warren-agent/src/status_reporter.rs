@@ -1,5 +1,5 @@
-//! Reports task statuses to the leader, with at-least-once delivery. A status is resent until the leader acknowledges
-//! it, and every new leader gets all of them.
+//! Reports task statuses to the leader, with at-least-once delivery. A status is resent until the
+//! leader acknowledges it, and every new leader gets all of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use warren_wire::internal;
 
 /// How long changes are coalesced before they're sent. Readiness changes are sent immediately.
 pub(crate) const COALESCE: Duration = Duration::from_millis(200);
-/// How long to wait for an acknowledgment before resending a status. A session loses no messages, so a delay means
-/// that the leader is busy, and resending soon would only add to its backlog.
+/// How long to wait for an acknowledgment before resending a status. A session loses no messages,
+/// so a delay means that the leader is busy, and resending soon would only add to its backlog.
 pub(crate) const RESEND: Duration = Duration::from_secs(60);
 
 /// The statuses of all assigned tasks, and which of them the leader knows.
@@ -243,7 +243,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever gets blocked or lost with its session, the leader eventually knows every status.
+        /// Whatever gets blocked or lost with its session, the leader eventually knows every
+        /// status.
         #[test]
         fn leader_eventually_knows_every_status(ops in prop::collection::vec(op(), 0..60)) {
             let (mut reporter, mut now) = (StatusReporter::default(), Tick::from_ms(1));

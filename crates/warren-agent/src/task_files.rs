@@ -18,10 +18,12 @@ use warren_wire::internal::sessions_client::SessionsClient;
 use warren_wire::v1;
 use zeroize::Zeroizing;
 
-/// The timeout for one file. The leader has it in memory, and half a megabyte takes seconds on a slow connection.
+/// The timeout for one file. The leader has it in memory, and half a megabyte takes seconds on a
+/// slow connection.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The timeout for a registry login. It's short, because most images are on the node already and need none.
+/// The timeout for a registry login. It's short, because most images are on the node already and
+/// need none.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The files of tasks. Clones share the store.
@@ -30,7 +32,8 @@ pub(crate) struct TaskFiles {
     pub(crate) store: Arc<FileStore>,
     /// The channel to the leader, while there is a session.
     pub(crate) link: watch::Receiver<Option<Channel>>,
-    /// Whether tasks are containers with their own users. Files without an owner then belong to root.
+    /// Whether tasks are containers with their own users. Files without an owner then belong to
+    /// root.
     pub(crate) containers: bool,
     pub(crate) started: Started,
     pub(crate) logs: crate::log_archive::LogArchive,
@@ -39,8 +42,8 @@ pub(crate) struct TaskFiles {
 }
 
 impl TaskFiles {
-    /// Makes the files of a task available. Existing files are not fetched again, so a task can restart while no
-    /// manager is reachable.
+    /// Makes the files of a task available. Existing files are not fetched again, so a task can
+    /// restart while no manager is reachable.
     pub(crate) async fn provide(&self, assignment: &Assignment) -> Result<(), Failure> {
         let template = &assignment.template;
         if template.files.is_empty() || self.store.find(assignment.task).is_some() {
@@ -81,7 +84,8 @@ impl TaskFiles {
             return None;
         }
 
-        // Only the agent reads a file of variables. It couldn't be mounted below a read-only `/run`.
+        // Only the agent reads a file of variables. It couldn't be mounted below a read-only
+        // `/run`.
         let mounted = files.iter().filter(|file| file.env.as_deref() != Some(ALL_VARIABLES));
         let targets = mounted.map(|file| file.target.clone()).collect();
         Some(FileSet { dir, targets })
@@ -107,8 +111,8 @@ impl TaskFiles {
                 let message = format!("{what} isn't a JSON object of strings, as `env: *` needs");
                 let mut entries =
                     entries.map_err(|_| Failure { kind: FailureKind::Fatal, message })?;
-                // Let the template's own variables win. Otherwise, `--env` would do nothing for a variable that a
-                // compose file takes from `.env`.
+                // Let the template's own variables win. Otherwise, `--env` would do nothing for a
+                // variable that a compose file takes from `.env`.
                 entries.retain(|name: &String, _value| !assignment.template.env.contains_key(name));
                 variables.extend(entries);
                 continue;
@@ -156,7 +160,8 @@ impl TaskFiles {
         }
     }
 
-    /// The cluster's login for the image of a task, if it has one. The error says why the leader wasn't asked.
+    /// The cluster's login for the image of a task, if it has one. The error says why the leader
+    /// wasn't asked.
     pub(crate) async fn login(
         &self,
         task: TaskId,

@@ -45,7 +45,8 @@ pub(crate) struct TaskRunner {
     pub(crate) task_files: TaskFiles,
     pub(crate) pauses: Pauses,
     pub(crate) progress: mpsc::Sender<Progress>,
-    /// Cancels fetching an image or files, the only step that can take long and is safe to interrupt.
+    /// Cancels fetching an image or files, the only step that can take long and is safe to
+    /// interrupt.
     pub(crate) cancel: CancellationToken,
 }
 
@@ -153,8 +154,8 @@ impl TaskRunner {
                     self.task_files.logs.before_restart(&**runtime, container).await;
                 }
 
-                // Provide the files and wait for the firewall again: neither the secrets' tmpfs nor the rules survive
-                // a reboot.
+                // Provide the files and wait for the firewall again: neither the secrets' tmpfs nor
+                // the rules survive a reboot.
                 self.provide_files().await?;
                 if let Some(assignment) = &self.assignment {
                     self.task_files.gate.pass(assignment).await?;
@@ -207,7 +208,8 @@ impl TaskRunner {
             }
         };
 
-        // This comes after the files, so that it includes the connection of whoever has uploaded one of them.
+        // This comes after the files, so that it includes the connection of whoever has uploaded
+        // one of them.
         let is_isolated = match connections {
             Some(watch) => watch.is_isolated().await,
             None => false,
@@ -221,7 +223,8 @@ impl TaskRunner {
         Scan { cpu: stats.ok().map(|stats| stats.cpu), cpu_limit, ..scan }
     }
 
-    /// Starts to watch the connections of a task on trial. Without a watch, it never counts as isolated.
+    /// Starts to watch the connections of a task on trial. Without a watch, it never counts as
+    /// isolated.
     async fn watch_connections(&self) -> Option<ConnectionWatch> {
         let address = self.on_trial()?.address;
         let opened = ConnectionWatch::open(address, self.membership.gateway()).await;
@@ -335,8 +338,8 @@ fn labels(assignment: &Assignment, membership: &Membership) -> Labels {
         slot: assignment.slot,
         node: membership.node,
         version: assignment.revision,
-        // Container labels are immutable, so there's no label for the revision's role in a rollout: that changes, and
-        // only the cluster knows it.
+        // Container labels are immutable, so there's no label for the revision's role in a rollout:
+        // that changes, and only the cluster knows it.
     }
 }
 

@@ -16,22 +16,25 @@ use warren_drivers::runtime::{Container, ContainerRuntime, ContainerState, Runti
 
 /// Maximum number of tasks stopped concurrently.
 const STOPS_MAX: usize = 32;
-/// How much of the deadline is reserved for killing and removing tasks that don't stop on their own.
+/// How much of the deadline is reserved for killing and removing tasks that don't stop on their
+/// own.
 const REMOVAL_RESERVE: Duration = Duration::from_secs(5);
 /// The time for archiving logs. It has its own, because one stubborn task can use up the deadline.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time for killing and removing containers, however short the deadline is.
 const REMOVE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// Removes all of a node's tasks. Its agent must have exited, and another one would adopt them. `data_dir` and `files`
-/// are those of its [`Options`](crate::Options).
+/// Removes all of a node's tasks. Its agent must have exited, and another one would adopt them.
+/// `data_dir` and `files` are those of its [`Options`](crate::Options).
 ///
-/// Each task is stopped with its own signal and timeout, and any still running near `deadline` are killed. This then
-/// removes all containers, their files, their network and their image pins, and with `remove_images` also the images
-/// that Warren pulled. Volumes and logs are kept. Returns the number of containers.
+/// Each task is stopped with its own signal and timeout, and any still running near `deadline` are
+/// killed. This then removes all containers, their files, their network and their image pins, and
+/// with `remove_images` also the images that Warren pulled. Volumes and logs are kept. Returns the
+/// number of containers.
 ///
 /// # Errors
-/// The runtime isn't responding, or a container couldn't be removed. Other containers may already be gone.
+/// The runtime isn't responding, or a container couldn't be removed. Other containers may already
+/// be gone.
 pub async fn remove_tasks(
     runtime: &dyn ContainerRuntime,
     data_dir: &Path,

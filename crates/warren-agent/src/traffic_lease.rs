@@ -1,4 +1,5 @@
-//! How long the node's DNS server and proxy may use a traffic view without confirmation from the leader.
+//! How long the node's DNS server and proxy may use a traffic view without confirmation from the
+//! leader.
 
 use std::time::Duration;
 use tokio::sync::watch;
@@ -8,8 +9,8 @@ use warren_core::time::Tick;
 use warren_core::timings::LEASES;
 use warren_core::traffic::{TrafficView, traffic_lease};
 
-/// The lease on the traffic view. When it expires, the leader stops waiting for this node's DNS server: see
-/// [`warren_core::traffic::settled_at`].
+/// The lease on the traffic view. When it expires, the leader stops waiting for this node's DNS
+/// server: see [`warren_core::traffic::settled_at`].
 #[derive(Debug)]
 pub(super) struct TrafficLease {
     /// The node lease, as last sent by a leader. Until then, the longest possible.
@@ -25,14 +26,16 @@ impl Default for TrafficLease {
 }
 
 impl TrafficLease {
-    /// Renews the lease after the leader acknowledged a heartbeat that was sent at `sent`, with the traffic view at
-    /// `epoch`. The lease counts from the heartbeat, because the acknowledgment doesn't cover later changes.
+    /// Renews the lease after the leader acknowledged a heartbeat that was sent at `sent`, with the
+    /// traffic view at `epoch`. The lease counts from the heartbeat, because the acknowledgment
+    /// doesn't cover later changes.
     pub(super) fn renew(&mut self, epoch: u64, sent: Tick) {
         self.epoch = epoch;
         self.until = Some(sent.after(traffic_lease(self.lease)));
     }
 
-    /// Publishes the lease once the DNS server uses the view that it applies to. `acked_epoch` is the epoch in use.
+    /// Publishes the lease once the DNS server uses the view that it applies to. `acked_epoch` is
+    /// the epoch in use.
     pub(super) fn publish(
         &mut self,
         acked_epoch: u64,

@@ -1,5 +1,5 @@
-//! Packs a directory into a `.tar.gz` archive, and unpacks one for a task. The client does the first, on any
-//! system, and a node the second.
+//! Packs a directory into a `.tar.gz` archive, and unpacks one for a task. The client does the
+//! first, on any system, and a node the second.
 //!
 //! # What this crate must not know
 //! Containers, the cluster, and anything that only Linux has.
@@ -18,8 +18,8 @@ const BYTES_MAX: u64 = 32 << 20;
 /// Each file takes a page of the tmpfs, however small it is.
 const ENTRY_BYTES: u64 = 4096;
 
-/// Packs `files`, which are relative to `directory`, and empty `directories`. The same content gives the same bytes,
-/// whatever its timestamps and owners.
+/// Packs `files`, which are relative to `directory`, and empty `directories`. The same content
+/// gives the same bytes, whatever its timestamps and owners.
 ///
 /// # Errors
 /// A file can't be read, is a link that leaves the directory, or they're too large.
@@ -47,7 +47,8 @@ pub fn pack(directory: &Path, files: &[PathBuf], directories: &[PathBuf]) -> io:
     archive.into_inner()?.finish()
 }
 
-/// Unpacks an untrusted archive into the new directory `to`. Everybody may read its files, and nobody may write them.
+/// Unpacks an untrusted archive into the new directory `to`. Everybody may read its files, and
+/// nobody may write them.
 ///
 /// # Errors
 /// The archive is damaged, too large or unsafe, or the directory cannot be written.
@@ -70,7 +71,8 @@ pub fn unpack(content: &[u8], to: &Path) -> io::Result<()> {
             };
             path.push(part);
 
-            // Never write through a link, since this runs as root. If `path` is one, `make_directory` fails.
+            // Never write through a link, since this runs as root. If `path` is one,
+            // `make_directory` fails.
             let is_directory = parts.peek().is_some() || kind == EntryType::Directory;
             if is_directory && !path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
                 // A directory has no content, but still costs `ENTRY_BYTES`.

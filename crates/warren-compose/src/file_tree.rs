@@ -18,7 +18,8 @@ pub enum FileType {
     Directory,
 }
 
-/// Read access to a project's files. Arguments are absolute paths, and listings are relative to their directory.
+/// Read access to a project's files. Arguments are absolute paths, and listings are relative to
+/// their directory.
 pub trait FileTree {
     /// What is at a path.
     ///
@@ -53,8 +54,8 @@ pub trait FileTree {
     /// It can't be read.
     fn read(&self, file: &Path) -> io::Result<Vec<u8>>;
 
-    /// A `.tar.gz` archive with these `files` of a directory, and with the `empty` directories. The same content must
-    /// give the same bytes, or every deploy would start a rollout.
+    /// A `.tar.gz` archive with these `files` of a directory, and with the `empty` directories. The
+    /// same content must give the same bytes, or every deploy would start a rollout.
     ///
     /// # Errors
     /// A file can't be read, or they're too large.
@@ -65,7 +66,8 @@ pub(crate) fn classify(tree: &dyn FileTree, path: &Path) -> PathKind {
     match tree.file_type(path) {
         Ok(FileType::Directory) => classify_directory(tree, path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => PathKind::Missing,
-        // After any other error, reading the file will report it. It must not become an empty volume.
+        // After any other error, reading the file will report it. It must not become an empty
+        // volume.
         found => PathKind::File {
             is_executable: matches!(found, Ok(FileType::Executable)),
             is_tracked: tree.is_tracked(path),

@@ -1,4 +1,5 @@
-//! Every key of the Compose specification: its type, which also says how it merges, and what Warren does with it.
+//! Every key of the Compose specification: its type, which also says how it merges, and what Warren
+//! does with it.
 
 use Kind::{
     Any, Bool, Bytes, Command, Duration, Float, Int, ListOf, MapOf, Mapping, Path, Record, Short,
@@ -32,8 +33,8 @@ pub(crate) enum Kind {
     Record(&'static [Key]),
     /// A map with keys that the user chooses.
     MapOf(&'static Kind),
-    /// A list, or a single item. A later item replaces an earlier one with the same values at these keys, or without
-    /// keys an equal one.
+    /// A list, or a single item. A later item replaces an earlier one with the same values at these
+    /// keys, or without keys an equal one.
     ListOf(&'static Kind, &'static [&'static str]),
     /// A value that also has a short form.
     Short(Form, &'static Kind),
@@ -77,8 +78,8 @@ pub(crate) struct Key {
     pub(crate) support: Support,
 }
 
-/// Every key that Warren knows, by its path, such as `services.*.ports.target`. What's below a noted or refused key
-/// isn't listed.
+/// Every key that Warren knows, by its path, such as `services.*.ports.target`. What's below a
+/// noted or refused key isn't listed.
 #[must_use]
 pub fn key_support() -> BTreeMap<String, Support> {
     let mut found = BTreeMap::new();

@@ -1,8 +1,9 @@
-//! Reads compose projects as Docker Compose does, but with the position of every value, and converts their services to
-//! Warren's.
+//! Reads compose projects as Docker Compose does, but with the position of every value, and
+//! converts their services to Warren's.
 //!
-//! [`load`] finds and merges a project's files. [`convert`] then honours, notes or refuses each of its keys, according
-//! to the table in `keys.rs`. [`release`] does that too, and adds the uploads. Each reports all problems at once.
+//! [`load`] finds and merges a project's files. [`convert`] then honours, notes or refuses each of
+//! its keys, according to the table in `keys.rs`. [`release`] does that too, and adds the uploads.
+//! Each reports all problems at once.
 //!
 //! # What this crate must not know
 //! The file system, the environment and the cluster. Callers supply what's needed from them.

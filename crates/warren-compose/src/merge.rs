@@ -4,7 +4,8 @@ use crate::keys::Kind;
 use crate::node::{Node, Tag, Value};
 use std::collections::BTreeMap;
 
-/// Merges `overlay` into `base`. Tags stay on the result, because after `extends` they still apply to earlier files.
+/// Merges `overlay` into `base`. Tags stay on the result, because after `extends` they still apply
+/// to earlier files.
 pub(crate) fn merge(base: &mut Node, overlay: Node, kind: Kind) {
     if let Kind::Short(_, long) = kind {
         return merge(base, overlay, *long);
@@ -23,7 +24,8 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, kind: Kind) {
         (_, Value::Null) => {}
         (Value::Map(map), Value::Map(more)) => {
             for (name, node) in more {
-                // In a mapping such as `environment`, a new entry replaces the old one even if it is null.
+                // In a mapping such as `environment`, a new entry replaces the old one even if it
+                // is null.
                 if !matches!(kind, Kind::Mapping)
                     && let Some(old) = map.get_mut(&name)
                 {
@@ -43,8 +45,8 @@ pub(crate) fn merge(base: &mut Node, overlay: Node, kind: Kind) {
     }
 }
 
-/// Whether `over` names another driver than the one that `base` has options for. The options of one logging driver
-/// mean nothing to another.
+/// Whether `over` names another driver than the one that `base` has options for. The options of one
+/// logging driver mean nothing to another.
 fn switches_driver(base: &Node, over: &Node, kind: Kind) -> bool {
     let Some(old) = base.str_at("driver") else { return false };
     let Some(new) = over.str_at("driver") else { return false };
@@ -61,8 +63,9 @@ impl Kind {
     }
 }
 
-/// Lets each item replace an earlier one that has the same values at the keys `identity`, or without keys an equal one.
-/// An item with none of these keys is identified by its `source`, if it has one.
+/// Lets each item replace an earlier one that has the same values at the keys `identity`, or
+/// without keys an equal one. An item with none of these keys is identified by its `source`, if it
+/// has one.
 pub(crate) fn unique(items: Vec<Node>, identity: &[&str]) -> Vec<Node> {
     let mut kept: Vec<Node> = Vec::new();
     let mut positions = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Turns a project into the request for a release. `warren deploy` and Git sources both go through here, and
-//! [`Inputs`] is all that may differ between them.
+//! Turns a project into the request for a release. `warren deploy` and Git sources both go through
+//! here, and [`Inputs`] is all that may differ between them.
 
 use crate::convert::paths::IN_PLACE;
 use crate::convert::{Deployed, Facts, Member, Plan, Source, Upload, convert};
@@ -20,7 +20,8 @@ pub type ImageConfigs = BTreeMap<String, serde_json::Value>;
 pub struct Inputs<'a> {
     /// The files that the project mounts.
     pub tree: &'a dyn FileTree,
-    /// The images' volumes and health checks. Callers first pass none, to learn which images there are.
+    /// The images' volumes and health checks. Callers first pass none, to learn which images there
+    /// are.
     pub images: &'a ImageConfigs,
     /// See [`Facts::routes`].
     pub routes: &'a [(String, String)],

@@ -1,4 +1,5 @@
-//! Builds a tree from YAML events, with anchors, merge keys and the scalar types of Go's YAML library.
+//! Builds a tree from YAML events, with anchors, merge keys and the scalar types of Go's YAML
+//! library.
 
 use crate::node::{Map, Node, Position, Problem, Tag, Value};
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Tag as YamlTag};
@@ -42,7 +43,8 @@ struct TreeBuilder<'a> {
     anchors: BTreeMap<usize, Measured>,
 }
 
-/// Parses all documents of a file. Their size is subtracted from `budget`, which stops a "billion laughs" attack.
+/// Parses all documents of a file. Their size is subtracted from `budget`, which stops a "billion
+/// laughs" attack.
 pub(crate) fn parse(file: &Arc<str>, text: &str, budget: &mut usize) -> Result<Vec<Node>, Problem> {
     let position =
         |line, column: usize| Position { file: Arc::clone(file), line, column: column + 1 };
@@ -146,7 +148,8 @@ fn tag_of(tag: Option<&YamlTag>) -> Tag {
     }
 }
 
-/// Fills a list or a map. A map's own keys win over those from `<<`, and among these the first wins.
+/// Fills a list or a map. A map's own keys win over those from `<<`, and among these the first
+/// wins.
 fn fill_collection(mut node: Node, children: Vec<Node>) -> Result<Node, Problem> {
     let Value::Map(map) = &mut node.value else {
         return Ok(Node { value: Value::List(children), ..node });
@@ -179,7 +182,8 @@ fn fill_collection(mut node: Node, children: Vec<Node>) -> Result<Node, Problem>
     Ok(node)
 }
 
-/// The type of an unquoted scalar. As in YAML 1.1, a leading zero means octal, but `yes` and `no` are strings.
+/// The type of an unquoted scalar. As in YAML 1.1, a leading zero means octal, but `yes` and `no`
+/// are strings.
 fn scalar(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,

@@ -1,4 +1,5 @@
-//! Loads and converts small projects. `test/tests/e2e/compose.rs` compares the loader with Docker Compose.
+//! Loads and converts small projects. `test/tests/e2e/compose.rs` compares the loader with Docker
+//! Compose.
 
 use serde_json::json;
 use std::io::ErrorKind;

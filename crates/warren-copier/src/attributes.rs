@@ -14,7 +14,8 @@ use std::path::Path;
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 /// The limit for all values of one file, so that they fit into a batch. ext4 stores 4 KiB.
 const XATTRS_BYTES_MAX: usize = 256 * 1024;
-/// The attributes that are copied, by prefix. Others, such as SELinux labels, belong to the machine.
+/// The attributes that are copied, by prefix. Others, such as SELinux labels, belong to the
+/// machine.
 const COPIED_XATTRS: [&str; 4] = ["user.", "trusted.", "system.posix_acl_", "security.capability"];
 
 /// The metadata of a file of any type.
@@ -67,7 +68,8 @@ impl Attributes {
         // The owner comes first, because changing it clears capabilities and the setuid bit.
         std::os::unix::fs::chown(&path, Some(self.owner), Some(self.group))?;
 
-        // Extra attributes come from an earlier pass, or from the default ACL of the file's directory.
+        // Extra attributes come from an earlier pass, or from the default ACL of the file's
+        // directory.
         for name in list_xattrs(&path)? {
             if !self.xattrs.contains_key(&name) {
                 fs::removexattr(&path, name.as_slice())?;

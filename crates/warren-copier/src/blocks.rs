@@ -28,7 +28,8 @@ impl Block {
     }
 }
 
-/// Reads a file up to the size that it had at first, so that a growing one can't keep a pass from ending.
+/// Reads a file up to the size that it had at first, so that a growing one can't keep a pass from
+/// ending.
 pub(crate) struct BlockReader {
     file: File,
     size: u64,

@@ -1,11 +1,13 @@
 //! Copies directory trees that are in use.
 //!
-//! A [`Sender`] makes several passes over its trees, and each pass only sends what has changed since the one before.
-//! The last pass is therefore short, and the caller keeps the trees still for it. A [`Receiver`] applies the resulting
-//! batches to empty directories, on the same machine or another.
+//! A [`Sender`] makes several passes over its trees, and each pass only sends what has changed
+//! since the one before. The last pass is therefore short, and the caller keeps the trees still for
+//! it. A [`Receiver`] applies the resulting batches to empty directories, on the same machine or
+//! another.
 //!
-//! Both run as root. Containers control the sender's trees, and a compromised node may control the receiver's batches,
-//! so neither side follows symlinks, crosses mounts or opens devices. All calls block, and need Linux 5.6.
+//! Both run as root. Containers control the sender's trees, and a compromised node may control the
+//! receiver's batches, so neither side follows symlinks, crosses mounts or opens devices. All calls
+//! block, and need Linux 5.6.
 //!
 //! # What this crate must not know
 //! Containers, the cluster and the network.

@@ -25,7 +25,8 @@ pub(crate) enum Op {
     Enter {
         name: ByteBuf,
     },
-    /// Returns to the parent. The attributes come last, because changing entries updates a directory's mtime.
+    /// Returns to the parent. The attributes come last, because changing entries updates a
+    /// directory's mtime.
     Leave(Attributes),
     /// Opens or creates a regular file, and sets its size.
     Open {
@@ -73,7 +74,8 @@ pub trait Sink {
     /// Any error ends the copy.
     fn send(&mut self, batch: Vec<u8>) -> Result<(), Error>;
 
-    /// Reports that the sender has read `bytes` more. It's called for every file and block, even unchanged ones.
+    /// Reports that the sender has read `bytes` more. It's called for every file and block, even
+    /// unchanged ones.
     ///
     /// # Errors
     /// [`Error::Interrupted`] to cancel the copy.

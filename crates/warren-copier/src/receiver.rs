@@ -1,4 +1,5 @@
-//! Applies a sender's batches. Nothing else writes to the copy meanwhile, but the sender isn't trusted.
+//! Applies a sender's batches. Nothing else writes to the copy meanwhile, but the sender isn't
+//! trusted.
 
 use crate::confined::{self, proc_path};
 use crate::disk::check_room_at;
@@ -13,10 +14,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-/// How many operations are applied between two checks of the free space. Each may take a block and an inode.
+/// How many operations are applied between two checks of the free space. Each may take a block and
+/// an inode.
 const OPS_PER_CHECK: usize = 256;
 
-/// Fills empty directories with what a [`Sender`](crate::Sender) sends. It's unusable after an error.
+/// Fills empty directories with what a [`Sender`](crate::Sender) sends. It's unusable after an
+/// error.
 pub struct Receiver {
     roots: Vec<OwnedFd>,
     /// The current directory and its ancestors, from a root down.

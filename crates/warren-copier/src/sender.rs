@@ -16,9 +16,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How old a ctime must be before the next write is sure to change it. Some filesystems only count whole seconds.
+/// How old a ctime must be before the next write is sure to change it. Some filesystems only count
+/// whole seconds.
 const SETTLE_SECONDS: i64 = 2;
-/// The `f_type` of ext4, the only filesystem whose ctimes are tested. Elsewhere, every pass reads every file.
+/// The `f_type` of ext4, the only filesystem whose ctimes are tested. Elsewhere, every pass reads
+/// every file.
 const EXT4_MAGIC: fs::FsWord = 0xEF53;
 /// The limit for the memory that describes the trees: enough for a million files, or for 100 GiB.
 const INDEX_BYTES_MAX: usize = 256 << 20;
@@ -52,7 +54,8 @@ struct Tree {
     sent: SentEntries,
     /// The space that its files took in the latest pass.
     size: u64,
-    /// A file whose ctime is before this Unix time will get another one from any write. Absent if that isn't certain.
+    /// A file whose ctime is before this Unix time will get another one from any write. Absent if
+    /// that isn't certain.
     settled_before: Option<i64>,
 }
 
@@ -68,8 +71,8 @@ type SentEntries = BTreeMap<ByteBuf, Sent>;
 enum Sent {
     Directory(SentEntries),
     File(SentFile),
-    /// A symlink, a FIFO or a further name of an inode, all of which each pass replaces. So no two [`Sent::File`]s
-    /// ever share an inode at the receiver, and it's safe to patch them in place.
+    /// A symlink, a FIFO or a further name of an inode, all of which each pass replaces. So no two
+    /// [`Sent::File`]s ever share an inode at the receiver, and it's safe to patch them in place.
     Other,
 }
 
@@ -110,15 +113,17 @@ impl Sender {
         Ok(Self { trees })
     }
 
-    /// Makes a pass while the trees may be changing. Returns how long the walk took, which predicts the last pass.
+    /// Makes a pass while the trees may be changing. Returns how long the walk took, which predicts
+    /// the last pass.
     ///
     /// # Errors
     /// A tree can't be read or exceeds a limit, or the sink fails.
     pub fn live_pass(&mut self, sink: &mut dyn Sink) -> Result<Duration, Error> {
         for tree in &mut self.trees {
             if fs::fstatfs(&tree.root)?.f_type == EXT4_MAGIC {
-                // A write to a dirty page of a shared mapping changes no timestamp. Writeback protects the page again,
-                // so every later write faults, and sets a ctime that's after the time read here.
+                // A write to a dirty page of a shared mapping changes no timestamp. Writeback
+                // protects the page again, so every later write faults, and sets a ctime that's
+                // after the time read here.
                 let now = rustix::time::clock_gettime(rustix::time::ClockId::Realtime);
                 fs::syncfs(&tree.root)?;
                 tree.settled_before = Some(now.tv_sec - SETTLE_SECONDS);
@@ -130,7 +135,8 @@ impl Sender {
         Ok(started.elapsed())
     }
 
-    /// Has the receiver write a live pass to its disk, so that the last pass leaves it little to do.
+    /// Has the receiver write a live pass to its disk, so that the last pass leaves it little to
+    /// do.
     ///
     /// # Errors
     /// The sink fails.
@@ -138,7 +144,8 @@ impl Sender {
         send_alone(sink, &Op::EndPass)
     }
 
-    /// Makes the last pass, during which nothing may write to the trees. It doesn't wait for the disk.
+    /// Makes the last pass, during which nothing may write to the trees. It doesn't wait for the
+    /// disk.
     ///
     /// # Errors
     /// As for [`Self::live_pass`].
@@ -146,7 +153,8 @@ impl Sender {
         self.walk(sink)
     }
 
-    /// Declares the copy complete, once the caller has verified that the trees were still during the last pass.
+    /// Declares the copy complete, once the caller has verified that the trees were still during
+    /// the last pass.
     ///
     /// # Errors
     /// The sink fails.
@@ -399,7 +407,8 @@ impl Walk<'_> {
         }
         self.out.push(&Op::Close(Attributes::read(handle, stat)?))?;
 
-        // The stamp is from before the reads, so a write during them makes the next pass read the file again.
+        // The stamp is from before the reads, so a write during them makes the next pass read the
+        // file again.
         let is_settled = self.settled_before.is_some_and(|limit| stat.st_ctime < limit);
         hashes.shrink_to_fit();
         Ok(SentFile { stamp: is_settled.then(|| Stamp::of(stat)), hashes })
@@ -438,7 +447,8 @@ impl Walk<'_> {
     }
 }
 
-/// Opens an entry with `O_PATH`. `None` if it has vanished, or is a socket or a device, which hold no data.
+/// Opens an entry with `O_PATH`. `None` if it has vanished, or is a socket or a device, which hold
+/// no data.
 fn open_entry(directory: &OwnedFd, name: &[u8]) -> io::Result<Option<(OwnedFd, Stat)>> {
     let handle = match confined::open(directory, name, OFlags::PATH) {
         Err(Errno::NOENT) => return Ok(None),

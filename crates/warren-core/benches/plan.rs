@@ -1,7 +1,8 @@
-//! How long `plan` and `apply` take at the size of a large cluster: 5,000 nodes, 500 services, 50,000 tasks.
+//! How long `plan` and `apply` take at the size of a large cluster: 5,000 nodes, 500 services,
+//! 50,000 tasks.
 //!
-//! `cargo bench -p warren-core` prints one line per figure; `make bench` puts them into its table. The targets are 2s
-//! from scratch and 20 ms after one change.
+//! `cargo bench -p warren-core` prints one line per figure; `make bench` puts them into its table.
+//! The targets are 2s from scratch and 20 ms after one change.
 #![allow(
     clippy::disallowed_methods,
     clippy::print_stdout,

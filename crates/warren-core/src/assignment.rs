@@ -50,7 +50,8 @@ pub struct Assignment {
     pub healthy_deadline: Duration,
     /// What it must do after each start to be ready, besides passing its own checks.
     pub smoke: SmokeTest,
-    /// Whether the node must scan its mounts and, while it's on trial, its CPU time and its connections.
+    /// Whether the node must scan its mounts and, while it's on trial, its CPU time and its
+    /// connections.
     pub watches_mounts: bool,
     /// The image of its successor, which the node must fetch while this task runs.
     pub next_image: Option<NextImage>,
@@ -58,14 +59,17 @@ pub struct Assignment {
     pub address: Ipv4Addr,
     /// What the node must do with it.
     pub want: Want,
-    /// Its volumes with data. If one is missing, the node must not create it, because it would be empty.
+    /// Its volumes with data. If one is missing, the node must not create it, because it would be
+    /// empty.
     pub existing: Vec<VolumeName>,
     /// The copies to mount. Its other volumes are stored under their own names.
     pub copies: BTreeMap<VolumeName, CopyId>,
-    /// Whether its service has a [`Scope`](crate::traffic::Scope), which must be in effect before the task starts.
+    /// Whether its service has a [`Scope`](crate::traffic::Scope), which must be in effect before
+    /// the task starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scoped: bool,
-    /// See [`State::names_in_release`]. The traffic view lacks those of services that a release has yet to create.
+    /// See [`State::names_in_release`]. The traffic view lacks those of services that a release has
+    /// yet to create.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub app_names: BTreeSet<String>,
     /// Set if the task belongs to a run. The node then starts it at most once.
@@ -81,15 +85,16 @@ pub struct RunTerms {
     pub timeout: Option<Duration>,
     /// Whether its container only starts once a client has attached to it.
     pub is_attached: bool,
-    /// Whether it's somebody's `warren run`. Its output may be a database dump, so it isn't archived.
+    /// Whether it's somebody's `warren run`. Its output may be a database dump, so it isn't
+    /// archived.
     pub is_command: bool,
 }
 
 /// The tasks of one node.
 pub type Assignments = BTreeMap<TaskId, Assignment>;
 
-/// What the cluster wants a node to do with `task`. This is the only part of a task's changing state that its node
-/// needs.
+/// What the cluster wants a node to do with `task`. This is the only part of a task's changing
+/// state that its node needs.
 #[must_use]
 pub fn want(task: &Task) -> Want {
     match (task.is_live(), task.desired) {
@@ -120,7 +125,8 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
 
     let template = service.template_of(task)?.into_owned();
     let watches_mounts = match run {
-        // Watch runs that may belong to a release. Those have `Cause::Person` too, with the release's author.
+        // Watch runs that may belong to a release. Those have `Cause::Person` too, with the
+        // release's author.
         Some(run) => {
             matches!(run.cause, Cause::Person(_)) && service.app.is_some() && template.writes_data()
         }
@@ -157,11 +163,12 @@ pub fn of(state: &State, task: &Task) -> Option<Assignment> {
     })
 }
 
-/// A digest of the task, revision, restart policy, checks, [`Want`], volumes and names of all assignments. If the
-/// digests of manager and node differ, the two have diverged. The rest of an assignment never changes.
+/// A digest of the task, revision, restart policy, checks, [`Want`], volumes and names of all
+/// assignments. If the digests of manager and node differ, the two have diverged. The rest of an
+/// assignment never changes.
 ///
-/// It's the XOR of a SHA-256 per assignment, so that the leader can update it with [`toggle`]. That detects accidents,
-/// not forgery.
+/// It's the XOR of a SHA-256 per assignment, so that the leader can update it with [`toggle`]. That
+/// detects accidents, not forgery.
 #[must_use]
 pub fn digest(assignments: &Assignments) -> [u8; 32] {
     assignments.values().fold([0xff; 32], toggle)
@@ -215,8 +222,8 @@ fn hash_restart(hash: &mut Sha256, policy: &RestartPolicy) {
     hash.update(stop_after.to_le_bytes());
 }
 
-/// What a node runs after hearing from no leader for `silence`: its assignments, except that tasks stop whose
-/// `stop_after` has passed.
+/// What a node runs after hearing from no leader for `silence`: its assignments, except that tasks
+/// stop whose `stop_after` has passed.
 #[must_use]
 pub fn without_leader(assignments: &Arc<Assignments>, silence: Duration) -> Arc<Assignments> {
     let must_stop = |assignment: &Assignment| {
@@ -234,7 +241,8 @@ pub fn without_leader(assignments: &Arc<Assignments>, silence: Duration) -> Arc<
     Arc::new(fenced)
 }
 
-/// The next duration without a leader, longer than `silence`, after which [`without_leader`] stops a task.
+/// The next duration without a leader, longer than `silence`, after which [`without_leader`] stops
+/// a task.
 #[must_use]
 pub fn next_stop(assignments: &Assignments, silence: Duration) -> Option<Duration> {
     let running = assignments.values().filter(|assignment| assignment.want == Want::Run);

@@ -1,7 +1,8 @@
 //! Cron expressions in a time zone.
 //!
-//! Daylight saving follows Vixie cron. A time that's skipped in spring is due right after the gap, and one that's
-//! repeated in autumn is due the first time. If the hour starts with `*`, the expression follows real time instead.
+//! Daylight saving follows Vixie cron. A time that's skipped in spring is due right after the gap,
+//! and one that's repeated in autumn is due the first time. If the hour starts with `*`, the
+//! expression follows real time instead.
 
 use crate::time::WallTime;
 use cronexpr::{Crontab, MakeTimestamp};
@@ -12,7 +13,8 @@ use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
 const FIELDS: [&str; 5] = ["minute", "hour", "day of month", "month", "day of week"];
 /// The maximum length of an expression.
 const EXPRESSION_BYTES_MAX: usize = 256;
-/// Where the search starts that checks whether an expression ever matches. It's a leap year, so 29 February is found.
+/// Where the search starts that checks whether an expression ever matches. It's a leap year, so 29
+/// February is found.
 const PROBE: WallTime = WallTime(1_704_067_200_000);
 /// Seconds in a day, which is also the most that a zone's offset has ever changed at once.
 const DAY: i64 = 24 * 3600;
@@ -73,7 +75,8 @@ impl Calendar {
         }
     }
 
-    /// The same expression in an IANA time zone. The rules are built in, so all managers agree on them.
+    /// The same expression in an IANA time zone. The rules are built in, so all managers agree on
+    /// them.
     ///
     /// # Errors
     /// There is no such zone.
@@ -89,7 +92,8 @@ impl Calendar {
     pub fn next(&self, after: WallTime) -> Option<WallTime> {
         let after = i64::try_from(after.0 / 1000).ok()?;
 
-        // Around a change of the offset, civil times and instants are in different orders, so look further both ways.
+        // Around a change of the offset, civil times and instants are in different orders, so look
+        // further both ways.
         let mut civil = after + self.offsets(after)?.min;
         let mut earliest: Option<i64> = None;
         loop {
@@ -104,8 +108,8 @@ impl Calendar {
                 break;
             }
 
-            // When clocks change, a civil time is skipped (a gap) or repeated (a fold). It still matches exactly once,
-            // unless the schedule follows real time.
+            // When clocks change, a civil time is skipped (a gap) or repeated (a fold). It still
+            // matches exactly once, unless the schedule follows real time.
             let offsets = match self.zone.to_ambiguous_timestamp(civil_match.datetime()).offset() {
                 AmbiguousOffset::Unambiguous { offset } => vec![offset],
                 AmbiguousOffset::Gap { .. } if self.follows_real_time => vec![],
@@ -140,7 +144,8 @@ impl Calendar {
 
 fn crontab(fields: &[&str]) -> Result<Crontab, String> {
     cronexpr::parse_crontab(&format!("{} UTC", fields.join(" "))).map_err(|error| {
-        // The library's message repeats the expression and marks a position in it. The reason comes last.
+        // The library's message repeats the expression and marks a position in it. The reason comes
+        // last.
         let text = error.to_string();
         text.rsplit("^ ").next().unwrap_or(&text).trim().to_owned()
     })

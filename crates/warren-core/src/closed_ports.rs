@@ -1,4 +1,5 @@
-//! Published ports and routes that are closed on a node, because another program has them or a firewall blocks them.
+//! Published ports and routes that are closed on a node, because another program has them or a
+//! firewall blocks them.
 
 use crate::node_problem::{NodeProblem, NodeProblemKind, PortUse, Subject};
 use crate::observed::Observed;
@@ -28,7 +29,8 @@ pub fn closed_ports(state: &State, observed: &Observed, spec: &ServiceSpec) -> V
     found
 }
 
-/// Whether every connected entry point reports the port of `problem` as closed, for whichever reason.
+/// Whether every connected entry point reports the port of `problem` as closed, for whichever
+/// reason.
 pub(crate) fn is_closed_everywhere(observed: &Observed, problem: &NodeProblem) -> bool {
     let mut entry_points = observed.nodes.values().filter(|node| node.connected && node.ingress);
     entry_points.all(|node| node.problems.iter().any(|own| own.subject == problem.subject))

@@ -1,19 +1,24 @@
-//! The encoding of everything that Warren stores or replicates: MessagePack, with the names of fields and variants.
+//! The encoding of everything that Warren stores or replicates: MessagePack, with the names of
+//! fields and variants.
 //!
-//! Stored types have `#[serde(deny_unknown_fields)]`, so an older release stops rather than dropping data it doesn't
-//! understand. `docs/adr/0031-store-fields-by-name.md` explains how to add a field without triggering that.
+//! Stored types have `#[serde(deny_unknown_fields)]`, so an older release stops rather than
+//! dropping data it doesn't understand. `docs/adr/0031-store-fields-by-name.md` explains how to add
+//! a field without triggering that.
 
 use rmp_serde::config::BytesMode;
 use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The format of data directories and state backups. A build refuses any other, before it reads or writes anything.
+/// The format of data directories and state backups. A build refuses any other, before it reads or
+/// writes anything.
 ///
-/// Until the first release, raise it whenever existing data would no longer decode, or replay to the same state.
+/// Until the first release, raise it whenever existing data would no longer decode, or replay to
+/// the same state.
 pub const FORMAT: u16 = 4;
 
-/// The maximum nesting of maps and arrays. Stored types need less than half of it, and it fits any thread's stack.
+/// The maximum nesting of maps and arrays. Stored types need less than half of it, and it fits any
+/// thread's stack.
 const DEPTH_MAX: usize = 64;
 
 /// Why bytes don't decode to the expected type, for example because they have an unknown field.
@@ -41,8 +46,8 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, EncodeError> 
 /// # Errors
 /// See [`EncodeError`].
 pub fn append<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) -> Result<(), EncodeError> {
-    // Human-readable, because serde decodes the content of untagged enums that way whatever the format says. An IP
-    // address in its compact form couldn't be read back there.
+    // Human-readable, because serde decodes the content of untagged enums that way whatever the
+    // format says. An IP address in its compact form couldn't be read back there.
     let mut serializer = Serializer::new(bytes)
         .with_struct_map()
         .with_human_readable()

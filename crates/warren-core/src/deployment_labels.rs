@@ -1,7 +1,7 @@
 //! The `warren.deployment.*` labels of a service's versions.
 //!
-//! They're derived from the state whenever they're shown. A container's labels can't change, so it only has the
-//! version.
+//! They're derived from the state whenever they're shown. A container's labels can't change, so it
+//! only has the version.
 
 use crate::id::RevisionNumber;
 use crate::objects::service::Service;
@@ -16,8 +16,8 @@ pub const SERVICE_LABEL: &str = "warren.service";
 pub const TASK_LABEL: &str = "warren.task";
 
 impl Service {
-    /// The version, the strategy that rolled it out, and its current state: `active`, `standby`, `canary`, `rolling`,
-    /// `failed`, `rolled-back` or `inactive`.
+    /// The version, the strategy that rolled it out, and its current state: `active`, `standby`,
+    /// `canary`, `rolling`, `failed`, `rolled-back` or `inactive`.
     #[must_use]
     pub fn deployment_labels(&self, revision: RevisionNumber) -> BTreeMap<String, String> {
         let mut newest_first = self.rollout.iter().chain(self.past.iter().rev());

@@ -1,6 +1,7 @@
 //! Moves stateless tasks off a machine that's shutting down, while it still serves (ADR-057).
 //!
-//! Nothing of this is stored. The node says so in every heartbeat, and no longer does once it's back.
+//! Nothing of this is stored. The node says so in every heartbeat, and no longer does once it's
+//! back.
 
 use crate::id::NodeId;
 use crate::leader_view::LeaderView;
@@ -15,7 +16,8 @@ use std::time::Duration;
 /// How long the leader has to place a replacement. After that, there's probably no node for one.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(2);
 
-/// Whether a task is replaced because its machine is shutting down. One with data waits for the machine instead.
+/// Whether a task is replaced because its machine is shutting down. One with data waits for the
+/// machine instead.
 pub(crate) fn must_leave(observed: &Observed, service: &Service, task: &Task) -> bool {
     observed.shutdown_of(task.node).is_some()
         && matches!(service.spec.mode, Mode::Replicated { .. })

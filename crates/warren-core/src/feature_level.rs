@@ -1,9 +1,10 @@
 //! Feature levels: which commands and rules all nodes of a cluster understand.
 //!
-//! Each release has its own level. It may be able to write things that the previous release can't read, but it doesn't
-//! until the cluster has reached its level. The cluster's level rises when every node supports a higher one, or when an
-//! operator forces it once every manager does. It never falls, because what was written stays in the log. From then on,
-//! the cluster refuses nodes of a lower level before they can do harm.
+//! Each release has its own level. It may be able to write things that the previous release can't
+//! read, but it doesn't until the cluster has reached its level. The cluster's level rises when
+//! every node supports a higher one, or when an operator forces it once every manager does. It
+//! never falls, because what was written stays in the log. From then on, the cluster refuses nodes
+//! of a lower level before they can do harm.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -25,13 +26,15 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
-/// The level to which the cluster can rise from `now`, if all `nodes` support a higher one. Otherwise `None`.
+/// The level to which the cluster can rise from `now`, if all `nodes` support a higher one.
+/// Otherwise `None`.
 #[must_use]
 pub fn next(now: FeatureLevel, nodes: impl Iterator<Item = FeatureLevel>) -> Option<FeatureLevel> {
     nodes.min().filter(|common| *common > now)
 }
 
-/// Why a cluster at level `cluster` refuses a node of `version` with level `node`. `None` if it accepts the node.
+/// Why a cluster at level `cluster` refuses a node of `version` with level `node`. `None` if it
+/// accepts the node.
 #[must_use]
 pub fn too_old(node: FeatureLevel, cluster: FeatureLevel, version: &str) -> Option<String> {
     (node < cluster).then(|| {

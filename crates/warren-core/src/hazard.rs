@@ -1,7 +1,8 @@
-//! Hazards: what a change may do to data or to the gates of rollouts, and a user's consent to that (ADR-054).
+//! Hazards: what a change may do to data or to the gates of rollouts, and a user's consent to that
+//! (ADR-054).
 //!
-//! [`State::apply`](crate::State::apply) refuses a command with a hazard unless the command accepts it, so every client
-//! gets the same protection.
+//! [`State::apply`](crate::State::apply) refuses a command with a hazard unless the command accepts
+//! it, so every client gets the same protection.
 
 use crate::spec::{AppName, Image, MountKind, ServiceName};
 use crate::variants::unknown_variant;
@@ -18,7 +19,8 @@ const SUBJECT_BYTES_MAX: usize = 253;
 /// How many hazards an error describes. The rest wouldn't fit into the headers of a gRPC response.
 pub const DESCRIBED_MAX: usize = 4;
 
-/// Something that a change would do, which may damage or hide data or take a gate away. Only a user can judge it.
+/// Something that a change would do, which may damage or hide data or take a gate away. Only a user
+/// can judge it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Hazard {
@@ -29,8 +31,8 @@ pub enum Hazard {
         /// The one that may be migrating: the same, or one that may use it as its database.
         migrating: ServiceName,
     },
-    /// A service no longer finds its data where it was. After a typo in a volume's name, a database starts empty and
-    /// passes every check.
+    /// A service no longer finds its data where it was. After a typo in a volume's name, a database
+    /// starts empty and passes every check.
     LeavesData {
         /// The service.
         service: ServiceName,
@@ -41,8 +43,9 @@ pub enum Hazard {
         /// What is mounted there instead, if anything.
         replacement: Option<MountKind>,
     },
-    /// A service begins to write to a directory that something outside its app writes to. Two databases on the same
-    /// files corrupt them, because the lock file of each has a PID that means nothing in the other's container.
+    /// A service begins to write to a directory that something outside its app writes to. Two
+    /// databases on the same files corrupt them, because the lock file of each has a PID that means
+    /// nothing in the other's container.
     SharesData {
         /// The service.
         service: ServiceName,
@@ -60,7 +63,8 @@ pub enum Hazard {
         /// The successor.
         newer: Image,
     },
-    /// A release replaces an app with another project that happens to have the same name, and gives that its data.
+    /// A release replaces an app with another project that happens to have the same name, and gives
+    /// that its data.
     ReplacesApp {
         /// The app.
         app: AppName,
@@ -85,7 +89,8 @@ pub enum Hazard {
         /// The number of copies.
         count: usize,
     },
-    /// A release creates empty volumes, although a node that doesn't respond may have data under their names.
+    /// A release creates empty volumes, although a node that doesn't respond may have data under
+    /// their names.
     UncheckedNode {
         /// Its hostname.
         node: String,
@@ -97,7 +102,8 @@ pub enum Hazard {
         /// The gates, in words.
         gates: Vec<String>,
     },
-    /// A rollout continues although it hasn't passed the check that has paused it. All other checks still apply.
+    /// A rollout continues although it hasn't passed the check that has paused it. All other checks
+    /// still apply.
     SkipsCheck {
         /// The service.
         service: ServiceName,
@@ -133,11 +139,13 @@ pub enum HazardKind {
     DropsGate,
     /// See [`Hazard::SkipsCheck`].
     SkipsCheck,
-    /// The rollout goes on during the freezes that hold it now. Without this it just waits, so no [`Hazard`] matches.
+    /// The rollout goes on during the freezes that hold it now. Without this it just waits, so no
+    /// [`Hazard`] matches.
     IgnoresFreeze,
 }
 
-/// The name by which a user accepts hazards: `older-image`, or `older-image:db` for only one service or node.
+/// The name by which a user accepts hazards: `older-image`, or `older-image:db` for only one
+/// service or node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HazardName {

@@ -1,7 +1,8 @@
 //! The week of history that each node records, and how the leader adds it up (ADR-060).
 //!
-//! It's a round-robin database, as in RRDtool: each [`Period`] has a fixed number of steps, and every measurement goes
-//! into the current step of all three. None of it is in the replicated state.
+//! It's a round-robin database, as in RRDtool: each [`Period`] has a fixed number of steps, and
+//! every measurement goes into the current step of all three. None of it is in the replicated
+//! state.
 
 use crate::analysis::request_counts::Histogram;
 use crate::spec::{AppName, ServiceName};
@@ -13,8 +14,8 @@ use std::time::Duration;
 /// The subject under which a node records its whole machine.
 pub const MACHINE: &str = "";
 
-/// The subject under which nodes record a service. It includes the app, because the name may later belong to a service
-/// of another app, whose token mustn't see this one's past.
+/// The subject under which nodes record a service. It includes the app, because the name may later
+/// belong to a service of another app, whose token mustn't see this one's past.
 #[must_use]
 pub fn subject(app: Option<&AppName>, service: &ServiceName) -> String {
     format!("{}/{service}", app.map_or("", AppName::as_str))
@@ -45,7 +46,8 @@ impl Period {
         }
     }
 
-    /// The length of its steps. They start at multiples of that since the Unix epoch, so all nodes have the same ones.
+    /// The length of its steps. They start at multiples of that since the Unix epoch, so all nodes
+    /// have the same ones.
     #[must_use]
     pub const fn step(self) -> Duration {
         match self {
@@ -75,7 +77,8 @@ impl Period {
     }
 }
 
-/// What one node has recorded about one subject in one step. Sums saturate, because a node can claim anything.
+/// What one node has recorded about one subject in one step. Sums saturate, because a node can
+/// claim anything.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Cell {
     /// How much of the step the node's proxy has reported on.
@@ -86,7 +89,8 @@ pub struct Cell {
     pub errors: u64,
     /// Their time to first byte.
     pub latency: Histogram,
-    /// How often the node has sampled usage. For a service, only the samples count in which tasks could be measured.
+    /// How often the node has sampled usage. For a service, only the samples count in which tasks
+    /// could be measured.
     pub samples: u32,
     /// The sum of the CPU samples, in millicores. Absent if none was known.
     pub cpu_sum: Option<u64>,
@@ -153,8 +157,9 @@ impl Cell {
     }
 }
 
-/// One node's cells of one subject, by the start of their step. It has one for each step since it first ran, even if
-/// the subject had nothing there. That of a step in which it wasn't recording is empty.
+/// One node's cells of one subject, by the start of their step. It has one for each step since it
+/// first ran, even if the subject had nothing there. That of a step in which it wasn't recording is
+/// empty.
 pub type Cells = BTreeMap<WallTime, Cell>;
 
 /// One step of a subject, across all nodes. What's absent is unknown.
@@ -180,7 +185,8 @@ pub struct Point {
     pub is_partial: bool,
 }
 
-/// Adds up the cells of `nodes` for each step of the period. `None` stands for a node that hasn't responded.
+/// Adds up the cells of `nodes` for each step of the period. `None` stands for a node that hasn't
+/// responded.
 #[must_use]
 pub fn combine(period: Period, now: WallTime, nodes: &[Option<Cells>]) -> Vec<Point> {
     let has_all_nodes = nodes.iter().all(Option::is_some);

@@ -1,5 +1,5 @@
-//! Finds the settings of a service that give it access to the nodes themselves: their files, their users, their
-//! managers. Such access equals root on every node, so it needs the permission `host`.
+//! Finds the settings of a service that give it access to the nodes themselves: their files, their
+//! users, their managers. Such access equals root on every node, so it needs the permission `host`.
 
 use crate::State;
 use crate::id::RevisionNumber;
@@ -16,13 +16,15 @@ use std::str::FromStr;
 
 /// Warren's default ports: API, metrics, VXLAN, WireGuard and DNS.
 const WARREN_PORTS: [u16; 5] = [7400, 7401, 7402, 7403, 7453];
-/// The highest CPU weight that anybody may ask for. At eight times the default, it's still well below the node's own.
+/// The highest CPU weight that anybody may ask for. At eight times the default, it's still well
+/// below the node's own.
 const CPU_SHARES_MAX: u32 = 8192;
 
-/// A directory of the nodes that every service may mount. The managers' settings list these directories.
+/// A directory of the nodes that every service may mount. The managers' settings list these
+/// directories.
 ///
-/// Services may mount only the directory itself, and nothing below it. A task could replace a subdirectory with a
-/// symlink to another place.
+/// Services may mount only the directory itself, and nothing below it. A task could replace a
+/// subdirectory with a symlink to another place.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OpenPath {
     path: String,
@@ -57,7 +59,8 @@ pub fn is_open(mount: &Mount, open: &[OpenPath]) -> bool {
     mount_use(0, &Mount { as_volume: None, ..mount.clone() }, open).is_none()
 }
 
-/// Checks a list of open paths. None may be below one that tasks can write to, because a task could replace it.
+/// Checks a list of open paths. None may be below one that tasks can write to, because a task could
+/// replace it.
 ///
 /// # Errors
 /// The two conflicting paths.
@@ -94,7 +97,8 @@ impl fmt::Display for HostUse {
     }
 }
 
-/// Every field of `spec` that needs the permission `host` in any cluster. [`protected_mounts`] finds the rest.
+/// Every field of `spec` that needs the permission `host` in any cluster. [`protected_mounts`]
+/// finds the rest.
 #[must_use]
 pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
     // Every field is named here and below, so that a new one can't be forgotten.
@@ -134,8 +138,8 @@ pub fn uses(spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
     uses
 }
 
-/// The same for a service and one of its kept versions, or its queued update. A deployer may roll back, so a version
-/// stays protected while it isn't the current one.
+/// The same for a service and one of its kept versions, or its queued update. A deployer may roll
+/// back, so a version stays protected while it isn't the current one.
 #[must_use]
 pub fn version_uses(
     state: &State,
@@ -158,7 +162,8 @@ pub fn version_uses(
     found
 }
 
-/// The mounts of a template whose volume needs the permission `host`, although the template doesn't show that.
+/// The mounts of a template whose volume needs the permission `host`, although the template doesn't
+/// show that.
 #[must_use]
 pub fn protected_mounts(state: &State, template: &Template) -> Vec<HostUse> {
     let mut uses = Vec::new();
@@ -188,7 +193,8 @@ pub fn protected_mounts(state: &State, template: &Template) -> Vec<HostUse> {
     uses
 }
 
-/// Why a volume needs the permission `host`, whichever service mounts it. The text follows the volume's name.
+/// Why a volume needs the permission `host`, whichever service mounts it. The text follows the
+/// volume's name.
 #[must_use]
 pub fn protection(state: &State, name: &VolumeName) -> Option<&'static str> {
     let volume = state.volume(name);
@@ -213,7 +219,8 @@ fn protected_restores(state: &State) -> impl Iterator<Item = &VolumeName> {
     items.filter(|item| item.owner.is_protected).map(|item| &item.volume)
 }
 
-/// Finds a port that belongs to the node. It may be free only for a moment, for example while sshd restarts.
+/// Finds a port that belongs to the node. It may be free only for a moment, for example while sshd
+/// restarts.
 fn reserved_port(field: String, mut ports: RangeInclusive<u16>) -> Option<HostUse> {
     let is_privileged = |port: &u16| *port < 1024 && ![HTTP_PORT, HTTPS_PORT].contains(port);
     let port = ports.find(|port| is_privileged(port) || WARREN_PORTS.contains(port))?;
@@ -221,8 +228,8 @@ fn reserved_port(field: String, mut ports: RangeInclusive<u16>) -> Option<HostUs
     Some(HostUse { field, does: format!("takes {whose} port {port}"), instead: "use another port" })
 }
 
-/// The routes that `spec` adds or changes on a hostname of another service with access to its node. They would share
-/// that service's cookies and certificate.
+/// The routes that `spec` adds or changes on a hostname of another service with access to its node.
+/// They would share that service's cookies and certificate.
 #[must_use]
 pub fn hostnames(state: &State, spec: &ServiceSpec, open: &[OpenPath]) -> Vec<HostUse> {
     let existing = state.service_named(&spec.name).map_or(&[][..], |service| &service.spec.routes);
@@ -248,8 +255,8 @@ pub fn hostnames(state: &State, spec: &ServiceSpec, open: &[OpenPath]) -> Vec<Ho
     uses
 }
 
-/// Finds a service that joins the network of the one with this name, now or after a rollback. Whoever controls the
-/// owner sees that service's traffic, and reaches its loopback ports.
+/// Finds a service that joins the network of the one with this name, now or after a rollback.
+/// Whoever controls the owner sees that service's traffic, and reaches its loopback ports.
 #[must_use]
 pub fn shared_network(state: &State, owner: &ServiceName) -> Option<HostUse> {
     let joining = state.services().find(|service| {
@@ -275,7 +282,8 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
         ports,
         container,
         pre_start,
-        // These fields describe what runs: in a container, or as an unprivileged user, with files from the cluster.
+        // These fields describe what runs: in a container, or as an unprivileged user, with files
+        // from the cluster.
         pinned: _,
         pull: _,
         command: _,
@@ -311,7 +319,8 @@ pub fn template_uses(template: &Template, open: &[OpenPath]) -> Vec<HostUse> {
     }
     uses.extend(container_uses(container));
 
-    // Only report a step's `user`. It inherits the other settings from the template, so they're listed already.
+    // Only report a step's `user`. It inherits the other settings from the template, so they're
+    // listed already.
     for (i, step) in pre_start.iter().enumerate() {
         for step_use in template_uses(&step.template(template), open) {
             if step_use.field == "user" {
@@ -413,7 +422,8 @@ fn container_uses(options: &ContainerOptions) -> impl Iterator<Item = HostUse> {
     })
 }
 
-/// Whether a sysctl only affects the container's own sockets or IPC. Others can make it answer ARP for its neighbours.
+/// Whether a sysctl only affects the container's own sockets or IPC. Others can make it answer ARP
+/// for its neighbours.
 fn is_safe_sysctl(name: &str) -> bool {
     const SAFE: [&str; 9] = [
         "net.core.somaxconn",
@@ -435,8 +445,8 @@ fn is_for_managers(constraint: &Constraint) -> bool {
     constraint.subject == Subject::Role && !constraint.operator.admits(Some("worker"))
 }
 
-/// The volumes that `spec` adds to those of `now`, although a service with access to nodes uses them. That service may
-/// run what is in the volume.
+/// The volumes that `spec` adds to those of `now`, although a service with access to nodes uses
+/// them. That service may run what is in the volume.
 #[must_use]
 pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<HostUse> {
     let existing = now.map(|now| now.spec.template.mounts.as_slice()).unwrap_or_default();
@@ -459,7 +469,8 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
             });
         }
 
-        // This includes the service itself: a rollback runs an earlier version with the current content of its volumes.
+        // This includes the service itself: a rollback runs an earlier version with the current
+        // content of its volumes.
         let owner = &owner(state, name)?.spec.name;
         Some(HostUse {
             field: format!("mounts[{i}].volume"),
@@ -470,8 +481,9 @@ pub fn volumes(state: &State, now: Option<&Service>, spec: &ServiceSpec) -> Vec<
     uses.collect()
 }
 
-/// Whether a volume is gone, but has left copies or backups that need the permission `host`. Whoever takes its name
-/// would get their data in a restore, and could slip their own backups in among them.
+/// Whether a volume is gone, but has left copies or backups that need the permission `host`.
+/// Whoever takes its name would get their data in a restore, and could slip their own backups in
+/// among them.
 #[must_use]
 pub fn has_protected_remains(state: &State, name: &VolumeName) -> bool {
     let copies = state.copies_of(name).iter().map(|copy| &copy.owner);
@@ -494,8 +506,8 @@ pub fn owner<'a>(state: &'a State, volume: &VolumeName) -> Option<&'a Service> {
     services.find(|service| version_with(state, service, volume, &[]).is_some()).map(AsRef::as_ref)
 }
 
-/// The volumes of `template` that another version of `service` uses, too, if that version has access to its node. After
-/// a rollback, that version may run what is in them.
+/// The volumes of `template` that another version of `service` uses, too, if that version has
+/// access to its node. After a rollback, that version may run what is in them.
 #[must_use]
 pub fn shared_versions(
     state: &State,
@@ -681,7 +693,8 @@ mod tests {
         let harmless = &now.spec.template;
         assert_eq!(shared_versions(&state, &agent, harmless, &[]), []);
         assert_eq!(shared_versions(&state, &agent, &web.template, &[]).len(), 1);
-        // Once someone with the permission has mounted it, the service can be changed without the permission.
+        // Once someone with the permission has mounted it, the service can be changed without the
+        // permission.
         let mut shared = Service::clone(now);
         shared.spec = web.clone();
         assert_eq!(volumes(&state, Some(&shared), &web), []);

@@ -1,5 +1,6 @@
-//! Typed IDs. [`crate::State::apply`] assigns all of them, except those of copies, from one counter. So two managers
-//! that apply the same entries agree on every ID, and no ID is ever used twice.
+//! Typed IDs. [`crate::State::apply`] assigns all of them, except those of copies, from one
+//! counter. So two managers that apply the same entries agree on every ID, and no ID is ever used
+//! twice.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -49,8 +50,8 @@ macro_rules! id {
 }
 
 id!(
-    /// A service, for as long as it exists. A later service with the same name has another ID. Printed `svc_12`,
-    /// which can't be a service's name.
+    /// A service, for as long as it exists. A later service with the same name has another ID.
+    /// Printed `svc_12`, which can't be a service's name.
     ServiceId,
     u64,
     "svc_",
@@ -64,7 +65,8 @@ id!(
     "a task"
 );
 id!(
-    /// A node of the cluster. The ID is never reused. For a manager, it is also the Raft ID. Printed `n1`.
+    /// A node of the cluster. The ID is never reused. For a manager, it is also the Raft ID.
+    /// Printed `n1`.
     NodeId,
     u64,
     "n",
@@ -101,8 +103,8 @@ id!(
 
 /// A copy of a volume, and the transfer that fills it. Printed as eight hex digits.
 ///
-/// It's pseudorandom, because a cluster that was restored from a backup would count through the same numbers again, and
-/// find other data under them.
+/// It's pseudorandom, because a cluster that was restored from a backup would count through the
+/// same numbers again, and find other data under them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct CopyId(pub u32);
 
@@ -125,8 +127,8 @@ impl FromStr for CopyId {
     }
 }
 
-/// A place in a service that one task fills at a time, or two during a replacement. Slots are 1 to `replicas` for a
-/// replicated service, and the node's number for a global one.
+/// A place in a service that one task fills at a time, or two during a replacement. Slots are 1 to
+/// `replicas` for a replicated service, and the node's number for a global one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Slot(pub u32);
 
@@ -152,7 +154,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The position of a committed entry in the Raft log, from 1. It is also the revision of the cluster's state.
+/// The position of a committed entry in the Raft log, from 1. It is also the revision of the
+/// cluster's state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct LogIndex(pub u64);
 
@@ -162,7 +165,8 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// Counts the changes of a service's spec, from 1. A writer names the generation that it read (compare-and-set).
+/// Counts the changes of a service's spec, from 1. A writer names the generation that it read
+/// (compare-and-set).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Generation(pub u64);
 

@@ -1,7 +1,8 @@
-//! Decides which changes in a running task become events, so that an operator can see afterwards what happened.
+//! Decides which changes in a running task become events, so that an operator can see afterwards
+//! what happened.
 //!
-//! Health isn't replicated, because a flapping task would flood the log. So each task gets at most one event of each
-//! kind per minute.
+//! Health isn't replicated, because a flapping task would flood the log. So each task gets at most
+//! one event of each kind per minute.
 
 use crate::id::TaskId;
 use crate::objects::task::Incident;
@@ -12,8 +13,8 @@ use std::time::Duration;
 
 const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The maximum number of incidents waiting to be written. Any more are dropped; they'd only push each other out of the
-/// events.
+/// The maximum number of incidents waiting to be written. Any more are dropped; they'd only push
+/// each other out of the events.
 const WAITING_MAX: usize = 100;
 
 /// The incidents that the leader has noticed.

@@ -1,5 +1,5 @@
-//! Invariants that must hold after every committed entry. The simulator and the property tests check them after each
-//! step.
+//! Invariants that must hold after every committed entry. The simulator and the property tests
+//! check them after each step.
 
 use crate::state::State;
 use crate::units::Weight;
@@ -124,8 +124,8 @@ fn check_tasks(state: &State) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that all secrets and configs exist that a kept revision or a queued update uses. A rollback needs the same
-/// content as before.
+/// Checks that all secrets and configs exist that a kept revision or a queued update uses. A
+/// rollback needs the same content as before.
 fn check_files(state: &State) -> Result<(), Violation> {
     for service in state.services() {
         let kept = service.revisions.values().map(|revision| &revision.template);

@@ -1,17 +1,19 @@
 //! The decisions of a Warren cluster: what is true, and what to do next.
 //!
-//! Core decides. The other crates communicate, wait and act. Core consists of pure functions over plain values, with
-//! seven entry points: [`State::apply`], [`plan::plan`], [`lease::check_leases`], [`converge::converge`],
-//! [`traffic::dns::answer`], [`traffic::route::Route::choose`] and [`analysis::judge::Judge::add`].
+//! Core decides. The other crates communicate, wait and act. Core consists of pure functions over
+//! plain values, with seven entry points: [`State::apply`], [`plan::plan`],
+//! [`lease::check_leases`], [`converge::converge`], [`traffic::dns::answer`],
+//! [`traffic::route::Route::choose`] and [`analysis::judge::Judge::add`].
 //!
 //! # What core must not know
-//! Clocks, randomness, async, sockets, files, logs, the environment, and the order of hash maps. Time, IDs and random
-//! values are arguments. A function here never waits. It returns what it is waiting for as data ([`report::Report`]).
+//! Clocks, randomness, async, sockets, files, logs, the environment, and the order of hash maps.
+//! Time, IDs and random values are arguments. A function here never waits. It returns what it is
+//! waiting for as data ([`report::Report`]).
 //!
 //! # Modules
-//! Start with [`spec::ServiceSpec`], which is what a user asks for, and follow it: a [`command::Command`] puts it into
-//! the [`State`], [`plan`] turns it into tasks, [`converge`] runs those on a node, and [`traffic`] sends them requests.
-//! Modules without a link are private.
+//! Start with [`spec::ServiceSpec`], which is what a user asks for, and follow it: a
+//! [`command::Command`] puts it into the [`State`], [`plan`] turns it into tasks, [`converge`] runs
+//! those on a node, and [`traffic`] sends them requests. Modules without a link are private.
 //!
 //! ## What users declare
 //! - [`spec`]: the specification of a service, its validation, and its form in a manifest.

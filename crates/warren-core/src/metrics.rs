@@ -1,4 +1,5 @@
-//! The declaration of metrics. Core measures nothing, but it is the only crate that all others import.
+//! The declaration of metrics. Core measures nothing, but it is the only crate that all others
+//! import.
 
 /// A metric, as the reference describes it.
 #[derive(Clone, Copy, Debug)]
@@ -13,9 +14,9 @@ pub struct MetricDescriptor {
     pub help: &'static str,
 }
 
-/// Declares metrics. Each becomes a function with the name that Prometheus shows. It takes the values of the labels and
-/// returns a `Counter`, `Gauge` or `Histogram` of the `metrics` crate. The doc comment is the help text for users, and
-/// `ALL` lists the metrics of the module.
+/// Declares metrics. Each becomes a function with the name that Prometheus shows. It takes the
+/// values of the labels and returns a `Counter`, `Gauge` or `Histogram` of the `metrics` crate. The
+/// doc comment is the help text for users, and `ALL` lists the metrics of the module.
 ///
 /// ```text
 /// warren_core::metrics! {

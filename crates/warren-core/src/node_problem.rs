@@ -1,4 +1,5 @@
-//! The problems that nodes report. Programs read a problem's kind and subject; its text is only for people.
+//! The problems that nodes report. Programs read a problem's kind and subject; its text is only for
+//! people.
 
 use crate::id::NodeId;
 use crate::spec::{Protocol, ServiceName};
@@ -13,13 +14,15 @@ pub struct NodeProblem {
     pub kind: NodeProblemKind,
     /// What it's wrong with.
     pub subject: Subject,
-    /// What is wrong and what to do. It names a peer or a port, but not a [`Subject::Service`], which `Display` adds.
+    /// What is wrong and what to do. It names a peer or a port, but not a [`Subject::Service`],
+    /// which `Display` adds.
     pub text: String,
 }
 
 /// What is wrong with a node.
 ///
-/// The kinds that can occur once per port or per peer come late, so that thousands of them can't hide a full disk.
+/// The kinds that can occur once per port or per peer come late, so that thousands of them can't
+/// hide a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum NodeProblemKind {
     /// It can't use its container runtime.

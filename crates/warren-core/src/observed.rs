@@ -1,5 +1,5 @@
-//! Soft state that agents report and Raft doesn't replicate: readiness, progress, acknowledgements. It's only in the
-//! leader's memory, and agents resend it to a new leader.
+//! Soft state that agents report and Raft doesn't replicate: readiness, progress, acknowledgements.
+//! It's only in the leader's memory, and agents resend it to a new leader.
 
 use crate::analysis::checks::Measurements;
 use crate::id::{NodeId, RolloutId, ServiceId, TaskId};
@@ -29,13 +29,16 @@ pub struct Observed {
     pub runs: OrdMap<TaskId, Run>,
     /// The results of indirect probes of silent nodes.
     pub probes: OrdMap<NodeId, Probes>,
-    /// Since when the containers of each of these nodes have been without DNS, other nodes or the internet.
+    /// Since when the containers of each of these nodes have been without DNS, other nodes or the
+    /// internet.
     pub network_faults: OrdMap<NodeId, ClusterTime>,
-    /// The judges' results for the new revisions of rollouts. Only revisions that have had requests are listed.
+    /// The judges' results for the new revisions of rollouts. Only revisions that have had requests
+    /// are listed.
     pub judgements: OrdMap<RolloutId, Judgement>,
     /// The rollouts of services with too few requests to compare two revisions.
     pub quiet: OrdSet<RolloutId>,
-    /// The requests for baselines that lack them, by service and the time at which its baseline began.
+    /// The requests for baselines that lack them, by service and the time at which its baseline
+    /// began.
     pub past_requests: OrdMap<(ServiceId, ClusterTime), ErrorCount>,
     /// How the revisions on probation are doing.
     pub standings: OrdMap<RolloutId, Standing>,
@@ -47,10 +50,11 @@ pub struct Observed {
     pub measurements: OrdMap<RolloutId, Measurements>,
     /// What the autoscaler says about each of its services.
     pub advice: OrdMap<ServiceId, Advice>,
-    /// When this leader started to listen. A node that it hasn't heard from since then does not count as silent yet.
+    /// When this leader started to listen. A node that it hasn't heard from since then does not
+    /// count as silent yet.
     pub since: ClusterTime,
-    /// When this leader starts to publish traffic views to DNS servers. This is later than `since`, and an estimate
-    /// until it has started. DNS servers may not know about earlier changes.
+    /// When this leader starts to publish traffic views to DNS servers. This is later than `since`,
+    /// and an estimate until it has started. DNS servers may not know about earlier changes.
     pub publishes_from: ClusterTime,
 }
 
@@ -98,7 +102,8 @@ pub struct NodeObserved {
     pub drained: OrdSet<TaskId>,
     /// The problems that it reports.
     pub problems: Vec<NodeProblem>,
-    /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be running.
+    /// Whether it can't use its container runtime. It gets no new tasks, and its own may still be
+    /// running.
     pub runtime_down: bool,
     /// Since when its machine has been shutting down.
     pub shutdown_since: Option<ClusterTime>,
@@ -128,7 +133,8 @@ impl NodeObserved {
     }
 }
 
-/// The resources that a task, a service or a machine actually uses. A value is absent until it has been measured.
+/// The resources that a task, a service or a machine actually uses. A value is absent until it has
+/// been measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// The CPU in use, averaged over the last few seconds.
@@ -137,7 +143,8 @@ pub struct Usage {
     pub memory: Option<Bytes>,
 }
 
-/// The number of acknowledgements kept per node. During one drain, there are fewer epochs than this.
+/// The number of acknowledgements kept per node. During one drain, there are fewer epochs than
+/// this.
 const ACKS_KEPT: usize = 64;
 
 /// The traffic epochs that a DNS server has acknowledged, oldest first.
@@ -145,8 +152,8 @@ const ACKS_KEPT: usize = 64;
 pub struct TrafficAcks(VecDeque<(u64, ClusterTime)>);
 
 impl TrafficAcks {
-    /// Records that the DNS server has been serving `epoch` since `at`. Late and repeated acknowledgements change
-    /// nothing.
+    /// Records that the DNS server has been serving `epoch` since `at`. Late and repeated
+    /// acknowledgements change nothing.
     pub fn add(&mut self, epoch: u64, at: ClusterTime) {
         if self.newest().is_some_and(|newest| epoch <= newest) {
             return;
@@ -199,7 +206,8 @@ pub struct TaskObserved {
     pub prefetch: Option<Prefetch>,
     /// Restarts in place within the policy's window, after exits of its own.
     pub restarts: u32,
-    /// Those exits, whatever their code. One from before this leader is dated at the task's creation.
+    /// Those exits, whatever their code. One from before this leader is dated at the task's
+    /// creation.
     pub exits: Occurrences,
     /// See [`TaskStatus::interruptions`](crate::converge::TaskStatus::interruptions).
     pub interruptions: u32,
@@ -236,8 +244,8 @@ impl TaskObserved {
     }
 }
 
-/// How many times are kept of something that recurs. Even the fastest crash loop takes longer for this many exits than
-/// a judge waits for their cause.
+/// How many times are kept of something that recurs. Even the fastest crash loop takes longer for
+/// this many exits than a judge waits for their cause.
 const OCCURRENCES_KEPT: usize = 64;
 
 /// How often something has happened to a task, and when it last did.
@@ -282,8 +290,9 @@ pub struct Judgement {
     pub evidence: Evidence,
     /// Why the rollout should be rolled back. Absent if there is no reason.
     pub finding: Option<(Trigger, String)>,
-    /// Signs of a fault while only certain users get the new revision. They may fail more often than others for reasons
-    /// of their own, so this never rolls back, and only pauses a step that asks for an analysis.
+    /// Signs of a fault while only certain users get the new revision. They may fail more often
+    /// than others for reasons of their own, so this never rolls back, and only pauses a step that
+    /// asks for an analysis.
     pub objection: Option<String>,
     /// The new revision's requests, for the error rate that a user would accept by resuming.
     pub errors: ErrorCount,
@@ -291,12 +300,13 @@ pub struct Judgement {
     pub waivers: Vec<Waiver>,
     /// Whether the service gets so few requests that there is no point in waiting for them.
     pub is_quiet: bool,
-    /// The endpoints with the most requests to the new revision, busiest first. They're only for display.
+    /// The endpoints with the most requests to the new revision, busiest first. They're only for
+    /// display.
     pub endpoints: Vec<(String, Comparison)>,
 }
 
-/// The indirect probes of a silent node, and their results. They're discarded when the leader hears from the node
-/// again.
+/// The indirect probes of a silent node, and their results. They're discarded when the leader hears
+/// from the node again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Probes {
     /// When the leader last asked.
@@ -320,8 +330,8 @@ impl Probes {
         &self.peers
     }
 
-    /// Whether any node has reached the suspect since it fell silent. In that case, the link between it and the leader
-    /// is broken.
+    /// Whether any node has reached the suspect since it fell silent. In that case, the link
+    /// between it and the leader is broken.
     #[must_use]
     pub fn is_vouched(&self) -> bool {
         !self.reached.is_empty()
@@ -335,8 +345,8 @@ impl Probes {
         self.reached.retain(|peer, _| self.peers.contains(peer));
     }
 
-    /// Records the result from a peer that was asked at `asked`. Returns whether it counts. It does not if the leader
-    /// did not ask this peer, or has asked again since.
+    /// Records the result from a peer that was asked at `asked`. Returns whether it counts. It does
+    /// not if the leader did not ask this peer, or has asked again since.
     pub fn record(&mut self, peer: NodeId, asked: ClusterTime, reached: bool) -> bool {
         if self.asked != Some(asked) || !self.peers.contains(&peer) {
             return false;
@@ -362,7 +372,8 @@ impl Observed {
         self.nodes.get(&node)?.shutdown_since
     }
 
-    /// What's wrong with a node's paths. A peer that's offline or still starting says nothing about the network.
+    /// What's wrong with a node's paths. A peer that's offline or still starting says nothing about
+    /// the network.
     #[must_use]
     pub fn path_problems(&self, node: NodeId) -> Vec<NodeProblem> {
         let mut problems = Vec::new();
@@ -390,7 +401,8 @@ impl Observed {
     pub(crate) fn is_cut_off(&self, node: NodeId) -> bool {
         let Some(paths) = self.paths_of(node) else { return false };
 
-        // Of nodes that reach nobody, the oldest counts as the cluster, so that tasks at least stay together.
+        // Of nodes that reach nobody, the oldest counts as the cluster, so that tasks at least stay
+        // together.
         let is_better = |peer: &NodeId| {
             self.paths_of(*peer).is_some_and(|peer_paths| {
                 peer_paths.local.is_none() && (peer_paths.reaches_peers || *peer < node)
@@ -404,8 +416,9 @@ impl Observed {
         self.nodes.get(&node).filter(|node| node.connected && !is_silent)?.paths.as_ref()
     }
 
-    /// Whether the leader has heard anything new since `before`, apart from heartbeats. The cost depends on the number
-    /// of nodes, not of tasks. Tasks that were written again count as changed.
+    /// Whether the leader has heard anything new since `before`, apart from heartbeats. The cost
+    /// depends on the number of nodes, not of tasks. Tasks that were written again count as
+    /// changed.
     #[must_use]
     pub fn differs_from(&self, before: &Self) -> bool {
         let same_node = |(id, node): (&NodeId, &NodeObserved)| {
@@ -454,7 +467,8 @@ impl Observed {
         node.and_then(|node| node.task_usage.get(&task.id)).copied().unwrap_or_default()
     }
 
-    /// What the running ones among `tasks` use together. A value is absent unless it's known for all of them.
+    /// What the running ones among `tasks` use together. A value is absent unless it's known for
+    /// all of them.
     pub fn total_usage<'t>(&self, tasks: impl Iterator<Item = &'t Arc<Task>>) -> Usage {
         let running = tasks.filter(|task| task.phase == TaskPhase::Running);
         let none = Usage { cpu: Some(MilliCpu(0)), memory: Some(Bytes(0)) };

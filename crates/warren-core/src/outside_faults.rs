@@ -12,8 +12,9 @@ use crate::smoke::Verdict;
 use crate::spec::Mode;
 use crate::time::ClusterTime;
 
-/// What disturbs the rollout of `service` right now, if anything does. A fault from before the attempt doesn't, because
-/// the update may be its fix, and because a cluster that lives with one would never roll back.
+/// What disturbs the rollout of `service` right now, if anything does. A fault from before the
+/// attempt doesn't, because the update may be its fix, and because a cluster that lives with one
+/// would never roll back.
 pub(crate) fn find(
     view: LeaderView<'_>,
     service: &Service,
@@ -48,14 +49,16 @@ impl Search<'_> {
         let is_own = sibling.id == service.id;
         let is_needed = is_dependency(view, service, sibling);
 
-        // A probation judges the whole app. Until then, a fault elsewhere must not shield a bad version.
+        // A probation judges the whole app. Until then, a fault elsewhere must not shield a bad
+        // version.
         let is_accepted = rollout.phase.is_accepted();
         let matters =
             |task: &Task| is_accepted || is_needed || (is_own && task.revision == rollout.to);
         for task in view.state.tasks_of(sibling.id).filter(|task| task.is_live() && matters(task)) {
             let host = || view.state.host(task.node);
-            // Before the acceptance, the judges just leave out the service's own ready tasks on a silent node. One
-            // that's still starting there would miss its deadline, even if the node fell silent before it got the task.
+            // Before the acceptance, the judges just leave out the service's own ready tasks on a
+            // silent node. One that's still starting there would miss its deadline, even if the
+            // node fell silent before it got the task.
             let is_lost = if is_needed || is_accepted {
                 self.has_fallen_silent(task.node)
             } else {
@@ -79,7 +82,8 @@ impl Search<'_> {
         node.map(|node| DisturbanceCause::NodeLost(view.state.host(node)))
     }
 
-    /// The node that a service has gone down with, unless it has found another. One with a volume can't.
+    /// The node that a service has gone down with, unless it has found another. One with a volume
+    /// can't.
     fn awaited_node(&self, service: &Service) -> Option<NodeId> {
         let state = self.view.state;
         if state.tasks_of(service.id).any(|task| task.is_wanted()) {
@@ -126,8 +130,8 @@ impl Search<'_> {
         since > self.rollout.attempt_at && !may_be_old
     }
 
-    /// A network fault of an entry point, whose proxy counts the errors. Before the acceptance, the old version's
-    /// requests show those too.
+    /// A network fault of an entry point, whose proxy counts the errors. Before the acceptance, the
+    /// old version's requests show those too.
     fn entry_point_fault(&self) -> Option<DisturbanceCause> {
         if !self.rollout.phase.is_accepted() {
             return None;
@@ -141,8 +145,8 @@ impl Search<'_> {
         Some(DisturbanceCause::NetworkFault(state.host(node)))
     }
 
-    /// A service that starts with the same release, and may be what the new tasks fail for. Many apps exit until their
-    /// new cache listens, and rely on being restarted.
+    /// A service that starts with the same release, and may be what the new tasks fail for. Many
+    /// apps exit until their new cache listens, and rely on being restarted.
     fn starting_dependency(&self) -> Option<DisturbanceCause> {
         let Self { view, service, rollout } = *self;
         let release = view.state.last_release_of(service)?;
@@ -168,7 +172,8 @@ impl Search<'_> {
                 continue;
             }
 
-            // Nothing waits for a new service to listen, whereas a changed one is only ready once it does.
+            // Nothing waits for a new service to listen, whereas a changed one is only ready once
+            // it does.
             let is_recent = view.now.since(step.since) < patience;
             let is_starting = if step.before.is_none() {
                 step.progress == Progress::Updating
@@ -210,13 +215,14 @@ impl Search<'_> {
         let Self { view, service, rollout } = *self;
         let name = || sibling.spec.name.clone();
 
-        // A version that has yet to prove itself has few excuses. With more, a broken database would be excused by the
-        // crashes of its clients, or two broken services by each other.
+        // A version that has yet to prove itself has few excuses. With more, a broken database
+        // would be excused by the crashes of its clients, or two broken services by each other.
         if !rollout.phase.is_accepted() {
             let start = rollout.attempt_at;
             let has_failed = is_declared_dependency(view, service, sibling)
                 && has_lost_readiness(view, sibling, start);
-            // After a reboot, a database may take minutes to recover, and no leader has seen it ready.
+            // After a reboot, a database may take minutes to recover, and no leader has seen it
+            // ready.
             let prolongs_disturbance =
                 rollout.excuses(view.now) && is_dependency(view, service, sibling);
             let is_excuse = (has_failed || prolongs_disturbance)
@@ -225,7 +231,8 @@ impl Search<'_> {
             return is_excuse.then(|| DisturbanceCause::DependencyDown(name()));
         }
 
-        // A full disk counts even if the release has filled it, because the old version couldn't start there either.
+        // A full disk counts even if the release has filled it, because the old version couldn't
+        // start there either.
         for task in view.state.tasks_of(sibling.id).filter(|task| task.is_live()) {
             if view.observed.nodes.get(&task.node).is_some_and(NodeObserved::has_full_disk) {
                 return Some(DisturbanceCause::DiskFull(view.state.host(task.node)));
@@ -239,8 +246,8 @@ impl Search<'_> {
     }
 }
 
-/// Many compose files have no `depends_on`, so any service with data counts. A web server doesn't, because it may be
-/// down as a result.
+/// Many compose files have no `depends_on`, so any service with data counts. A web server doesn't,
+/// because it may be down as a result.
 fn is_dependency(view: LeaderView<'_>, service: &Service, sibling: &Service) -> bool {
     let is_store = sibling.spec.template.writes_data() && sibling.baseline_pages().is_empty();
     (is_store && has_other_image(service, sibling))
@@ -266,7 +273,8 @@ fn has_lost_readiness(view: LeaderView<'_>, service: &Service, start: ClusterTim
     reports.any(|report| report.lapses.times().any(|at| at > start))
 }
 
-/// Whether a service has lost its last ready task since `start`. One that was off or broken before excuses nothing.
+/// Whether a service has lost its last ready task since `start`. One that was off or broken before
+/// excuses nothing.
 fn has_gone_down(view: LeaderView<'_>, service: &Service, start: ClusterTime) -> bool {
     if service.spec.mode == Mode::Job || service.spec.is_one_off() || service.stable.is_none() {
         return false;

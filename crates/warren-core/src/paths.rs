@@ -1,14 +1,16 @@
 //! Whether packets arrive in the container network (ADR-045).
 //!
-//! Each node probes its own DNS server, a virtual address and some of its peers. It steers its traffic by the results,
-//! and sends them with its heartbeats, so that the leader can show them and place tasks elsewhere.
+//! Each node probes its own DNS server, a virtual address and some of its peers. It steers its
+//! traffic by the results, and sends them with its heartbeats, so that the leader can show them and
+//! place tasks elsewhere.
 
 use crate::id::NodeId;
 use std::collections::BTreeMap;
 
 /// How many working peers a node probes in one round, and how many failing ones.
 pub const SAMPLE_MAX: usize = 8;
-/// A path is broken after this many failed rounds in a row. A restart of a node or of Docker takes fewer.
+/// A path is broken after this many failed rounds in a row. A restart of a node or of Docker takes
+/// fewer.
 pub const FAILURES_MIN: u32 = 4;
 
 /// What a node's probes have found. Each text has the likely cause and the remedy.
@@ -37,8 +39,8 @@ struct PeerRecord {
 }
 
 impl PeerProbes {
-    /// Begins a round with these peers. Returns those to probe: the ones that have waited longest, separately for
-    /// failing peers so that they're confirmed or cleared soon.
+    /// Begins a round with these peers. Returns those to probe: the ones that have waited longest,
+    /// separately for failing peers so that they're confirmed or cleared soon.
     pub fn next_sample(&mut self, peers: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
         self.round += 1;
         self.peers =

@@ -1,4 +1,5 @@
-//! Compares the pages of a service with its [`Baseline`](crate::objects::baseline::Baseline), once its app changes.
+//! Compares the pages of a service with its [`Baseline`](crate::objects::baseline::Baseline), once
+//! its app changes.
 
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;
@@ -21,7 +22,8 @@ pub(crate) enum Recheck {
 }
 
 impl Recheck {
-    /// The result of the service's best task, because the fault of a single one isn't the release's.
+    /// The result of the service's best task, because the fault of a single one isn't the
+    /// release's.
     pub(crate) fn of(view: LeaderView<'_>, service: &Service) -> Self {
         let Some(baseline) = &service.baseline else { return Self::Passed };
         if baseline.recheck.is_none() {
@@ -41,8 +43,8 @@ impl Recheck {
             .unwrap_or(Self::Unknown)
     }
 
-    /// The result of a task's worst page. `None` until there's a baseline, and the task has reported on all `pages` for
-    /// this recheck.
+    /// The result of a task's worst page. `None` until there's a baseline, and the task has
+    /// reported on all `pages` for this recheck.
     fn of_task(service: &Service, pages: &[Page], observed: &TaskObserved) -> Option<Self> {
         let baseline = service.baseline.as_ref()?;
         let old_report = baseline.pages.as_ref()?;

@@ -1,4 +1,5 @@
-//! The one phase of a release, and the verdict that follows from it (ADR-055). Both are derived, never stored.
+//! The one phase of a release, and the verdict that follows from it (ADR-055). Both are derived,
+//! never stored.
 
 use crate::objects::app::{Outcome, Progress, Release, Step};
 use crate::objects::data_step::DataProgress;
@@ -35,7 +36,8 @@ pub enum ReleasePhase {
 pub enum Hold {
     /// It has come as far as its `advance` allows.
     Advance,
-    /// It waits for an approval, or for the end of a pause that says nothing against the new version.
+    /// It waits for an approval, or for the end of a pause that says nothing against the new
+    /// version.
     Decision,
     /// A rollout has failed and is set to pause, or was too disturbed to be judged.
     Failure,
@@ -137,7 +139,8 @@ impl ReleasePhase {
             }
         }
 
-        // A failure needs a person at once. At a ceiling or a gate, the other services first get as far as they can.
+        // A failure needs a person at once. At a ceiling or a gate, the other services first get as
+        // far as they can.
         let (hold, service) = worst?;
         (hold >= Hold::Failure || !is_moving).then(|| Self::Held(service.clone(), hold))
     }
@@ -177,7 +180,8 @@ fn hold_of(report: &Report, service: &Service, step: &Step) -> Option<Hold> {
     }
 }
 
-/// Whether a step that isn't held makes progress by itself. One that hasn't begun does, unless the plan says why not.
+/// Whether a step that isn't held makes progress by itself. One that hasn't begun does, unless the
+/// plan says why not.
 fn is_moving_on(report: &Report, step: &Step) -> bool {
     match step.progress {
         Progress::Pending | Progress::Stopped => {

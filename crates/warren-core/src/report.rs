@@ -1,5 +1,5 @@
-//! Reports what services are waiting for, as data. `warren why`, `service ps` and the live progress print this and
-//! nothing else.
+//! Reports what services are waiting for, as data. `warren why`, `service ps` and the live progress
+//! print this and nothing else.
 
 use crate::id::{Generation, RevisionNumber, RolloutId, ServiceId, Slot, TaskId};
 use crate::objects::service::Actor;
@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use strum::Display;
 
-/// The maximum number of waits listed per service, as many as anyone will read. The rest are only counted, in `more`.
+/// The maximum number of waits listed per service, as many as anyone will read. The rest are only
+/// counted, in `more`.
 pub const WAITS_LISTED: usize = 25;
 
 /// Everything unfinished, and what it is waiting for.
@@ -251,8 +252,8 @@ pub enum WaitReason {
         /// Why the task stops.
         reason: StopReason,
     },
-    /// The task gets no new traffic, but clients may still use it: those that have its address from DNS, and those with
-    /// open requests.
+    /// The task gets no new traffic, but clients may still use it: those that have its address from
+    /// DNS, and those with open requests.
     Draining {
         /// The task.
         task: TaskId,

@@ -1,5 +1,5 @@
-//! Sanitizes untrusted text for terminals and logs. An invisible character could forge a line (log injection), or
-//! control the reader's terminal.
+//! Sanitizes untrusted text for terminals and logs. An invisible character could forge a line (log
+//! injection), or control the reader's terminal.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -9,8 +9,9 @@ use std::fmt::Write;
 #[error("has the invisible character U+{:04X}: write plain text in one line", u32::from(*.0))]
 pub struct Hidden(char);
 
-/// Whether `c` is invisible but has an effect: control characters, line breaks, and characters that hide text or change
-/// its direction. The two joiners are allowed, because some languages and emoji need them.
+/// Whether `c` is invisible but has an effect: control characters, line breaks, and characters that
+/// hide text or change its direction. The two joiners are allowed, because some languages and emoji
+/// need them.
 #[must_use]
 pub fn is_hidden(c: char) -> bool {
     c.is_control()
@@ -52,8 +53,8 @@ pub fn lines(text: &str) -> Cow<'_, str> {
     escape_where(text, |c| is_hidden(c) && !matches!(c, '\n' | '\t'))
 }
 
-/// Escapes the invisible characters in JSON. The result means the same, because outside of strings the only ones are
-/// line breaks.
+/// Escapes the invisible characters in JSON. The result means the same, because outside of strings
+/// the only ones are line breaks.
 #[must_use]
 pub fn json(json: &str) -> String {
     let mut units = [0; 2];
@@ -79,8 +80,8 @@ pub enum Piece<'a> {
     Colour(&'a str),
 }
 
-/// Splits a program's output at its colours. Other ordinary CSI sequences, such as those that move the cursor, are
-/// dropped.
+/// Splits a program's output at its colours. Other ordinary CSI sequences, such as those that move
+/// the cursor, are dropped.
 #[must_use]
 pub fn split_colours(text: &str) -> Vec<Piece<'_>> {
     const CSI: &str = "\u{1b}[";
@@ -105,7 +106,8 @@ pub fn split_colours(text: &str) -> Vec<Piece<'_>> {
     pieces
 }
 
-/// Decodes a line of a program's output, and strips its colours. The result still has to be escaped.
+/// Decodes a line of a program's output, and strips its colours. The result still has to be
+/// escaped.
 #[must_use]
 pub fn without_colours(line: &[u8]) -> String {
     let mut plain = String::with_capacity(line.len());

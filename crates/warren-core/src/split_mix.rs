@@ -1,5 +1,6 @@
-//! SplitMix64, a pseudorandom number generator. It's good enough to spread load and to vary tests, but not
-//! cryptographically secure. See Steele, Lea and Flood: Fast Splittable Pseudorandom Number Generators, OOPSLA 2014.
+//! SplitMix64, a pseudorandom number generator. It's good enough to spread load and to vary tests,
+//! but not cryptographically secure. See Steele, Lea and Flood: Fast Splittable Pseudorandom Number
+//! Generators, OOPSLA 2014.
 
 use std::time::Duration;
 

@@ -57,7 +57,8 @@ impl Service {
         test
     }
 
-    /// The newer version that serves beside the tasks of `older`. It may have migrated a database that they share.
+    /// The newer version that serves beside the tasks of `older`. It may have migrated a database
+    /// that they share.
     fn rival_of(&self, older: &Revision, timings: Timings) -> Option<Rival> {
         let rollout =
             self.active_rollout().filter(|rollout| rollout.older() == Some(older.number))?;
@@ -78,15 +79,17 @@ impl Service {
         (!pages.is_empty()).then(|| Rival { revision: newer, pages, timeout: timings.recovery() })
     }
 
-    /// Whether pages are checked in a rollout. A rollback skips the analysis of requests, but still has to work.
+    /// Whether pages are checked in a rollout. A rollback skips the analysis of requests, but still
+    /// has to work.
     pub(crate) fn analysis_in(&self, rollout: &Rollout) -> Analysis {
         let settings =
             if rollout.kind == Kind::Rollback { &self.spec.update } else { &rollout.settings };
         settings.analysis.mode
     }
 
-    /// Where a task of a revision that has proved itself must listen. One port is enough, because replicas may differ
-    /// in which ones they open, and an accepted version must not stay down for that.
+    /// Where a task of a revision that has proved itself must listen. One port is enough, because
+    /// replicas may differ in which ones they open, and an accepted version must not stay down for
+    /// that.
     fn ports_of_accepted(&self, revision: &Revision, timings: Timings) -> PortRule {
         let has_served_ports = !served_ports(&self.spec, &revision.template).is_empty();
         if has_served_ports || self.spec.is_one_off() {
@@ -103,8 +106,8 @@ impl Service {
         }
     }
 
-    /// The ports with clients that a revision had open. If it has served pages, only theirs count: a site isn't up just
-    /// because its SSH port is.
+    /// The ports with clients that a revision had open. If it has served pages, only theirs count:
+    /// a site isn't up just because its SSH port is.
     fn main_ports(&self, revision: &Revision) -> BTreeSet<u16> {
         let open = &served_ports(&self.spec, &revision.template) & &open_ports(revision);
         let Some(report) = &revision.smoke else { return open };
@@ -145,8 +148,8 @@ impl Service {
         has_worked && !self.stopped && !self.deleting
     }
 
-    /// The pages of the stable revision that the baseline needs now: first all of them, and for the recheck those that
-    /// worked.
+    /// The pages of the stable revision that the baseline needs now: first all of them, and for the
+    /// recheck those that worked.
     pub(crate) fn baseline_pages(&self) -> Vec<Page> {
         let stable = self.stable.and_then(|stable| self.revisions.get(&stable));
         let Some(revision) = stable else { return Vec::new() };
@@ -166,7 +169,8 @@ impl Service {
         pages
     }
 
-    /// The rollout in which a revision has to prove itself. It may have ended: failed tasks must not become ready then.
+    /// The rollout in which a revision has to prove itself. It may have ended: failed tasks must
+    /// not become ready then.
     fn trial_of(&self, number: RevisionNumber) -> Option<&Rollout> {
         if self.stable == Some(number) {
             return None;
@@ -202,7 +206,8 @@ impl Service {
         let ports = if !kept_ports.is_empty() {
             PortRule::All(kept_ports)
         } else if expected_ports.is_empty() && !old_ports.is_empty() && !self.spec.is_one_off() {
-            // Accept any port: like PHP-FPM, it's only called by other services, on a port that nobody has declared.
+            // Accept any port: like PHP-FPM, it's only called by other services, on a port that
+            // nobody has declared.
             PortRule::Any
         } else {
             one_of(expected_ports.clone())
@@ -212,7 +217,8 @@ impl Service {
         let mut baseline = report.map(|report| report.pages.clone()).unwrap_or_default();
         let mut pages = known_pages(&self.spec, &revision.template, report.map(AsRef::as_ref));
         pages.retain(|page| !page.is_guess || baseline.get(&page.id()) != Some(&Outcome::NotHttp));
-        // Drop `Closed` from the baseline of expected ports, or it would excuse leaving a newly published one closed.
+        // Drop `Closed` from the baseline of expected ports, or it would excuse leaving a newly
+        // published one closed.
         for page in pages.iter().filter(|page| expected_ports.contains(&page.port)) {
             if baseline.get(&page.id()) == Some(&Outcome::Closed) {
                 baseline.remove(&page.id());

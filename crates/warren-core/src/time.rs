@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// A point in *cluster time*: the milliseconds during which the cluster had a leader, as recorded in committed entries.
-/// It never decreases, stands still while there is no leader, and ignores wall clocks.
+/// A point in *cluster time*: the milliseconds during which the cluster had a leader, as recorded
+/// in committed entries. It never decreases, stands still while there is no leader, and ignores
+/// wall clocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterTime(u64);
 
@@ -44,8 +45,8 @@ impl fmt::Display for ClusterTime {
     }
 }
 
-/// A point on the monotonic clock of one process, in milliseconds from an arbitrary start. Only differences are
-/// meaningful.
+/// A point on the monotonic clock of one process, in milliseconds from an arbitrary start. Only
+/// differences are meaningful.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Tick(u64);
 
@@ -81,8 +82,8 @@ pub fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds since the Unix epoch on the leader's wall clock. Only calendars, certificates and copies of volumes
-/// depend on it.
+/// Milliseconds since the Unix epoch on the leader's wall clock. Only calendars, certificates and
+/// copies of volumes depend on it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);
 
@@ -93,8 +94,8 @@ impl WallTime {
         Self(self.0.saturating_add(millis(span)))
     }
 
-    /// Whether it's over an hour later than `now`. If it's meant to be in the past, a clock has been wrong: managers
-    /// differ by minutes at most.
+    /// Whether it's over an hour later than `now`. If it's meant to be in the past, a clock has
+    /// been wrong: managers differ by minutes at most.
     #[must_use]
     pub fn is_far_ahead_of(self, now: Self) -> bool {
         self > now.after(Duration::from_hours(1))

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 /// How long a cluster waits for DNS caches, for silent nodes and for evidence about a new revision.
 ///
-/// These are part of the replicated state rather than settings of each manager: a new leader has to wait out the TTLs
-/// and leases that its predecessor granted, and every manager must derive the same rollout steps from a log entry.
+/// These are part of the replicated state rather than settings of each manager: a new leader has to
+/// wait out the TTLs and leases that its predecessor granted, and every manager must derive the
+/// same rollout steps from a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timings {
@@ -20,15 +21,17 @@ pub struct Timings {
     pub election: Duration,
     /// How long the pages of a new task may fail its smoke test.
     pub smoke: Duration,
-    /// How long the first new task of a rolling update gets a small traffic weight. A version that always fails is
-    /// caught in about 10s.
+    /// How long the first new task of a rolling update gets a small traffic weight. A version that
+    /// always fails is caught in about 10s.
     pub trial: Duration,
-    /// How long a rolling update waits for enough requests to compare the revisions. Zero skips that step.
+    /// How long a rolling update waits for enough requests to compare the revisions. Zero skips
+    /// that step.
     pub compare: Duration,
-    /// How long a new task may be slower than the stable ones, while a JIT compiler or a cache warms up.
+    /// How long a new task may be slower than the stable ones, while a JIT compiler or a cache
+    /// warms up.
     pub warm_up: Duration,
-    /// How long a new revision is monitored by default after the last old task has left traffic. The longer this is,
-    /// the likelier an unrelated outage gets blamed on it.
+    /// How long a new revision is monitored by default after the last old task has left traffic.
+    /// The longer this is, the likelier an unrelated outage gets blamed on it.
     pub watch: Duration,
     /// How long an accepted revision can still be rolled back, by default.
     pub probation: Duration,
@@ -66,8 +69,8 @@ impl Timings {
         autoscale: Duration::from_secs(12),
     };
 
-    /// These timings with slower failure detection, for machines that stall for seconds at a time. A lost leader is
-    /// replaced in about 4s, and a node is down after 30s.
+    /// These timings with slower failure detection, for machines that stall for seconds at a time.
+    /// A lost leader is replaced in about 4s, and a node is down after 30s.
     #[must_use]
     pub const fn relaxed(self) -> Self {
         Self {
@@ -77,15 +80,15 @@ impl Timings {
         }
     }
 
-    /// How long a rolling update compares the revisions at this weight. Under a third of the traffic, a rare endpoint
-    /// would often get too few requests in the usual time.
+    /// How long a rolling update compares the revisions at this weight. Under a third of the
+    /// traffic, a rare endpoint would often get too few requests in the usual time.
     pub(crate) fn compare_at(&self, weight: Weight) -> Duration {
         let is_small = weight > Weight::ZERO && weight < Weight::carried_by(1, 3);
         if is_small { self.compare * 3 / 2 } else { self.compare }
     }
 
-    /// The longest outage that isn't blamed on a revision which has worked: a database that's down for a minute, and
-    /// then has to start.
+    /// The longest outage that isn't blamed on a revision which has worked: a database that's down
+    /// for a minute, and then has to start.
     pub(crate) fn outage(&self) -> Duration {
         self.smoke + self.recovery()
     }
@@ -95,7 +98,8 @@ impl Timings {
         self.smoke / 4
     }
 
-    /// How long a problem must last for a notification. By then, Warren has replaced a task that could be replaced.
+    /// How long a problem must last for a notification. By then, Warren has replaced a task that
+    /// could be replaced.
     #[must_use]
     pub fn notify_after(&self) -> Duration {
         self.smoke / 2
@@ -134,12 +138,12 @@ pub struct Leases {
     pub grace: u32,
 }
 
-/// The leases of a small cluster: three times 3 s. A lost node is replaced within 10 s, and a pause of 8 s (a suspend,
-/// a full disk) moves no tasks.
+/// The leases of a small cluster: three times 3 s. A lost node is replaced within 10 s, and a pause
+/// of 8 s (a suspend, a full disk) moves no tasks.
 pub const LEASES: Leases = Leases { lease: Duration::from_secs(3), grace: 3 };
 
-/// The number of nodes up to which the lease is the shortest. In larger clusters it grows with the number of nodes, so
-/// that the leader gets at most 1,000 heartbeats a second.
+/// The number of nodes up to which the lease is the shortest. In larger clusters it grows with the
+/// number of nodes, so that the leader gets at most 1,000 heartbeats a second.
 pub const NODES_PER_LEASE: usize = 1_000;
 /// The longest lease, as a multiple of the shortest: 15 s.
 pub const LEASE_FACTOR_MAX: usize = 5;
@@ -160,8 +164,8 @@ impl Leases {
     }
 }
 
-/// The factor for all times that depend on the number of nodes: their leases, and how long a new leader listens to
-/// them.
+/// The factor for all times that depend on the number of nodes: their leases, and how long a new
+/// leader listens to them.
 #[must_use]
 pub fn factor(nodes: usize) -> u32 {
     let factor = nodes.div_ceil(NODES_PER_LEASE).clamp(1, LEASE_FACTOR_MAX);

@@ -44,7 +44,8 @@ impl Weight {
         u32::try_from(product.div_ceil(1000)).unwrap_or(u32::MAX)
     }
 
-    /// The weight that `part` of `whole` tasks can carry, rounded down. All traffic if `whole` is 0.
+    /// The weight that `part` of `whole` tasks can carry, rounded down. All traffic if `whole`
+    /// is 0.
     #[must_use]
     pub fn carried_by(part: u32, whole: u32) -> Self {
         let share = (u64::from(part) * 1000).checked_div(u64::from(whole)).unwrap_or(1000);
@@ -137,8 +138,8 @@ pub enum InvalidAmount {
 impl std::str::FromStr for Bytes {
     type Err = InvalidAmount;
 
-    /// Accepts plain bytes and `Ki`, `Mi`, `Gi`, `Ti`. Also accepts `k`, `m`, `g` and `b` as Docker does: binary, and
-    /// in upper or lower case.
+    /// Accepts plain bytes and `Ki`, `Mi`, `Gi`, `Ti`. Also accepts `k`, `m`, `g` and `b` as Docker
+    /// does: binary, and in upper or lower case.
     fn from_str(text: &str) -> Result<Self, InvalidAmount> {
         let refuse = || InvalidAmount::Bytes(text.to_owned());
         let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());

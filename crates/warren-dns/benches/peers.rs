@@ -1,9 +1,9 @@
 //! Benchmarks queries per second against Knot and NSD: `cargo bench -p warren-dns`.
 //!
-//! Each server runs in its own process with two workers, serves the same names with the same number of records, and is
-//! driven by `dnsperf` on the same machine. The servers take turns, so that background load affects them all equally,
-//! and the medians of the rounds are compared. Since `dnsperf` shares the cores with the server, CPU time per query is
-//! the fairer figure.
+//! Each server runs in its own process with two workers, serves the same names with the same number
+//! of records, and is driven by `dnsperf` on the same machine. The servers take turns, so that
+//! background load affects them all equally, and the medians of the rounds are compared. Since
+//! `dnsperf` shares the cores with the server, CPU time per query is the fairer figure.
 //!
 //! Requires `dnsperf` and at least one of `knot` and `nsd`, from Debian's packages.
 
@@ -293,7 +293,8 @@ fn report(load: &Load, peers: &[Peer], figures: &mut [Figures]) {
     say(&format!("{table}{json}]}}\n"));
 }
 
-/// The zone file for the other servers: the names in [`view`], with as many records as Warren's answers have.
+/// The zone file for the other servers: the names in [`view`], with as many records as Warren's
+/// answers have.
 fn zone() -> String {
     let mut zone =
         "$TTL 5\n@ SOA ns hostmaster 1 3600 600 86400 1\n@ NS ns\nns A 127.0.0.1\n".to_owned();

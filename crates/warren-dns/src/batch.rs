@@ -5,11 +5,11 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 
-/// Maximum packets per batch: large enough to amortize the system calls, and small enough that the first packet doesn't
-/// wait long for the last (64 · 2 µs).
+/// Maximum packets per batch: large enough to amortize the system calls, and small enough that the
+/// first packet doesn't wait long for the last (64 · 2 µs).
 pub(crate) const PACKETS_MAX: usize = 64;
-/// Maximum UDP query size, the largest that any client can send without fragmentation. A question with the longest
-/// possible name needs a quarter of it.
+/// Maximum UDP query size, the largest that any client can send without fragmentation. A question
+/// with the longest possible name needs a quarter of it.
 pub(crate) const QUERY_BYTES_MAX: usize = 1232;
 /// Maximum size of a fast-path answer.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 512;
@@ -63,8 +63,9 @@ impl Batch {
         Ok(())
     }
 
-    /// Calls `answer` with each packet and its sender, and then sends the answers. `answer` returns the length of the
-    /// answer that it wrote, or `None` if there is none or not yet. Returns how many answers could not be sent.
+    /// Calls `answer` with each packet and its sender, and then sends the answers. `answer` returns
+    /// the length of the answer that it wrote, or `None` if there is none or not yet. Returns how
+    /// many answers could not be sent.
     pub(crate) fn answer(
         &mut self,
         socket: RawFd,
@@ -100,7 +101,8 @@ impl Batch {
             let flags = MsgFlags::MSG_DONTWAIT;
             match sendmmsg(socket, &mut self.sending, &slices, receivers, [], flags) {
                 Ok(sent) => next += sent.count(),
-                // The first answer cannot be sent (no route, a full buffer), but the next ones may succeed.
+                // The first answer cannot be sent (no route, a full buffer), but the next ones may
+                // succeed.
                 Err(_) => {
                     lost += 1;
                     next += 1;

@@ -1,6 +1,7 @@
 //! Passes packets from Warren's sockets to the [`Resolver`].
 //!
-//! hickory-server's own `Server` would do that too, but it limits neither connections nor queries in flight (ADR-028).
+//! hickory-server's own `Server` would do that too, but it limits neither connections nor queries
+//! in flight (ADR-028).
 
 use crate::metrics;
 use crate::reply::Reply;
@@ -25,7 +26,8 @@ pub(crate) async fn respond(
     protocol: Protocol,
 ) -> Option<Vec<u8>> {
     if !shared.is_valid(Instant::now()) {
-        // Drop the query, because the view has expired. The client's retry is answered from a valid one.
+        // Drop the query, because the view has expired. The client's retry is answered from a valid
+        // one.
         return None;
     }
     let header = Header::from_bytes(&packet).ok()?;
@@ -38,8 +40,8 @@ pub(crate) async fn respond(
         _ => return reject_malformed(&header, protocol),
     };
 
-    // Encoded as for TCP, which means in full. For UDP, hickory would cut the response off in the middle of a record
-    // set, and at the size that we advertise rather than the client.
+    // Encoded as for TCP, which means in full. For UDP, hickory would cut the response off in the
+    // middle of a record set, and at the size that we advertise rather than the client.
     let (sender, mut responses) = BufDnsStreamHandle::new(client);
     let handle = ResponseHandle::new(client, sender, Protocol::Tcp);
     let resolver = Resolver { shared: shared.clone() };
@@ -77,10 +79,12 @@ mod tests {
     /// An A query for `example.`, with recursion desired.
     const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\0\0\x01\0\x01";
 
-    /// An open resolver could be abused for amplification attacks, and DNS tunnelling would open an internal network.
+    /// An open resolver could be abused for amplification attacks, and DNS tunnelling would open an
+    /// internal network.
     #[tokio::test(start_paused = true)]
     async fn external_clients_and_internal_tasks_get_no_recursion() {
-        // A running blocking task keeps Tokio from auto-advancing the clock, so the upstream can't time out.
+        // A running blocking task keeps Tokio from auto-advancing the clock, so the upstream can't
+        // time out.
         let (_running, finished) = std::sync::mpsc::channel::<()>();
         tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_secs(120)));
 

@@ -16,14 +16,16 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The timeout per upstream. Clients retry after 5s, so a second upstream must have answered by then.
+/// The timeout per upstream. Clients retry after 5s, so a second upstream must have answered by
+/// then.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an upstream has before the next is asked too. A dead one delays each query by this much.
+/// How long an upstream has before the next is asked too. A dead one delays each query by this
+/// much.
 const HEAD_START: Duration = Duration::from_millis(400);
 /// The overall timeout for a forwarded query.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(4500);
-/// Maximum number of queries waiting for upstreams. The resolver has room for more, so it can still answer for the
-/// zone while upstreams are unresponsive.
+/// Maximum number of queries waiting for upstreams. The resolver has room for more, so it can still
+/// answer for the zone while upstreams are unresponsive.
 const QUERIES_MAX: usize = 192;
 /// Cache capacity. Each answer takes about 1 KiB.
 const CACHE_ANSWERS_MAX: u64 = 4096;
@@ -40,15 +42,17 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// Creates a forwarder for `upstreams`. Returns `None` if there are none, or if the resolver can't be built.
+    /// Creates a forwarder for `upstreams`. Returns `None` if there are none, or if the resolver
+    /// can't be built.
     pub(crate) fn new(upstreams: &[SocketAddr]) -> Option<Self> {
         let resolvers: Vec<_> =
             upstreams.iter().filter_map(|upstream| resolver(*upstream)).collect();
         (!resolvers.is_empty()).then(|| Self { resolvers, permits: Semaphore::new(QUERIES_MAX) })
     }
 
-    /// Asks the upstreams, each with a head start over the next. A denial only counts once those before it have failed,
-    /// because a private server often comes before a faster public one that doesn't know its names.
+    /// Asks the upstreams, each with a head start over the next. A denial only counts once those
+    /// before it have failed, because a private server often comes before a faster public one that
+    /// doesn't know its names.
     async fn ask<'f, T, F>(&'f self, lookup: impl Fn(&'f TokioResolver) -> F) -> Result<T, NetError>
     where
         F: Future<Output = Result<T, NetError>>,
@@ -149,7 +153,8 @@ fn resolver(upstream: SocketAddr) -> Option<TokioResolver> {
     built.inspect_err(|error| tracing::error!(%upstream, %error, "cannot create a DNS client")).ok()
 }
 
-/// Resolves a hostname through `upstreams`, bypassing any cache. An empty list means that it has no addresses.
+/// Resolves a hostname through `upstreams`, bypassing any cache. An empty list means that it has no
+/// addresses.
 ///
 /// # Errors
 /// No upstream answers. The error is a human-readable message.
@@ -165,14 +170,16 @@ pub async fn addresses_of(upstreams: &[SocketAddr], host: &str) -> Result<Vec<Ip
     }
 }
 
-/// Converts an upstream's negative answer (NXDOMAIN or NODATA). It keeps the SOA so that the client can cache it.
+/// Converts an upstream's negative answer (NXDOMAIN or NODATA). It keeps the SOA so that the client
+/// can cache it.
 fn negative(absent: NoRecords) -> Reply {
     let mut reply = Reply::code(absent.response_code);
     reply.authorities.extend(absent.soa.map(|soa| soa.into_record_of_rdata()));
     reply
 }
 
-/// Whether this is a meta or query type rather than a data type (RFC 6895). Such queries aren't forwarded.
+/// Whether this is a meta or query type rather than a data type (RFC 6895). Such queries aren't
+/// forwarded.
 fn is_meta(kind: RecordType) -> bool {
     let code = u16::from(kind);
     kind == RecordType::OPT || (128..=255).contains(&code)

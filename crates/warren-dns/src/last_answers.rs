@@ -1,11 +1,11 @@
-//! Tracks when DNS answers last included each service's tasks. A task that no answer has included can't be in any
-//! client's DNS cache, so it can be stopped early.
+//! Tracks when DNS answers last included each service's tasks. A task that no answer has included
+//! can't be in any client's DNS cache, so it can be stopped early.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of hash slots. Services that collide count as one, which delays stopping their tasks, so there are far
-/// more slots than a cluster has services. They take 128 KiB.
+/// The number of hash slots. Services that collide count as one, which delays stopping their tasks,
+/// so there are far more slots than a cluster has services. They take 128 KiB.
 const SLOTS: usize = 1 << 14;
 
 /// For each slot, the latest traffic epoch in which an answer included a task, or 0 if none has.

@@ -1,11 +1,11 @@
 //! Answers DNS queries from a published view.
 //!
-//! The resolver is a hickory-server `RequestHandler`, and can answer every query. Warren's own socket loops feed it,
-//! because they limit connections, queries in flight and response rates.
+//! The resolver is a hickory-server `RequestHandler`, and can answer every query. Warren's own
+//! socket loops feed it, because they limit connections, queries in flight and response rates.
 //!
-//! Nearly every query asks for the address of a service. An optional fast path answers those in place, in batches and
-//! without a lock, and property tests hold it equal to the resolver. For both, [`warren_core::traffic::dns`] decides
-//! the answer.
+//! Nearly every query asks for the address of a service. An optional fast path answers those in
+//! place, in batches and without a lock, and property tests hold it equal to the resolver. For
+//! both, [`warren_core::traffic::dns`] decides the answer.
 //!
 //! # What this crate must not know
 //! Raft, sessions, containers, where views come from and who waits for an acknowledgement.

@@ -1,15 +1,15 @@
-//! Response rate limiting (RRL) for clients outside the cluster. Without it, attackers could spoof source addresses and
-//! use this server for reflection attacks.
+//! Response rate limiting (RRL) for clients outside the cluster. Without it, attackers could spoof
+//! source addresses and use this server for reflection attacks.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// The number of token buckets. Networks that collide share a limit, so there are more buckets than concurrently
-/// querying networks. They take 64 KiB per worker.
+/// The number of token buckets. Networks that collide share a limit, so there are more buckets than
+/// concurrently querying networks. They take 64 KiB per worker.
 const BUCKETS: usize = 4096;
-/// The slip rate: over the limit, one in this many queries gets a truncated answer. A legitimate client then retries
-/// over TCP, where the source address can't be spoofed.
+/// The slip rate: over the limit, one in this many queries gets a truncated answer. A legitimate
+/// client then retries over TCP, where the source address can't be spoofed.
 const TRUNCATED_EVERY: u32 = 2;
 
 /// What to do with a query.
@@ -39,8 +39,8 @@ struct Bucket {
 }
 
 impl Limiter {
-    /// Creates the limiter for one of `workers` workers. Clients are spread across all of them, so each gets a share of
-    /// the rate.
+    /// Creates the limiter for one of `workers` workers. Clients are spread across all of them, so
+    /// each gets a share of the rate.
     pub(crate) fn new(answers_per_second: u32, workers: usize, now: Instant) -> Self {
         let workers = f64::from(u32::try_from(workers).unwrap_or(u32::MAX));
         let rate = f64::from(answers_per_second) / workers;

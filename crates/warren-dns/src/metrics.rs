@@ -8,21 +8,26 @@ use metrics::{Counter, Histogram};
 use std::time::Duration;
 
 warren_core::metrics! {
-    /// DNS queries that were answered, by qtype, rcode (as in the protocol, or NODATA) and path (fast: most queries for
-    /// addresses in the zone, udp, tcp: all others).
+    /// DNS queries that were answered, by qtype, rcode (as in the protocol, or NODATA) and path
+    /// (fast: most queries for addresses in the zone, udp, tcp: all others).
     counter warren_dns_queries_total(qtype, rcode, path);
-    /// DNS packets that got no complete answer, by reason (busy: too many queries at once, limited: too many from one
-    /// network outside of the cluster, outdated: the traffic view had expired, unsendable: the answer was not sent).
+    /// DNS packets that got no complete answer, by reason (busy: too many queries at once, limited:
+    /// too many from one network outside of the cluster, outdated: the traffic view had expired,
+    /// unsendable: the answer was not sent).
     counter warren_dns_dropped_total(reason);
-    /// Queries for names outside of the zone, by result (found, absent, refused, failed, timeout, busy).
+    /// Queries for names outside of the zone, by result (found, absent, refused, failed, timeout,
+    /// busy).
     counter warren_dns_forwarded_total(result);
-    /// Seconds until a query for a name outside of the zone was answered, from the cache or by an upstream server.
+    /// Seconds until a query for a name outside of the zone was answered, from the cache or by an
+    /// upstream server.
     histogram warren_dns_forward_seconds();
-    /// Seconds from reading a batch of DNS packets to sending the last answer. No query of the batch waited longer.
+    /// Seconds from reading a batch of DNS packets to sending the last answer. No query of the
+    /// batch waited longer.
     histogram warren_dns_batch_seconds();
     /// The epoch of the traffic view that DNS answers come from.
     gauge warren_dns_epoch();
-    /// 1 while DNS answers with the stable versions because the node has not heard from a leader, otherwise 0.
+    /// 1 while DNS answers with the stable versions because the node has not heard from a leader,
+    /// otherwise 0.
     gauge warren_dns_cut_off();
     /// Services in the traffic view.
     gauge warren_dns_services();
@@ -37,7 +42,8 @@ pub(crate) enum Dropped {
     Unsendable,
 }
 
-/// One socket's local counts, so that the shared counters are updated once per batch instead of once per query.
+/// One socket's local counts, so that the shared counters are updated once per batch instead of
+/// once per query.
 pub(crate) struct Tally {
     found: Count,
     empty: Count,

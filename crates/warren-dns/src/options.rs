@@ -13,16 +13,17 @@ const DNS_PORT: u16 = 53;
 /// DNS server options.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The DNS servers for names outside the zone. If there are none, such queries are refused. They're asked in this
-    /// order. This server's own addresses are ignored.
+    /// The DNS servers for names outside the zone. If there are none, such queries are refused.
+    /// They're asked in this order. This server's own addresses are ignored.
     pub upstreams: Vec<SocketAddr>,
     /// The number of UDP sockets per address. Use one for each core that may be busy with DNS.
     pub workers: NonZeroUsize,
-    /// The networks of the cluster's own containers and machines. Other clients are rate limited, and their queries for
-    /// names outside the zone are refused. Loopback always counts as local.
+    /// The networks of the cluster's own containers and machines. Other clients are rate limited,
+    /// and their queries for names outside the zone are refused. Loopback always counts as local.
     pub local: Vec<IpNet>,
-    /// The rate limit and burst size for each external network (/24, or /56 for IPv6), in answers per second; 0 means
-    /// no limit. It keeps attackers from using this server for reflection attacks.
+    /// The rate limit and burst size for each external network (/24, or /56 for IPv6), in answers
+    /// per second; 0 means no limit. It keeps attackers from using this server for reflection
+    /// attacks.
     pub foreign_answers_per_second: u32,
     /// Whether common queries bypass the resolver. Their answers are the same either way.
     pub fast_path: bool,

@@ -13,12 +13,13 @@ use warren_core::traffic::TrafficView;
 
 /// The newest traffic view.
 pub type Views = watch::Receiver<Arc<TrafficView>>;
-/// The readiness of this node's tasks, from its own agent. A task that becomes unready drops out of answers
-/// immediately, before any manager knows, but a ready task only appears once the view includes it.
+/// The readiness of this node's tasks, from its own agent. A task that becomes unready drops out of
+/// answers immediately, before any manager knows, but a ready task only appears once the view
+/// includes it.
 pub type Readiness = watch::Receiver<Arc<BTreeMap<TaskId, bool>>>;
 
-/// Poll interval while waiting for in-flight answers from the previous view. A batch takes less than this unless the
-/// machine is busy.
+/// Poll interval while waiting for in-flight answers from the previous view. A batch takes less
+/// than this unless the machine is busy.
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Publishes every new view to the sockets.
@@ -31,8 +32,8 @@ pub(crate) struct Publisher {
     pub(crate) acked: watch::Sender<u64>,
 }
 
-/// How long the leader's traffic decisions are valid. Before the first lease and after the last one expires, the server
-/// answers from the stable view that [`cut_off`](TrafficView::cut_off) returns.
+/// How long the leader's traffic decisions are valid. Before the first lease and after the last one
+/// expires, the server answers from the stable view that [`cut_off`](TrafficView::cut_off) returns.
 #[derive(Clone, Debug)]
 pub enum TrafficLease {
     /// Always valid, because nobody could revoke them.
@@ -85,7 +86,8 @@ impl Publisher {
             expiry = self.lease.expiry();
             is_cut_off = expiry.is_some_and(|at| at <= Instant::now());
 
-            // If only the lease's expiry has moved, the answers stay the same and needn't be rebuilt.
+            // If only the lease's expiry has moved, the answers stay the same and needn't be
+            // rebuilt.
             if lease_changed && is_cut_off == was_cut_off {
                 self.shared.set_valid_until(if is_cut_off { None } else { expiry });
             } else {
@@ -107,8 +109,8 @@ impl Publisher {
         // The stable view is valid without a lease.
         self.shared.set_valid_until(if cut_off { None } else { expiry });
 
-        // Wait for threads that still hold the old view: their answers may include a task that will stop once this view
-        // is acknowledged.
+        // Wait for threads that still hold the old view: their answers may include a task that will
+        // stop once this view is acknowledged.
         while Arc::get_mut(&mut previous).is_none() {
             sleep(IN_FLIGHT_POLL_INTERVAL).await;
         }

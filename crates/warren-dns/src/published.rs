@@ -45,7 +45,8 @@ impl Published {
         Self { index, zone, slots, virtual_addresses }
     }
 
-    /// The service that one of the cluster's names belongs to. `labels` are the whole name, with or without the zone.
+    /// The service that one of the cluster's names belongs to. `labels` are the whole name, with or
+    /// without the zone.
     pub(crate) fn service_of<'l>(&self, labels: &[&'l [u8]]) -> Option<&'l [u8]> {
         let zone: Vec<&[u8]> = self.index.zone().split('.').map(str::as_bytes).collect();
         let at = labels.strip_suffix(&zone[..]).unwrap_or(labels).len().checked_sub(1)?;

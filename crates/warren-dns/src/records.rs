@@ -7,8 +7,8 @@ use hickory_proto::rr::{Name, RData, Record};
 use std::time::Duration;
 use warren_core::traffic::dns::{Answer, Data, Index, TTL_NEGATIVE};
 
-/// The SOA record's refresh, retry and expire times, in seconds. These are just conventional values, since no secondary
-/// transfers this zone.
+/// The SOA record's refresh, retry and expire times, in seconds. These are just conventional
+/// values, since no secondary transfers this zone.
 pub(crate) const SOA_TIMES: [u32; 3] = [3600, 600, 86_400];
 
 /// The records for an answer about `owner`, whose case they keep.
@@ -60,9 +60,11 @@ fn record(index: &Index, owner: &Name, ttl: u32, data: Data) -> Option<Record> {
     Some(Record::from_rdata(owner.clone(), ttl, rdata))
 }
 
-/// The SOA record of `owner`'s zone, which every negative answer includes so that clients can cache it.
+/// The SOA record of `owner`'s zone, which every negative answer includes so that clients can cache
+/// it.
 fn soa(index: &Index, owner: &Name) -> Option<Record> {
-    // A short name such as `db.` is the apex of its own zone. The cluster's SOA would be out of bailiwick for it.
+    // A short name such as `db.` is the apex of its own zone. The cluster's SOA would be out of
+    // bailiwick for it.
     let zone = if owner.iter().count() == 1 { owner.clone() } else { name(index.zone())? };
 
     let [refresh, retry, expire] = SOA_TIMES.map(|time| i32::try_from(time).unwrap_or(i32::MAX));
@@ -72,7 +74,8 @@ fn soa(index: &Index, owner: &Name) -> Option<Record> {
     Some(Record::from_rdata(zone, negative, RData::SOA(soa)))
 }
 
-/// Builds a fully qualified name. Returns `None` if the text is too long, in which case the record is omitted.
+/// Builds a fully qualified name. Returns `None` if the text is too long, in which case the record
+/// is omitted.
 fn name(text: &str) -> Option<Name> {
     let mut name = Name::from_ascii(text).ok()?;
     name.set_fqdn(true);

@@ -1,4 +1,5 @@
-//! The resolver: a hickory-server [`RequestHandler`] that answers every query, whatever its type, name or form.
+//! The resolver: a hickory-server [`RequestHandler`] that answers every query, whatever its type,
+//! name or form.
 
 use crate::options::PAYLOAD_BYTES_MAX;
 use crate::reply::Reply;
@@ -14,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use warren_core::traffic::dns::{Answer, AnswerLimit, Data, QueryType, Question};
 
-/// Answers authoritatively for the cluster's names, choosing among versions by their traffic weights. It forwards
-/// other names, but only for the cluster's own clients.
+/// Answers authoritatively for the cluster's names, choosing among versions by their traffic
+/// weights. It forwards other names, but only for the cluster's own clients.
 pub(crate) struct Resolver {
     pub(crate) shared: Arc<Shared>,
 }
@@ -78,14 +79,15 @@ impl Resolver {
             return reply;
         }
 
-        // Forward only for local clients, because an open resolver could be abused for amplification attacks.
+        // Forward only for local clients, because an open resolver could be abused for
+        // amplification attacks.
         let client = request.src().ip().to_canonical();
         let may_forward = request.metadata.recursion_desired
             && self.shared.options.is_local(client)
             && !self.shared.no_forward_clients.load().contains(&client);
 
-        // Names could carry data out of an internal network (DNS tunnelling). After any code but NXDOMAIN, musl would
-        // stop trying its search domains.
+        // Names could carry data out of an internal network (DNS tunnelling). After any code but
+        // NXDOMAIN, musl would stop trying its search domains.
         if may_forward && self.shared.published.load().index.is_internal(client) {
             return Reply::code(ResponseCode::NXDomain);
         }
@@ -116,7 +118,8 @@ impl Resolver {
             return None;
         }
 
-        // Record answers that name tasks: a client may cache them, so those tasks have to drain before they stop.
+        // Record answers that name tasks: a client may cache them, so those tasks have to drain
+        // before they stop.
         if let Answer::Records { data, .. } = &answer
             && let Some(service) = published.service_of(&question.labels)
         {

@@ -18,8 +18,8 @@ use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_core::spec::ServiceName;
 
-/// Answers DNS queries about the cluster from the latest view. Dropping it closes its copies of the sockets; other
-/// processes can keep using theirs.
+/// Answers DNS queries about the cluster from the latest view. Dropping it closes its copies of the
+/// sockets; other processes can keep using theirs.
 pub struct Server {
     shared: Arc<Shared>,
     acked: watch::Receiver<u64>,
@@ -61,21 +61,23 @@ impl Server {
         Ok(())
     }
 
-    /// Returns the resolver, for use with hickory-server's own `Server`. Queries that arrive that way aren't subject to
-    /// this server's limits on connections and response rates.
+    /// Returns the resolver, for use with hickory-server's own `Server`. Queries that arrive that
+    /// way aren't subject to this server's limits on connections and response rates.
     #[must_use]
     pub fn handler(&self) -> impl RequestHandler + use<> {
         Resolver { shared: self.shared.clone() }
     }
 
-    /// Closes an address's sockets within a second. Queries that have already arrived are still answered.
+    /// Closes an address's sockets within a second. Queries that have already arrived are still
+    /// answered.
     pub fn remove(&mut self, address: SocketAddr) {
         if self.addresses.remove(&address).is_some() {
             self.forward();
         }
     }
 
-    /// Answers REFUSED when these clients ask for names outside the cluster, so that they try their next DNS server.
+    /// Answers REFUSED when these clients ask for names outside the cluster, so that they try their
+    /// next DNS server.
     pub fn refuse_foreign_names(&self, clients: Vec<std::net::IpAddr>) {
         self.shared.no_forward_clients.store(Arc::new(clients));
     }
@@ -92,15 +94,15 @@ impl Server {
         self.acked.clone()
     }
 
-    /// The latest traffic epoch in which an answer included one of this service's tasks, or 0 if none has. Hash
-    /// collisions can make it too high, but never too low.
+    /// The latest traffic epoch in which an answer included one of this service's tasks, or 0 if
+    /// none has. Hash collisions can make it too high, but never too low.
     #[must_use]
     pub fn last_named(&self, service: &ServiceName) -> u64 {
         self.shared.last_answers.last(last_answers::slot(service.as_str().as_bytes()))
     }
 
-    /// Completes when part of the server has panicked. Some queries then go unanswered, so the process should exit and
-    /// be restarted.
+    /// Completes when part of the server has panicked. Some queries then go unanswered, so the
+    /// process should exit and be restarted.
     pub async fn failed(&mut self) -> JoinError {
         loop {
             match self.loops.join_next().await {

@@ -16,8 +16,8 @@ use warren_core::id::TaskId;
 use warren_core::time::millis;
 use warren_core::traffic::TrafficView;
 
-/// Maximum concurrent resolver queries across all sockets. Each takes a few tens of microseconds unless it waits for
-/// an upstream. Beyond this, it's better to let clients retry.
+/// Maximum concurrent resolver queries across all sockets. Each takes a few tens of microseconds
+/// unless it waits for an upstream. Beyond this, it's better to let clients retry.
 const IN_FLIGHT_MAX: usize = 256;
 
 /// State shared by all sockets.
@@ -62,14 +62,15 @@ impl Shared {
         self.valid_until_ms.store(expiry.unwrap_or(u64::MAX), Ordering::Release);
     }
 
-    /// Whether the published view is valid at `now`. A process that was suspended finds queued queries before it
-    /// notices that its lease has expired.
+    /// Whether the published view is valid at `now`. A process that was suspended finds queued
+    /// queries before it notices that its lease has expired.
     pub(crate) fn is_valid(&self, now: std::time::Instant) -> bool {
         millis(now.saturating_duration_since(self.started))
             < self.valid_until_ms.load(Ordering::Acquire)
     }
 
-    /// Forwards to all upstreams except this server's own addresses, which would create a forwarding loop.
+    /// Forwards to all upstreams except this server's own addresses, which would create a
+    /// forwarding loop.
     pub(crate) fn forward_except_to(&self, ours: &[SocketAddr]) {
         let (others, selves): (Vec<_>, Vec<_>) =
             self.options.upstreams.iter().partition(|upstream| !loops_back(**upstream, ours));

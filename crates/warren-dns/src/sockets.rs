@@ -1,4 +1,5 @@
-//! The sockets for one address. A privileged process binds them and passes them to the process that serves them.
+//! The sockets for one address. A privileged process binds them and passes them to the process that
+//! serves them.
 
 use crate::error::BindError;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -11,12 +12,12 @@ use std::os::fd::OwnedFd;
 const BACKLOG: i32 = 128;
 /// Maximum attempts to find an ephemeral port that's free for both UDP and TCP.
 const FREE_PORT_TRIES: usize = 16;
-/// The requested receive buffer size, enough for a burst of a few thousand queries while both cores are busy. The
-/// kernel grants less if `net.core.rmem_max` is lower.
+/// The requested receive buffer size, enough for a burst of a few thousand queries while both cores
+/// are busy. The kernel grants less if `net.core.rmem_max` is lower.
 const RECEIVE_BYTES: usize = 1 << 20;
 
-/// The bound sockets for one address: one for TCP, and one or more for UDP, across which `SO_REUSEPORT` spreads
-/// clients. Other processes may hold copies.
+/// The bound sockets for one address: one for TCP, and one or more for UDP, across which
+/// `SO_REUSEPORT` spreads clients. Other processes may hold copies.
 #[derive(Debug)]
 pub struct Sockets {
     address: SocketAddr,
@@ -25,9 +26,10 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Binds an address for UDP and TCP, with one UDP socket per worker. The address doesn't have to exist yet, like
-    /// that of a bridge before its first container. Port 0 selects a free port. Answers are sent from the bound
-    /// address, so if a machine has several addresses in one network, bind each of them instead of `0.0.0.0`.
+    /// Binds an address for UDP and TCP, with one UDP socket per worker. The address doesn't have
+    /// to exist yet, like that of a bridge before its first container. Port 0 selects a free port.
+    /// Answers are sent from the bound address, so if a machine has several addresses in one
+    /// network, bind each of them instead of `0.0.0.0`.
     ///
     /// # Errors
     /// The address cannot be bound.
@@ -66,8 +68,8 @@ impl Sockets {
     /// Reassembles the sockets from their file descriptors, in any order.
     ///
     /// # Errors
-    /// A descriptor isn't a bound socket, the sockets have different addresses, or there is not exactly one listening
-    /// TCP socket and at least one UDP socket.
+    /// A descriptor isn't a bound socket, the sockets have different addresses, or there is not
+    /// exactly one listening TCP socket and at least one UDP socket.
     pub fn from_fds(fds: impl IntoIterator<Item = OwnedFd>) -> io::Result<Self> {
         let refuse = |problem: &str| io::Error::new(io::ErrorKind::InvalidInput, problem);
 
@@ -118,7 +120,8 @@ fn udp_socket(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Creates a socket with `IP_FREEBIND`, so that it can bind an address that the machine doesn't have yet.
+/// Creates a socket with `IP_FREEBIND`, so that it can bind an address that the machine doesn't
+/// have yet.
 fn socket(address: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
     if address.is_ipv4() {

@@ -16,8 +16,9 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum connections per listener. TCP is only for the rare answers that don't fit in UDP, and each connection uses a
-/// few KiB. At the limit, the client with the most connections loses its oldest.
+/// Maximum connections per listener. TCP is only for the rare answers that don't fit in UDP, and
+/// each connection uses a few KiB. At the limit, the client with the most connections loses its
+/// oldest.
 const CONNECTIONS_MAX: usize = 128;
 /// Timeout for idle connections and unread answers. RFC 7766 recommends a few seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! Serves each UDP socket on a dedicated thread. A blocking read returns everything that has arrived, at half the cost
-//! of waiting for readiness and then reading.
+//! Serves each UDP socket on a dedicated thread. A blocking read returns everything that has
+//! arrived, at half the cost of waiting for readiness and then reading.
 
 use crate::batch::Batch;
 use crate::dispatch;
@@ -22,8 +22,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Backoff after a failed read, so that a broken socket doesn't cause a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
-/// How long a thread blocks on a read before checking whether it should exit. Shutting down the socket would wake it
-/// immediately, but other processes may still be using the same socket. Waking twice a second costs nothing.
+/// How long a thread blocks on a read before checking whether it should exit. Shutting down the
+/// socket would wake it immediately, but other processes may still be using the same socket. Waking
+/// twice a second costs nothing.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts a thread that serves a socket until `stop`.
@@ -154,7 +155,8 @@ impl Worker {
             // Waiting would hold up the queries that the fast path can answer.
             in_flight.try_acquire_owned().ok()
         } else {
-            // A burst can wait in the socket's buffer. Forwarded queries never hold all permits, so this is brief.
+            // A burst can wait in the socket's buffer. Forwarded queries never hold all permits, so
+            // this is brief.
             self.runtime.block_on(in_flight.acquire_owned()).ok()
         };
         let Some(permit) = permit else {

@@ -46,9 +46,10 @@ async fn start(options: Options, view: TrafficView) -> Running {
     start_at(bind(SocketAddr::from(([127, 0, 0, 1], 0))), options, view).await
 }
 
-/// Starts a server that forwards to `upstreams`, and stops the clock so that no query times out or is retransmitted.
-/// Tokio doesn't auto-advance it, because the server's UDP threads are blocking tasks. [`DEADLINE`] can't expire
-/// either, so a missing answer hangs the test until nextest kills it.
+/// Starts a server that forwards to `upstreams`, and stops the clock so that no query times out or
+/// is retransmitted. Tokio doesn't auto-advance it, because the server's UDP threads are blocking
+/// tasks. [`DEADLINE`] can't expire either, so a missing answer hangs the test until nextest kills
+/// it.
 async fn start_frozen(upstreams: Vec<SocketAddr>) -> Running {
     let running = start(options(upstreams), view()).await;
     tokio::time::pause();

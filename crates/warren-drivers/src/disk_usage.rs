@@ -15,7 +15,8 @@ use warren_core::units::Bytes;
 const BLOCK_BYTES: u64 = 512;
 /// Maximum directory depth. Each level holds two open files.
 const DEPTH_MAX: usize = 64;
-/// Maximum number of hard-linked inodes remembered so that each counts once. They take a few megabytes.
+/// Maximum number of hard-linked inodes remembered so that each counts once. They take a few
+/// megabytes.
 const LINKS_MAX: usize = 100_000;
 
 /// When to stop counting.
@@ -27,7 +28,8 @@ pub(crate) struct Limits {
     pub(crate) entries: u64,
 }
 
-/// Measures the directory at `path`, without following symlinks or crossing into other file systems.
+/// Measures the directory at `path`, without following symlinks or crossing into other file
+/// systems.
 ///
 /// # Errors
 /// Something in the directory can't be read.
@@ -89,8 +91,8 @@ impl Count {
                 continue;
             }
 
-            // Skip mount points. Only directories are checked, because files on an overlay can report a different
-            // device than their directory.
+            // Skip mount points. Only directories are checked, because files on an overlay can
+            // report a different device than their directory.
             if device(&stat) != self.device {
                 continue;
             }

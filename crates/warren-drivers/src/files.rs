@@ -1,7 +1,8 @@
-//! Stores tasks' secrets and configs as files. Each task has its own directory, which is on a tmpfs if the task has
-//! secrets.
+//! Stores tasks' secrets and configs as files. Each task has its own directory, which is on a tmpfs
+//! if the task has secrets.
 //!
-//! Secrets are never written to disk. If a tmpfs can't be mounted, Warren refuses them and says why.
+//! Secrets are never written to disk. If a tmpfs can't be mounted, Warren refuses them and says
+//! why.
 
 use crate::private;
 use crate::remove::remove_tree;
@@ -20,8 +21,8 @@ use zeroize::Zeroizing;
 
 /// The size of the tmpfs that a node's tasks share.
 const MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Every task can count on one of this many shares of it. A node has fewer than 256 addresses, so its tasks' shares fit
-/// in one half, which tasks that need more must leave free.
+/// Every task can count on one of this many shares of it. A node has fewer than 256 addresses, so
+/// its tasks' shares fit in one half, which tasks that need more must leave free.
 const SHARES: u64 = 512;
 
 /// The subdirectory for tasks with secrets.
@@ -82,33 +83,34 @@ pub enum FileError {
 pub struct FileStore {
     directory: PathBuf,
     mode: u32,
-    /// Tasks whose files were written since the last sweep. The next sweep spares them, as its caller may not know them
-    /// yet.
+    /// Tasks whose files were written since the last sweep. The next sweep spares them, as its
+    /// caller may not know them yet.
     new_tasks: Mutex<BTreeSet<TaskId>>,
 }
 
 impl FileStore {
-    /// Creates a store in `directory`, reusing any tmpfs and files that an earlier process left there. `mode` is the
-    /// directory mode: 0700 if containers get the files as mounts, 0711 if processes open them directly.
+    /// Creates a store in `directory`, reusing any tmpfs and files that an earlier process left
+    /// there. `mode` is the directory mode: 0700 if containers get the files as mounts, 0711 if
+    /// processes open them directly.
     #[must_use]
     pub fn new(directory: PathBuf, mode: u32) -> Self {
         Self { directory, mode, new_tasks: Mutex::default() }
     }
 
-    /// The directory with a task's files, or `None` until all of them are written. Within it, each file has the same
-    /// path as in the task.
+    /// The directory with a task's files, or `None` until all of them are written. Within it, each
+    /// file has the same path as in the task.
     #[must_use]
     pub fn find(&self, task: TaskId) -> Option<PathBuf> {
         let paths = [MEMORY, DISK].map(|subdir| self.directory.join(subdir).join(task.to_string()));
         paths.into_iter().find(|path| path.is_dir())
     }
 
-    /// Writes a task's files, all or nothing, replacing any earlier ones. If `secret` is set, they all go on the tmpfs.
-    /// `owner` is their default user and group.
+    /// Writes a task's files, all or nothing, replacing any earlier ones. If `secret` is set, they
+    /// all go on the tmpfs. `owner` is their default user and group.
     ///
     /// # Errors
-    /// [`FileError::NoMemory`] if `secret` is set and a tmpfs can't be mounted. [`FileError::Write`] if the disk or
-    /// tmpfs is full.
+    /// [`FileError::NoMemory`] if `secret` is set and a tmpfs can't be mounted.
+    /// [`FileError::Write`] if the disk or tmpfs is full.
     pub fn write(
         &self,
         task: TaskId,
@@ -120,8 +122,8 @@ impl FileStore {
         let path = subdir.join(task.to_string());
         let failed = |source| FileError::Write { task, path: path.clone(), source };
 
-        // Take the lock before mounting. If two tasks that start concurrently both mounted a tmpfs, one mount would
-        // shadow the other and outlive the node.
+        // Take the lock before mounting. If two tasks that start concurrently both mounted a tmpfs,
+        // one mount would shadow the other and outlive the node.
         let mut new_tasks = self.lock_new_tasks();
         self.create_subdir(&subdir).map_err(failed)?;
         if secret {
@@ -146,8 +148,8 @@ impl FileStore {
         match written {
             Ok(()) => Ok(path),
             Err(source) => {
-                // An incomplete set is useless, and the next task needs its space, so delete it while holding the lock.
-                // If this fails, a sweep deletes it.
+                // An incomplete set is useless, and the next task needs its space, so delete it
+                // while holding the lock. If this fails, a sweep deletes it.
                 let _ = remove_tree(&staging);
                 Err(FileError::Write { task, path, source })
             }
@@ -163,8 +165,8 @@ impl FileStore {
         private::directory(subdir, self.mode)
     }
 
-    /// Deletes the files of all tasks, except those in `keep` and those written since the previous sweep. Returns
-    /// `true` if it spared tasks that are not in `keep`: then another sweep is due.
+    /// Deletes the files of all tasks, except those in `keep` and those written since the previous
+    /// sweep. Returns `true` if it spared tasks that are not in `keep`: then another sweep is due.
     ///
     /// # Errors
     /// Something cannot be read or removed.
@@ -215,7 +217,8 @@ fn ensure_tmpfs(path: &Path, mode: u32) -> Result<(), Errno> {
     if is_mounted(path)? {
         return Ok(());
     }
-    // Not `noexec`, because bind mounts inherit that, and a task with a secret has its scripts here too.
+    // Not `noexec`, because bind mounts inherit that, and a task with a secret has its scripts here
+    // too.
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let options = format!("size={MEMORY_BYTES_MAX},mode={mode:o}");
     // Linux 6.4 and later can keep a tmpfs from being swapped out.
@@ -225,8 +228,9 @@ fn ensure_tmpfs(path: &Path, mode: u32) -> Result<(), Errno> {
     mount_with(&unswappable).or_else(|_| mount_with(&options))
 }
 
-/// Runs `write`, and fails if that has taken more than a task's share of the tmpfs from the reserved half. A small
-/// archive can unpack to a lot, so the size is only known afterwards. The caller must keep other writers out.
+/// Runs `write`, and fails if that has taken more than a task's share of the tmpfs from the
+/// reserved half. A small archive can unpack to a lot, so the size is only known afterwards. The
+/// caller must keep other writers out.
 fn write_within_share(tmpfs: &Path, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let before = rustix::fs::statvfs(tmpfs)?;
     write()?;
@@ -246,7 +250,8 @@ fn write_within_share(tmpfs: &Path, write: impl FnOnce() -> io::Result<()>) -> i
     Ok(())
 }
 
-/// Whether a task has taken more than its share of `total` blocks or inodes, and left less than half of them.
+/// Whether a task has taken more than its share of `total` blocks or inodes, and left less than
+/// half of them.
 const fn exceeds_share(total: u64, free_before: u64, free_after: u64) -> bool {
     free_before.saturating_sub(free_after) > total / SHARES && free_after < total / 2
 }
@@ -256,7 +261,8 @@ fn write_all(directory: &Path, owner: Option<(u32, u32)>, files: &[TaskFile]) ->
     private::directory(directory, private::OWN)?;
     let (owner_uid, owner_gid) = owner.unzip();
 
-    // Write shorter paths first, so that a file inside an archive's directory replaces the archive's, as a mount would.
+    // Write shorter paths first, so that a file inside an archive's directory replaces the
+    // archive's, as a mount would.
     let mut files: Vec<_> = files.iter().collect();
     files.sort_by_key(|file| file.target.len());
 

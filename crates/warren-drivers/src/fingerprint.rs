@@ -1,7 +1,8 @@
 //! Hashes the metadata of directory trees, to tell later whether anything in them has changed.
 //!
-//! Two things that entrypoints do at every start don't count: setting owners and modes to what they already are, and
-//! creating a lock file that they delete again. So neither `ctime` nor the `mtime` of directories is included.
+//! Two things that entrypoints do at every start don't count: setting owners and modes to what they
+//! already are, and creating a lock file that they delete again. So neither `ctime` nor the `mtime`
+//! of directories is included.
 
 use crate::disk_usage::Limits;
 use crate::remove::open;
@@ -18,8 +19,8 @@ use warren_core::converge::Fingerprint;
 /// Maximum directory depth. Each level holds two open files.
 const DEPTH_MAX: usize = 64;
 
-/// How the files of well-known databases and journals begin, in lowercase: PostgreSQL, MySQL, MongoDB, LevelDB and
-/// RocksDB, and Lucene.
+/// How the files of well-known databases and journals begin, in lowercase: PostgreSQL, MySQL,
+/// MongoDB, LevelDB and RocksDB, and Lucene.
 const DATABASE_PREFIXES: [&str; 5] =
     ["pg_version", "ibdata", "wiredtiger", "manifest-0", "segments_"];
 /// How they end: SQLite, BoltDB, H2, LMDB, Redis, Badger, DuckDB and others.
@@ -28,7 +29,8 @@ const DATABASE_SUFFIXES: [&str; 17] = [
     ".mdb", ".ldb", ".sst", ".rdb", ".aof", ".vlog", ".duckdb",
 ];
 
-/// Fingerprints files and directories. Symlinks within them are never followed, since tasks control those.
+/// Fingerprints files and directories. Symlinks within them are never followed, since tasks control
+/// those.
 ///
 /// # Errors
 /// A limit was reached, or something can't be read.
@@ -121,7 +123,8 @@ impl Walk {
                 continue;
             }
 
-            // Temporary files come and go. If one from an earlier scan is missing, that shows as a change anyway.
+            // Temporary files come and go. If one from an earlier scan is missing, that shows as a
+            // change anyway.
             match self.add_entry(directory, name) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 Ok(()) | Err(_) => {}

@@ -1,6 +1,6 @@
-//! Reads the utilization of this machine's NVIDIA GPUs by running `nvidia-smi`, the NVML CLI that ships with the
-//! driver. Calling NVML directly would need unsafe code, and a driver that hangs or crashes would take the node process
-//! down with it.
+//! Reads the utilization of this machine's NVIDIA GPUs by running `nvidia-smi`, the NVML CLI that
+//! ships with the driver. Calling NVML directly would need unsafe code, and a driver that hangs or
+//! crashes would take the node process down with it.
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{self, ErrorKind};
@@ -12,7 +12,8 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The timeout for a reading. Without persistence mode, the driver reinitializes on every call, which takes seconds.
+/// The timeout for a reading. Without persistence mode, the driver reinitializes on every call,
+/// which takes seconds.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Maximum output size. There's one line per GPU or process, each under 100 bytes.
@@ -34,8 +35,8 @@ pub struct GpuUse {
     pub pids: Vec<u32>,
 }
 
-/// Reads GPU utilization on demand. A node should keep a single reader: a process that's stuck in the driver can't be
-/// killed, and the reader won't spawn another until it has exited.
+/// Reads GPU utilization on demand. A node should keep a single reader: a process that's stuck in
+/// the driver can't be killed, and the reader won't spawn another until it has exited.
 #[derive(Default)]
 pub struct GpuReader {
     /// The reading in progress, if any. It keeps running if its caller is canceled.
@@ -98,8 +99,8 @@ async fn query_smi(program: &str, query: &str) -> Result<String, String> {
     Err(format!("{program} failed: {}", why.trim()))
 }
 
-/// Runs a command, killing its process group if it exceeds `limit`. Only returns once the processes have exited, which
-/// takes longer if they're stuck in the driver.
+/// Runs a command, killing its process group if it exceeds `limit`. Only returns once the processes
+/// have exited, which takes longer if they're stuck in the driver.
 async fn run(mut command: Command, limit: Duration) -> io::Result<Output> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.process_group(0).kill_on_drop(true).spawn()?;
@@ -123,12 +124,14 @@ async fn output_of(mut child: Child) -> io::Result<Output> {
     let stdout = child.stdout.take();
     let stderr = child.stderr.take();
     let (stdout, stderr) = tokio::join!(read_pipe(stdout), read_pipe(stderr));
-    // This must come last. Once the child is reaped, its PID can be reused, and `run` could kill the wrong group.
+    // This must come last. Once the child is reaped, its PID can be reused, and `run` could kill
+    // the wrong group.
     let status = child.wait().await?;
     Ok(Output { status, stdout: stdout?, stderr: stderr? })
 }
 
-/// Reads a pipe to EOF or to the size limit, then closes it. A process that keeps writing then gets `SIGPIPE`.
+/// Reads a pipe to EOF or to the size limit, then closes it. A process that keeps writing then gets
+/// `SIGPIPE`.
 async fn read_pipe(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {

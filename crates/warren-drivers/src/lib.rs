@@ -1,11 +1,12 @@
-//! The node's own machine: container runtimes, the kernel's network and probes behind traits, and GPUs.
+//! The node's own machine: container runtimes, the kernel's network and probes behind traits, and
+//! GPUs.
 //!
-//! Every call is a single attempt with a timeout. It's safe to retry, and its error says whether a retry may help. The
-//! caller decides when to retry.
+//! Every call is a single attempt with a timeout. It's safe to retry, and its error says whether a
+//! retry may help. The caller decides when to retry.
 //!
 //! # What this crate must not know
-//! The cluster, Raft, the wire protocol, and why a task runs. The caller says what to run, and this crate reports what
-//! runs.
+//! The cluster, Raft, the wire protocol, and why a task runs. The caller says what to run, and this
+//! crate reports what runs.
 
 mod disk_usage;
 pub mod files;

@@ -1,4 +1,5 @@
-//! Creates files and directories with exact permissions, regardless of the umask and of earlier permissions.
+//! Creates files and directories with exact permissions, regardless of the umask and of earlier
+//! permissions.
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -20,8 +21,8 @@ pub fn directory(path: &Path, mode: u32) -> io::Result<()> {
     set_mode(path, mode)
 }
 
-/// Replaces the file at `path` atomically and durably, and gives it exactly this mode. After a crash, it has the old or
-/// the new content. Only one process at a time may replace a file.
+/// Replaces the file at `path` atomically and durably, and gives it exactly this mode. After a
+/// crash, it has the old or the new content. Only one process at a time may replace a file.
 ///
 /// # Errors
 /// The file cannot be written. The old one still exists.
@@ -29,7 +30,8 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = Path::new(&temporary);
-    // Remove any temporary file left by an interrupted attempt, since it may have different permissions.
+    // Remove any temporary file left by an interrupted attempt, since it may have different
+    // permissions.
     let _ = std::fs::remove_file(temporary);
 
     let write = || -> io::Result<()> {
@@ -75,8 +77,8 @@ pub fn restrict_to_owner(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Changes a mode only if it differs, so that a process that may not change it can still use a directory that's already
-/// right.
+/// Changes a mode only if it differs, so that a process that may not change it can still use a
+/// directory that's already right.
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     let changed = match std::fs::metadata(path) {
         Ok(found) if found.permissions().mode() & 0o7777 == mode => Ok(()),

@@ -1,4 +1,5 @@
-//! Connects the node's probes from ports of their own, so that conntrack can tell them from a task's real clients.
+//! Connects the node's probes from ports of their own, so that conntrack can tell them from a
+//! task's real clients.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -38,7 +39,8 @@ pub(crate) async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
     TcpStream::connect(target).await
 }
 
-/// The source ports that only probes use. `None` if this machine gives them to other connections too.
+/// The source ports that only probes use. `None` if this machine gives them to other connections
+/// too.
 pub(crate) fn reserved_ports() -> Option<RangeInclusive<u16>> {
     let ephemeral = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
     let last: u16 = ephemeral.split_whitespace().last()?.parse().ok()?;

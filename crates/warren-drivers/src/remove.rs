@@ -9,8 +9,9 @@ use std::path::Path;
 
 /// Deletes a directory tree. Does nothing if the directory doesn't exist.
 ///
-/// A task can nest directories deeply enough to overflow the stack of a recursive removal, so this instead hoists
-/// second-level directories to the top until none are left. Symlinks aren't followed.
+/// A task can nest directories deeply enough to overflow the stack of a recursive removal, so this
+/// instead hoists second-level directories to the top until none are left. Symlinks aren't
+/// followed.
 ///
 /// # Errors
 /// Something cannot be read, moved or removed.

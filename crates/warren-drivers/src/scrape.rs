@@ -17,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum page size. Large databases produce about 5 MB.
 const PAGE_BYTES_MAX: usize = 10 * 1024 * 1024;
 
-/// Scrapes a task's metrics in the Prometheus text format. The page is streamed to `read`, so that a node doesn't have
-/// to buffer the pages of all its tasks. Redirects aren't followed.
+/// Scrapes a task's metrics in the Prometheus text format. The page is streamed to `read`, so that
+/// a node doesn't have to buffer the pages of all its tasks. Redirects aren't followed.
 ///
 /// # Errors
 /// The task doesn't send a complete response in time, the page is too large, or `read` rejects it.
@@ -103,7 +103,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_page_arrives_completely_or_not_at_all() {
-        // A running blocking task keeps Tokio from auto-advancing the clock, so a scrape can't time out.
+        // A running blocking task keeps Tokio from auto-advancing the clock, so a scrape can't time
+        // out.
         let (_running, finished) = std::sync::mpsc::channel::<()>();
         tokio::task::spawn_blocking(move || finished.recv_timeout(Duration::from_secs(120)));
 

@@ -20,7 +20,8 @@ impl Health {
         self.problems.is_empty() && self.full.is_none()
     }
 
-    /// Checks this manager. `leading` says whether its loops run, and `wedged` names the loop that has failed.
+    /// Checks this manager. `leading` says whether its loops run, and `wedged` names the loop that
+    /// has failed.
     pub(crate) fn check(raft: &Raft, leading: bool, wedged: Option<&'static str>) -> Self {
         let status = raft.status();
         let mut problems: Vec<String> = status.fault.into_iter().collect();

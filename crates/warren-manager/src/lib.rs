@@ -1,17 +1,20 @@
-//! The manager: receives reports from nodes, plans with core, and proposes changes to Raft. It tells nodes which tasks
-//! to run and where traffic goes, and it serves the API.
+//! The manager: receives reports from nodes, plans with core, and proposes changes to Raft. It
+//! tells nodes which tasks to run and where traffic goes, and it serves the API.
 //!
-//! [`Manager::new`] takes a Raft handle and returns a [`Manager`], which you run, and a [`ManagerHandle`], through
-//! which everything else uses it. While this node is the leader, its loops run under [`leader`]. The *dispatcher* owns
-//! the agent sessions and what they reported. The *reconciler* plans and proposes. The *outbox* calls webhooks, and the
-//! *rollout counter* counts and logs rollout events. *Certificates* orders routes' certificates and distributes them to
-//! entry points. *Volume sizes* polls nodes for their volumes' sizes. A follower runs none of these loops.
+//! [`Manager::new`] takes a Raft handle and returns a [`Manager`], which you run, and a
+//! [`ManagerHandle`], through which everything else uses it. While this node is the leader, its
+//! loops run under [`leader`]. The *dispatcher* owns the agent sessions and what they reported. The
+//! *reconciler* plans and proposes. The *outbox* calls webhooks, and the *rollout counter* counts
+//! and logs rollout events. *Certificates* orders routes' certificates and distributes them to
+//! entry points. *Volume sizes* polls nodes for their volumes' sizes. A follower runs none of these
+//! loops.
 //!
-//! The [`SourcePoller`] runs beside them. On the leader, it polls Git branches and releases commits through the API.
+//! The [`SourcePoller`] runs beside them. On the leader, it polls Git branches and releases commits
+//! through the API.
 //!
 //! # What manager must not know
-//! Docker, DNS packets, files and the command line. It decides nothing that core can decide: core's functions choose,
-//! and the loops here receive, propose and send.
+//! Docker, DNS packets, files and the command line. It decides nothing that core can decide: core's
+//! functions choose, and the loops here receive, propose and send.
 
 pub mod access;
 pub mod api;

@@ -13,7 +13,8 @@ use warren_wire::v1;
 /// How long a manager may be silent before it counts as down. A single message may fail.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
-/// Why a manager can't be counted on, even if its node is up. `None` if it's responding to the leader.
+/// Why a manager can't be counted on, even if its node is up. `None` if it's responding to the
+/// leader.
 pub(crate) fn silence(status: &Status, manager: NodeId) -> Option<String> {
     let silence = status.silent.get(&manager).filter(|silence| silence.lasts >= SILENCE_MIN)?;
     let whom = match status.leadership {
@@ -44,15 +45,16 @@ pub(crate) fn leader(status: &Status) -> Option<NodeId> {
     }
 }
 
-/// The managers that other nodes and clients trust, with their keys. A manager that was removed or demoted is not in
-/// the list, even while it is still a Raft member.
+/// The managers that other nodes and clients trust, with their keys. A manager that was removed or
+/// demoted is not in the list, even while it is still a Raft member.
 #[must_use]
 pub fn known_managers(state: &State, status: &Status) -> Vec<KnownManager> {
     let managers = state.nodes().filter(|node| node.role == Role::Manager);
     managers.filter_map(|node| known(node, status)).collect()
 }
 
-/// The nodes that exchange Raft messages: the managers, and demoted managers while they are still Raft members.
+/// The nodes that exchange Raft messages: the managers, and demoted managers while they are still
+/// Raft members.
 #[must_use]
 pub fn raft_peers(state: &State, status: &Status) -> Vec<KnownManager> {
     let peers = state.nodes().filter(|node| {

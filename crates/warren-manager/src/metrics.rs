@@ -8,7 +8,8 @@ warren_core::metrics! {
     counter warren_reconcile_rounds_total(outcome);
     /// Commands that the reconciler proposed, by outcome (applied, rejected).
     counter warren_reconcile_commands_total(outcome);
-    /// Checkpoints of the cluster time. The leader writes them only while something waits for a time.
+    /// Checkpoints of the cluster time. The leader writes them only while something waits for a
+    /// time.
     counter warren_reconcile_checkpoints_total();
     /// 1 while the dispatcher or the reconciler of the leader hangs, otherwise 0.
     gauge warren_manager_wedged();
@@ -16,10 +17,12 @@ warren_core::metrics! {
     gauge warren_sessions();
     /// Sessions of agents that ended, by reason (gone, replaced, slow, protocol, removed, stopped).
     counter warren_sessions_closed_total(reason);
-    /// Sessions that the manager refused, by reason (not_leading, invalid, copied, address, rate, rejected, busy).
+    /// Sessions that the manager refused, by reason (not_leading, invalid, copied, address, rate,
+    /// rejected, busy).
     counter warren_sessions_refused_total(reason);
-    /// Statuses of tasks that agents reported, by what the leader did with them (taken, duplicate: it had them already,
-    /// forgotten: the task no longer exists, foreign: the task is on another node, so it closed the session).
+    /// Statuses of tasks that agents reported, by what the leader did with them (taken, duplicate:
+    /// it had them already, forgotten: the task no longer exists, foreign: the task is on another
+    /// node, so it closed the session).
     counter warren_status_updates_total(what);
     /// Changes of tasks' phases that the leader wrote to the log.
     counter warren_status_edges_total();
@@ -29,19 +32,22 @@ warren_core::metrics! {
     gauge warren_tasks_ready();
     /// Tasks that a service should have, and that are neither ready nor completed, by service.
     gauge warren_tasks_missing(service);
-    /// 1 if an autoscaled service needs more tasks than its `max` or the nodes allow, and 0 otherwise.
+    /// 1 if an autoscaled service needs more tasks than its `max` or the nodes allow, and 0
+    /// otherwise.
     gauge warren_autoscale_limited(service);
-    /// Seconds since the last poll of a source that had no error, or else since this leader's first one.
+    /// Seconds since the last poll of a source that had no error, or else since this leader's first
+    /// one.
     gauge warren_source_poll_age_seconds(source);
-    /// When the data of the latest backup was copied, in seconds since the Unix epoch, by repository (`cluster` or
-    /// `volumes/NAME`). Absent if there is none.
+    /// When the data of the latest backup was copied, in seconds since the Unix epoch, by
+    /// repository (`cluster` or `volumes/NAME`). Absent if there is none.
     gauge warren_backup_last_success_timestamp_seconds(repository);
-    /// 1 if a backup has failed, is overdue or has become empty, a check or a cleanup has failed, or earlier backups
-    /// are gone. Otherwise 0.
+    /// 1 if a backup has failed, is overdue or has become empty, a check or a cleanup has failed,
+    /// or earlier backups are gone. Otherwise 0.
     gauge warren_backup_failing(repository);
     /// When a job last succeeded, in seconds since the Unix epoch. Absent if it never has.
     gauge warren_job_last_success_timestamp_seconds(service);
-    /// 1 if a job has had a failed, timed-out, lost or missed run since its last success, and 0 otherwise.
+    /// 1 if a job has had a failed, timed-out, lost or missed run since its last success, and 0
+    /// otherwise.
     gauge warren_job_failing(service);
     /// The CPU that a service's running tasks use, in cores.
     gauge warren_service_cpu_cores(service);
@@ -55,7 +61,8 @@ warren_core::metrics! {
     gauge warren_services();
     /// Nodes, by standing (up, suspect, down).
     gauge warren_nodes(standing);
-    /// 1 while the leader does not give up silent nodes because too many fell silent at once, otherwise 0.
+    /// 1 while the leader does not give up silent nodes because too many fell silent at once,
+    /// otherwise 0.
     gauge warren_nodes_held();
     /// Checks of a silent node through other nodes, by outcome (asked, reached, missed).
     counter warren_probes_total(outcome);
@@ -73,8 +80,8 @@ warren_core::metrics! {
     gauge warren_relays();
     /// Requests to nodes, by kind (lookup: of an image, or to delete a volume, logs, exec, copy).
     counter warren_relays_total(kind);
-    /// API calls that the manager refused, by need (the missing permission, token: it is invalid, rate: too many calls,
-    /// tries: too many invalid tokens).
+    /// API calls that the manager refused, by need (the missing permission, token: it is invalid,
+    /// rate: too many calls, tries: too many invalid tokens).
     counter warren_calls_refused_total(need);
     /// Open connections to the manager's port, by who opened them (node, guest).
     gauge warren_connections(who);
@@ -86,7 +93,8 @@ warren_core::metrics! {
     counter warren_joins_total(outcome);
     /// Secrets and configs that nodes requested, by outcome (given, refused).
     counter warren_files_fetched_total(outcome);
-    /// When the certificate of each hostname expires, in seconds since the Unix epoch. 0 if there is none.
+    /// When the certificate of each hostname expires, in seconds since the Unix epoch. 0 if there
+    /// is none.
     gauge warren_certificate_expires_seconds(host);
     /// Orders of certificates that ended, by outcome (issued, failed).
     counter warren_certificate_orders_total(outcome);

@@ -8,10 +8,12 @@ use warren_core::timings::{LEASES, Leases};
 pub struct Options {
     /// Maximum interval between planning rounds, even when nothing happens. Must be nonzero.
     pub slow: Duration,
-    /// How long a new leader waits before publishing a traffic view, unless every live node reports its tasks sooner.
-    /// Until then, DNS servers keep using the last view they got. It grows with the cluster's leases.
+    /// How long a new leader waits before publishing a traffic view, unless every live node reports
+    /// its tasks sooner. Until then, DNS servers keep using the last view they got. It grows with
+    /// the cluster's leases.
     pub warm_up: Duration,
-    /// The backoff between attempts to call a hook. There's one more attempt than there are entries.
+    /// The backoff between attempts to call a hook. There's one more attempt than there are
+    /// entries.
     pub hook_back_off: &'static [Duration],
 }
 
@@ -24,11 +26,13 @@ impl Options {
 
     /// The default settings.
     pub const DEFAULT: Self = Self {
-        // This only guards against a lost wake-up. Planning an idle cluster takes a few milliseconds.
+        // This only guards against a lost wake-up. Planning an idle cluster takes a few
+        // milliseconds.
         slow: Duration::from_secs(10),
         // A node that is silent for longer is down, so its tasks get no traffic anyway.
         warm_up: Duration::from_secs(10),
-        // 7s in total. A restarting receiver is back by then, and a gate that's down for longer should fail quickly.
+        // 7s in total. A restarting receiver is back by then, and a gate that's down for longer
+        // should fail quickly.
         hook_back_off: &[Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)],
     };
 }

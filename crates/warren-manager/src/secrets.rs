@@ -18,7 +18,8 @@ use warren_wire::pki::SealKeys;
 use warren_wire::status::{ApiError, Code};
 use zeroize::Zeroizing;
 
-/// Encrypts and decrypts secrets, once the manager has the cluster's seal keys. Clones share the keys.
+/// Encrypts and decrypts secrets, once the manager has the cluster's seal keys. Clones share the
+/// keys.
 #[derive(Clone, Debug, Default)]
 pub struct Secrets {
     keys: Arc<OnceLock<SealKeys>>,
@@ -47,15 +48,16 @@ impl Secrets {
         })
     }
 
-    /// Whether this manager can decrypt what's sealed in `state`. After a rotation, a manager gets the new key slightly
-    /// later than the state.
+    /// Whether this manager can decrypt what's sealed in `state`. After a rotation, a manager gets
+    /// the new key slightly later than the state.
     pub(crate) fn can_unseal(&self, state: &State) -> bool {
         let has_newest =
             |keys: &SealKeys| state.trust().is_none_or(|trust| keys.has(trust.seal_id()));
         self.keys.get().is_some_and(has_newest)
     }
 
-    /// Converts content to its stored form. A secret's ciphertext is bound to this version; a config is stored as is.
+    /// Converts content to its stored form. A secret's ciphertext is bound to this version; a
+    /// config is stored as is.
     pub(crate) fn seal_file(
         &self,
         kind: FileKind,
@@ -131,8 +133,8 @@ impl Secrets {
         })
     }
 
-    /// The login for the image of a live task on the caller's node, if the cluster has one. `own` is as in
-    /// [`Self::file_for_node`].
+    /// The login for the image of a live task on the caller's node, if the cluster has one. `own`
+    /// is as in [`Self::file_for_node`].
     pub(crate) fn login_for_node(
         &self,
         state: &State,
@@ -191,8 +193,8 @@ impl Secrets {
         }
     }
 
-    /// The requested secret or config, if a live task on the caller's node uses it. `own` is the node of this process,
-    /// whose agent uses a socket of its own without a certificate.
+    /// The requested secret or config, if a live task on the caller's node uses it. `own` is the
+    /// node of this process, whose agent uses a socket of its own without a certificate.
     pub(crate) fn file_for_node(
         &self,
         state: &State,

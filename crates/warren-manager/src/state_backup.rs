@@ -28,8 +28,8 @@ impl StateBackup {
         let cluster = state.cluster().ok_or_else(|| missing("identity"))?;
         let trust = state.trust().ok_or_else(|| missing("authority"))?;
 
-        // Ask for a retry if the key of this state is missing: after a rotation, it arrives slightly later than the
-        // state.
+        // Ask for a retry if the key of this state is missing: after a rotation, it arrives
+        // slightly later than the state.
         let key = secrets.keys()?.find(trust.seal_id());
         let key = key.ok_or_else(|| missing("new seal key"))?;
         if state.left_to_reseal() > 0 {

@@ -33,8 +33,8 @@ pub(crate) fn check(shape: &Shape, value: &Value) -> Result<(), FieldError> {
     }
 }
 
-/// Turns the numbers of a manifest into strings where its fields expect those. It's for documents from other YAML
-/// parsers, which can't know that `requests: 50` is a quantity.
+/// Turns the numbers of a manifest into strings where its fields expect those. It's for documents
+/// from other YAML parsers, which can't know that `requests: 50` is a quantity.
 pub fn quote_numbers(manifest: &mut Value) {
     quote(Shape::service(), manifest);
 }
@@ -68,7 +68,8 @@ fn check_integer(range: &RangeInclusive<u64>, number: &Number) -> Result<(), Fie
         return Ok(());
     }
 
-    // If the number is too small, a maximum that only comes from the field's type isn't worth mentioning.
+    // If the number is too small, a maximum that only comes from the field's type isn't worth
+    // mentioning.
     let min = *range.start();
     let max = *range.end();
     let is_too_small = number.as_u64().is_some_and(|number| number < min);

@@ -1,7 +1,7 @@
 //! What a manifest may leave out or abbreviate.
 //!
-//! Most defaults are constants in the schema. The few that depend on other keys are in [`contextual`]. [`fill`] and
-//! [`prune`] use the same ones, so each undoes the other.
+//! Most defaults are constants in the schema. The few that depend on other keys are in
+//! [`contextual`]. [`fill`] and [`prune`] use the same ones, so each undoes the other.
 
 use crate::shape::Shape;
 use serde_json::{Map, Value, json};
@@ -13,8 +13,8 @@ use warren_core::units::Span;
 
 type Object = Map<String, Value>;
 
-/// The sections `update`, `canary` and `analysis` of the profile that a document names. They override the schema's
-/// defaults.
+/// The sections `update`, `canary` and `analysis` of the profile that a document names. They
+/// override the schema's defaults.
 pub(crate) fn of_profile(document: &Value) -> Value {
     let name = document["update"]["profile"].as_str().and_then(|name| name.parse().ok());
     let Some(name) = name else { return json!({}) };
@@ -50,7 +50,8 @@ pub(crate) fn prune(shape: &Shape, document: &mut Value, inherited: Option<&Valu
     debug_assert!(pruned.is_ok(), "a complete document has all that defaults depend on");
 }
 
-/// Calls `visit` with each object below `value` and its defaults, innermost first. `key` is where `value` sits.
+/// Calls `visit` with each object below `value` and its defaults, innermost first. `key` is where
+/// `value` sits.
 fn walk(
     key: &str,
     shape: &Shape,
@@ -73,8 +74,8 @@ fn walk(
         let default_override = contextual_defaults.get(name).or_else(|| inherited?.get(name));
         let default = default_override.or(field.default.as_ref());
 
-        // Don't descend into a value that equals its default. It has nothing to fill in, and pruning its items would
-        // make it differ from the default.
+        // Don't descend into a value that equals its default. It has nothing to fill in, and
+        // pruning its items would make it differ from the default.
         if let Some(value) = object.get_mut(name)
             && Some(&*value) != default
         {
@@ -191,8 +192,8 @@ pub(crate) fn abbreviate(document: &mut Value) {
     }
 }
 
-/// Makes `canary.window` the hold time of those steps beside it that have none. Without steps beside it, the window
-/// stays, and later applies to all steps that the service already has.
+/// Makes `canary.window` the hold time of those steps beside it that have none. Without steps
+/// beside it, the window stays, and later applies to all steps that the service already has.
 pub(crate) fn spread_window(document: &mut Value) -> Result<(), FieldError> {
     expand(document)?;
     if items(document, "/canary/steps").next().is_none() {

@@ -1,10 +1,11 @@
-//! Environment files, in the format of Docker Compose: `export`, quotes, values with several lines, comments and
-//! variables.
+//! Environment files, in the format of Docker Compose: `export`, quotes, values with several lines,
+//! comments and variables.
 
 use std::collections::BTreeMap;
 
-/// The maximum size of the file, and of all its values after expansion: a few lines of `A=$A$A` would otherwise fill
-/// the memory (a "billion laughs" attack). A service's environment has at most 128 KiB.
+/// The maximum size of the file, and of all its values after expansion: a few lines of `A=$A$A`
+/// would otherwise fill the memory (a "billion laughs" attack). A service's environment has at most
+/// 128 KiB.
 pub const BYTES_MAX: usize = 1024 * 1024;
 
 /// Finds the value of a variable that the file does not set.
@@ -16,8 +17,8 @@ type Unset<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 /// The maximum nesting of `${A:-${B:-…}}`.
 const DEPTH_MAX: usize = 32;
 
-/// Reads the variables of an environment file, in their order. `lookup` knows the variables of the caller. A line with
-/// only a name takes the caller's value, and sets nothing if there is none.
+/// Reads the variables of an environment file, in their order. `lookup` knows the variables of the
+/// caller. A line with only a name takes the caller's value, and sets nothing if there is none.
 ///
 /// # Errors
 /// What is wrong in the first line that is not valid, with its number.
@@ -106,14 +107,15 @@ fn is_name_char(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || letter == '_'
 }
 
-/// A value without quotes ends before a `#` that follows a space. As in Compose, one that starts with `#` is no
-/// comment.
+/// A value without quotes ends before a `#` that follows a space. As in Compose, one that starts
+/// with `#` is no comment.
 fn without_comment(value: &str) -> &str {
     let starts_comment = |(at, _): &(usize, &str)| value[..*at].ends_with([' ', '\t']);
     value.match_indices('#').find(starts_comment).map_or(value, |(at, _)| &value[..at]).trim()
 }
 
-/// Reads up to the closing quote, which may be in a later line. `line` begins after the opening one.
+/// Reads up to the closing quote, which may be in a later line. `line` begins after the opening
+/// one.
 fn quoted<'t>(
     mut line: &'t str,
     quote: char,
@@ -157,11 +159,12 @@ fn too_large() -> String {
     )
 }
 
-/// Replaces the variables in a value of a compose file: `$NAME`, `${NAME}`, and the shell's operators `-`, `+` and `?`,
-/// each with or without a colon. `$$` is a dollar.
+/// Replaces the variables in a value of a compose file: `$NAME`, `${NAME}`, and the shell's
+/// operators `-`, `+` and `?`, each with or without a colon. `$$` is a dollar.
 ///
 /// # Errors
-/// The syntax is invalid, a required variable is missing, `unset` fails, or the result exceeds [`BYTES_MAX`].
+/// The syntax is invalid, a required variable is missing, `unset` fails, or the result exceeds
+/// [`BYTES_MAX`].
 pub fn interpolate(text: &str, lookup: Lookup<'_>, unset: Unset<'_>) -> Result<String, String> {
     expand(text, Backslash::Literal, Scope { lookup, unset, budget: BYTES_MAX, depth: 0 })
 }
@@ -259,7 +262,8 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(text.find(|letter| !is_name_char(letter)).unwrap_or(text.len()))
 }
 
-/// Splits the text after `${` at the matching brace. If the braces don't balance, it's the last one.
+/// Splits the text after `${` at the matching brace. If the braces don't balance, it's the last
+/// one.
 fn braced(text: &str) -> Option<(&str, &str)> {
     let mut depth = 1;
     for (offset, letter) in text.char_indices() {

@@ -41,7 +41,8 @@ pub enum ManifestKind {
 }
 
 impl ManifestKind {
-    /// Recognizes a file by its top-level keys. If in doubt, it has services, whose parser then says what's wrong.
+    /// Recognizes a file by its top-level keys. If in doubt, it has services, whose parser then
+    /// says what's wrong.
     ///
     /// # Errors
     /// The file is too large, isn't UTF-8, or mixes kinds.
@@ -76,7 +77,8 @@ impl ManifestKind {
 pub struct ManifestFile {
     source: String,
     text: String,
-    /// Each service: what the file says, without shorthands or defaults, and the spec that it describes.
+    /// Each service: what the file says, without shorthands or defaults, and the spec that it
+    /// describes.
     pub services: Vec<(Value, ServiceSpec)>,
 }
 
@@ -110,7 +112,8 @@ impl ManifestFile {
         Ok(Self { source: source.to_owned(), text: text.to_owned(), services })
     }
 
-    /// Prefixes a problem that the cluster found in a service with the file, the line and the service's name.
+    /// Prefixes a problem that the cluster found in a service with the file, the line and the
+    /// service's name.
     #[must_use]
     pub fn locate(&self, service: &str, error: &FieldError) -> String {
         let index = self.services.iter().position(|(_, spec)| spec.name.as_str() == service);
@@ -140,8 +143,8 @@ pub fn analysis_templates(source: &str, bytes: &[u8]) -> Result<Vec<AnalysisTemp
     templates.collect()
 }
 
-/// Also refuses settings that have no effect with the strategy. The API accepts those, because its responses have every
-/// field, and clients send them back.
+/// Also refuses settings that have no effect with the strategy. The API accepts those, because its
+/// responses have every field, and clients send them back.
 fn service(document: &mut Value) -> Result<ServiceSpec, FieldError> {
     defaults::spread_window(document)?;
     let spec = parse(document.clone())?;

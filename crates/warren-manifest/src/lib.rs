@@ -1,7 +1,9 @@
-//! Turns what users write into core's [`ServiceSpec`]: YAML manifests, API messages, patches and `--set` values.
+//! Turns what users write into core's [`ServiceSpec`]: YAML manifests, API messages, patches and
+//! `--set` values.
 //!
-//! All of them first become a *document*, a JSON tree with the shape of the spec's serde form. Everything here works
-//! from the spec's JSON Schema, so a new field of the spec needs no change in this crate.
+//! All of them first become a *document*, a JSON tree with the shape of the spec's serde form.
+//! Everything here works from the spec's JSON Schema, so a new field of the spec needs no change in
+//! this crate.
 //!
 //! # What manifest must not know
 //! gRPC, the cluster's state, and the command line.
@@ -59,7 +61,8 @@ pub fn document(value: &impl Serialize) -> Value {
     serde_json::to_value(value).expect("every part of a spec has a JSON form")
 }
 
-/// The shortest document that [`parse`] reads as `spec`: it leaves out defaults, and the image's digest.
+/// The shortest document that [`parse`] reads as `spec`: it leaves out defaults, and the image's
+/// digest.
 #[must_use]
 pub fn without_defaults(spec: &ServiceSpec) -> Value {
     let mut spec = spec.clone();
@@ -85,8 +88,8 @@ pub fn readable(spec: &ServiceSpec) -> Value {
     document
 }
 
-/// Like [`readable`], but fit for `warren apply`, which refuses settings that have no effect with the strategy. An
-/// earlier strategy may have left some behind.
+/// Like [`readable`], but fit for `warren apply`, which refuses settings that have no effect with
+/// the strategy. An earlier strategy may have left some behind.
 #[must_use]
 pub fn export(spec: &ServiceSpec) -> Value {
     let mut spec = spec.clone();
@@ -115,7 +118,8 @@ fn build(mut document: Value) -> Result<ServiceSpec, FieldError> {
     ServiceSpec::try_from(manifest)?.admitted()
 }
 
-/// serde's errors have no paths and read like a compiler's, so the document is checked against its shape first.
+/// serde's errors have no paths and read like a compiler's, so the document is checked against its
+/// shape first.
 fn decode<T: DeserializeOwned>(
     shape: &Shape,
     mut document: Value,

@@ -10,14 +10,16 @@ use warren_core::spec::{FieldError, Mode, ProfileName, ServiceSpec};
 /// The field mask that replaces the whole spec.
 pub const REPLACE: &str = "*";
 
-/// The maximum number of paths in a field mask. A spec has about 100 fields, and a mask may name single variables.
+/// The maximum number of paths in a field mask. A spec has about 100 fields, and a mask may name
+/// single variables.
 const PATHS_MAX: usize = 4096;
 
-/// Changes the fields of `current` that `mask` names to their values in `given`. A field that `given` lacks returns to
-/// its default.
+/// Changes the fields of `current` that `mask` names to their values in `given`. A field that
+/// `given` lacks returns to its default.
 ///
-/// An empty mask stands for the fields that `given` has: objects and maps are merged, and lists replaced. With
-/// [`REPLACE`], `given` is the new spec, except that an absent `replicas` keeps its value.
+/// An empty mask stands for the fields that `given` has: objects and maps are merged, and lists
+/// replaced. With [`REPLACE`], `given` is the new spec, except that an absent `replicas` keeps its
+/// value.
 ///
 /// # Errors
 /// The first unknown path or invalid field.
@@ -55,7 +57,8 @@ pub fn is_path(text: &str) -> bool {
     text == REPLACE || Path::parse(text).is_ok()
 }
 
-/// Gives a replacement for a replicated service the current number of replicas, unless it has its own.
+/// Gives a replacement for a replicated service the current number of replicas, unless it has its
+/// own.
 fn keep_replicas(current: &ServiceSpec, given: &mut Value) {
     let Mode::Replicated { replicas } = current.mode else { return };
     let Some(keys) = given.as_object_mut() else { return };
@@ -70,8 +73,8 @@ fn keep_replicas(current: &ServiceSpec, given: &mut Value) {
     }
 }
 
-/// Applies assignments such as `resources.memory=64Mi`. Values other than strings are YAML. An empty value restores a
-/// field's default, except in a map such as `env`.
+/// Applies assignments such as `resources.memory=64Mi`. Values other than strings are YAML. An
+/// empty value restores a field's default, except in a map such as `env`.
 ///
 /// # Errors
 /// The first unknown path or invalid field.
@@ -111,8 +114,9 @@ pub fn changed_paths(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     paths
 }
 
-/// Finds a field that an update would drop although its client has never seen it, because the client is older than the
-/// field. A field mask protects such fields, except in a list that it replaces, or with [`REPLACE`].
+/// Finds a field that an update would drop although its client has never seen it, because the
+/// client is older than the field. A field mask protects such fields, except in a list that it
+/// replaces, or with [`REPLACE`].
 ///
 /// `seen` is `current` as the client decoded it.
 #[must_use]
@@ -190,7 +194,8 @@ fn edit(current: &ServiceSpec, edits: &[Edit<'_>]) -> Result<ServiceSpec, FieldE
     build(new_document)
 }
 
-/// Switching to another profile replaces the rollout settings before the other fields of an update apply.
+/// Switching to another profile replaces the rollout settings before the other fields of an update
+/// apply.
 fn with_profile(spec: &ServiceSpec, profile: Option<ProfileName>) -> ServiceSpec {
     let mut spec = spec.clone();
     if let Some(name) = profile

@@ -18,7 +18,8 @@ enum Segment {
 }
 
 impl Path {
-    /// Parses a path. In a map such as `labels`, the whole rest of the path is the key, because keys may contain dots.
+    /// Parses a path. In a map such as `labels`, the whole rest of the path is the key, because
+    /// keys may contain dots.
     pub(crate) fn parse(text: &str) -> Result<Self, FieldError> {
         let mut segments = Vec::new();
         let mut shape = Shape::service();
@@ -102,8 +103,8 @@ impl Path {
     }
 }
 
-/// If `key` is one of several mutually exclusive keys, removes the one that it replaces, as a TCP probe replaces an
-/// HTTP probe.
+/// If `key` is one of several mutually exclusive keys, removes the one that it replaces, as a TCP
+/// probe replaces an HTTP probe.
 fn remove_alternative(shape: &Shape, object: &mut Map<String, Value>, key: &str) {
     let exclusive = shape.fields().iter().filter(|field| field.is_exclusive);
     if !exclusive.clone().any(|field| field.name == key) {

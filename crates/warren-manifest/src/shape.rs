@@ -40,7 +40,8 @@ pub struct Field {
     pub default: Option<Value>,
     /// Whether the key must be present.
     pub is_required: bool,
-    /// Whether it's one of several keys of which the object has exactly one, like the probes of a health check.
+    /// Whether it's one of several keys of which the object has exactly one, like the probes of a
+    /// health check.
     pub is_exclusive: bool,
 }
 

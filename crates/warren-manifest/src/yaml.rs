@@ -1,7 +1,7 @@
 //! Reads untrusted YAML into documents.
 //!
-//! The reader follows the document's shape instead of guessing types, so `VERSION: 010` stays the text `010`, and an
-//! unknown key is refused at its line.
+//! The reader follows the document's shape instead of guessing types, so `VERSION: 010` stays the
+//! text `010`, and an unknown key is refused at its line.
 
 use crate::shape::Shape;
 use serde::Deserialize;
@@ -15,12 +15,13 @@ use std::marker::PhantomData;
 use warren_core::objects::policy::ImagePolicy;
 use warren_core::spec::FieldError;
 
-/// The maximum size of a manifest file. It has room for ten thousand services of a hundred bytes, and is far below the
-/// size limit of a request.
+/// The maximum size of a manifest file. It has room for ten thousand services of a hundred bytes,
+/// and is far below the size limit of a request.
 pub const MANIFEST_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum number of documents in a file: as many as a file of that size can sensibly have.
 const DOCUMENTS_MAX: usize = 1024;
-/// The maximum number of aliases in a file, a few per service. It stops the "billion laughs" attack.
+/// The maximum number of aliases in a file, a few per service. It stops the "billion laughs"
+/// attack.
 const ALIASES_MAX: usize = 4096;
 /// The maximum nesting depth. The deepest field of a manifest is at level 7.
 const DEPTH_MAX: usize = 16;
@@ -123,7 +124,8 @@ pub(crate) fn line(text: &str, index: usize, field: &str) -> Option<u64> {
 /// The top-level keys of each document.
 pub(crate) fn top_level_keys(text: &str) -> Vec<Vec<String>> {
     let Ok(documents) = serde_saphyr::from_multiple_with_options::<Lines>(text, options()) else {
-        // Guess them, so that the right parser gets to explain the mistake. A nested key keeps its indentation.
+        // Guess them, so that the right parser gets to explain the mistake. A nested key keeps its
+        // indentation.
         let keys = text.lines().filter_map(|line| Some(line.split_once(':')?.0.to_owned()));
         return vec![keys.collect()];
     };
@@ -145,7 +147,8 @@ fn options() -> Options {
     }
 }
 
-/// A kind of file. serde-saphyr takes no seed for a stream of documents, so the shape has to come from a type.
+/// A kind of file. serde-saphyr takes no seed for a stream of documents, so the shape has to come
+/// from a type.
 pub(crate) trait Kind {
     /// A file with every setting, from which hints quote.
     const EXAMPLE: Example;
@@ -360,7 +363,8 @@ fn wrong_type(error: &Yaml) -> Option<&'static str> {
 }
 
 impl Example {
-    /// Quotes the setting from which a required key is missing. Other errors already say what to write.
+    /// Quotes the setting from which a required key is missing. Other errors already say what to
+    /// write.
     pub(crate) fn hint_for(&self, error: &FieldError) -> String {
         if !error.problem.starts_with("is missing") {
             return String::new();

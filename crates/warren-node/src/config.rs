@@ -64,7 +64,8 @@ pub enum Upstreams {
 pub struct Join {
     /// The address of one of its managers.
     pub manager: String,
-    /// The join token. A node that has already joined doesn't need one to look for its managers at that address.
+    /// The join token. A node that has already joined doesn't need one to look for its managers at
+    /// that address.
     pub token: Option<JoinToken>,
 }
 
@@ -89,7 +90,8 @@ pub struct NodeConfig {
     pub dns_fast_path: bool,
     /// The addresses to bind published ports on. Empty means all of the machine's addresses.
     pub publish_addresses: Vec<IpAddr>,
-    /// Whether the node is an entry point: it serves the published ports and the routes of services.
+    /// Whether the node is an entry point: it serves the published ports and the routes of
+    /// services.
     pub ingress: bool,
     /// Whether the node serves the dashboard at the HTTPS routes of the service `warren-dashboard`.
     pub dashboard: bool,
@@ -101,7 +103,8 @@ pub struct NodeConfig {
     pub pool: Ipv4Net,
     /// The timings of a new cluster.
     pub timings: Timings,
-    /// The loopback subnet for tasks that run as processes. If absent, the node picks one at its first start.
+    /// The loopback subnet for tasks that run as processes. If absent, the node picks one at its
+    /// first start.
     pub process_subnet: Option<Ipv4Net>,
     /// How containers reach those of other nodes.
     pub network: Backend,
@@ -129,7 +132,8 @@ pub struct NodeConfig {
     pub acme_email: Option<String>,
     /// The CA bundle for verifying the ACME server. Defaults to the system's trust store.
     pub acme_ca: Option<PathBuf>,
-    /// The address at which other nodes reach this machine. Defaults to its outbound source address.
+    /// The address at which other nodes reach this machine. Defaults to its outbound source
+    /// address.
     pub advertise: Option<IpAddr>,
     /// The cluster to join. If absent, the node continues with its cluster, or creates one.
     pub join: Option<Join>,

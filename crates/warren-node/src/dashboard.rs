@@ -1,8 +1,9 @@
 //! The shared dashboard that this node serves.
 //!
-//! It listens on loopback, and the data plane routes the HTTPS routes of the `warren-dashboard` service to it
-//! (`data_plane/dashboard_routes.rs`), so it has a hostname and certificate like any other site. It calls the API with
-//! its visitors' access tokens, never with this node's certificate.
+//! It listens on loopback, and the data plane routes the HTTPS routes of the `warren-dashboard`
+//! service to it (`data_plane/dashboard_routes.rs`), so it has a hostname and certificate like any
+//! other site. It calls the API with its visitors' access tokens, never with this node's
+//! certificate.
 
 use crate::error::{Error, Kind, Result};
 use crate::identity::Identity;
@@ -30,8 +31,8 @@ use warren_wire::channel::{Dialer, Target};
 /// Timeout for connecting to any manager. Visitors won't wait much longer for a page.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The privileged ports that the dashboard picks from. With an unprivileged one, a process task could bind it while
-/// Warren restarts, impersonate the dashboard and harvest access tokens.
+/// The privileged ports that the dashboard picks from. With an unprivileged one, a process task
+/// could bind it while Warren restarts, impersonate the dashboard and harvest access tokens.
 const PORTS: RangeInclusive<u16> = 900..=1023;
 
 /// The dashboard, before it starts.
@@ -115,8 +116,8 @@ async fn follow_routes(
     }
 }
 
-/// Why the dashboard is unreachable through its service's routes. `None` if it has an HTTPS route, or if the node
-/// hasn't heard of any service yet.
+/// Why the dashboard is unreachable through its service's routes. `None` if it has an HTTPS route,
+/// or if the node hasn't heard of any service yet.
 fn missing_route(view: &TrafficView) -> Option<String> {
     let service = ServiceName::dashboard();
     let known = view.services.get(&service);
@@ -133,13 +134,13 @@ fn missing_route(view: &TrafficView) -> Option<String> {
     Some(format!("nobody can reach the dashboard, because service {service} {what}"))
 }
 
-/// Sends visitors' calls to one of the managers. Each call carries its own access token, so the connection has no
-/// client certificate.
+/// Sends visitors' calls to one of the managers. Each call carries its own access token, so the
+/// connection has no client certificate.
 #[derive(Clone)]
 struct Managers {
     dialer: Dialer,
-    /// Locked while one call reconnects. Otherwise a manager failure would cause a thundering herd of every visitor's
-    /// pages.
+    /// Locked while one call reconnects. Otherwise a manager failure would cause a thundering herd
+    /// of every visitor's pages.
     current: Arc<Mutex<SharedChannel>>,
 }
 
@@ -201,8 +202,8 @@ impl Managers {
         Err(Status::unavailable(format!("no manager responds: {why}")))
     }
 
-    /// Discards the connection with this number, so that the next call tries another manager. Does nothing if there's
-    /// already a newer one, or another call is opening it.
+    /// Discards the connection with this number, so that the next call tries another manager. Does
+    /// nothing if there's already a newer one, or another call is opening it.
     fn discard(&self, generation: usize) {
         if let Ok(mut current) = self.current.try_lock()
             && current.generation == generation

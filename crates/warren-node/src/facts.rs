@@ -14,12 +14,12 @@ use warren_core::time::millis;
 use warren_wire::convert;
 use warren_wire::internal;
 
-/// The destination used to discover this machine's source address when no manager is known. It's reserved for
-/// documentation, so no machine has it and it takes the default route.
+/// The destination used to discover this machine's source address when no manager is known. It's
+/// reserved for documentation, so no machine has it and it takes the default route.
 const DEFAULT_ROUTE_PROBE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// Collects the facts about this machine. `port` is its port for other nodes, or 0 for none. `member` is what is known
-/// from earlier runs.
+/// Collects the facts about this machine. `port` is its port for other nodes, or 0 for none.
+/// `member` is what is known from earlier runs.
 pub(crate) fn facts(
     config: &NodeConfig,
     runtime: &NodeRuntime,
@@ -84,9 +84,9 @@ pub(crate) fn own_address(config: &NodeConfig, member: Option<&Member>) -> IpAdd
     address(config, member, |address| UdpSocket::bind((address, 0)).is_ok())
 }
 
-/// Chooses that address. In order of preference: the configured address, the specific
-/// address it listens on, the address other nodes last knew this manager by, and the source address for packets to a
-/// manager. Nothing is sent. `is_local` says whether an address is local.
+/// Chooses that address. In order of preference: the configured address, the specific address it
+/// listens on, the address other nodes last knew this manager by, and the source address for
+/// packets to a manager. Nothing is sent. `is_local` says whether an address is local.
 fn address(
     config: &NodeConfig,
     member: Option<&Member>,
@@ -107,7 +107,8 @@ fn address(
     let is_own = |node: NodeId| member.is_some_and(|member| member.node == node);
     let previous_ip =
         manager_addresses.iter().find(|(node, _)| is_own(*node)).map(|(_, address)| address.ip());
-    // A machine without a route to others keeps its previous address, as long as that address exists.
+    // A machine without a route to others keeps its previous address, as long as that address
+    // exists.
     if let Some(previous_ip) = previous_ip.filter(|ip| !ip.is_loopback() && is_local(*ip)) {
         return previous_ip;
     }
@@ -125,7 +126,8 @@ fn address(
     })
 }
 
-/// The source address for packets to `destination`. Connecting a UDP socket picks a route without sending anything.
+/// The source address for packets to `destination`. Connecting a UDP socket picks a route without
+/// sending anything.
 fn source_address(destination: SocketAddr) -> std::io::Result<IpAddr> {
     let any: IpAddr = if destination.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

@@ -1,7 +1,8 @@
 //! A node of the cluster: the process that `warren up` runs.
 //!
-//! [`run`] reads and checks everything first, then starts the parts of the node one after the other, and runs them
-//! until the node must stop. The other functions read and change the data directory of a node that may not be running.
+//! [`run`] reads and checks everything first, then starts the parts of the node one after the
+//! other, and runs them until the node must stop. The other functions read and change the data
+//! directory of a node that may not be running.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -20,7 +21,8 @@
 //! | `logging`, `priority` | the process's log output and priority |
 //!
 //! # What node must not know
-//! The command line, its flags and terminals. It decides nothing about the cluster: it puts the other crates together.
+//! The command line, its flags and terminals. It decides nothing about the cluster: it puts the
+//! other crates together.
 
 pub mod config;
 mod dashboard;
@@ -57,7 +59,8 @@ pub use warren_wire::channel::API_SOCKET;
 /// The socket in the data directory to which the agent of a manager connects.
 pub const AGENT_SOCKET: &str = "agent.sock";
 
-/// The socket in the data directory through which root overrides this node's traffic while no leader is reachable.
+/// The socket in the data directory through which root overrides this node's traffic while no
+/// leader is reachable.
 pub(crate) const ROOT_SOCKET: &str = "root.sock";
 
 /// The hidden subcommand that supervises one task.

@@ -9,8 +9,8 @@ use warren_drivers::runtime::process::kill_listeners;
 /// Maximum attempts to bind a port. Each attempt kills the tasks that hold it.
 const TRIES: u32 = 100;
 
-/// Opens a port with `bind`. Tasks that run as processes share the ports of their node. If one took this port while
-/// Warren was down, it is killed. `kind` returns the kind of an error.
+/// Opens a port with `bind`. Tasks that run as processes share the ports of their node. If one took
+/// this port while Warren was down, it is killed. `kind` returns the kind of an error.
 pub(crate) fn reclaim<T, E>(
     port: u16,
     kind: impl Fn(&E) -> io::ErrorKind,

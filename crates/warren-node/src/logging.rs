@@ -4,8 +4,8 @@ use crate::config::{LogFormat, NodeConfig};
 use crate::error::{Error, Kind, Result};
 use warren_proxy::logging::Logging;
 
-/// The consensus library logs every step at `info`, and an error for each message to a manager that's down. Warren
-/// itself logs just once that the manager is unresponsive.
+/// The consensus library logs every step at `info`, and an error for each message to a manager
+/// that's down. Warren itself logs just once that the manager is unresponsive.
 const QUIET: &str = "openraft=warn,openraft::replication=off,openraft::core::raft_core=off,\
     openraft::core::heartbeat=off,openraft::engine::handler::replication_handler=off,\
     openraft::raft::raft_inner=off,openraft::raft::responder=off";

@@ -2,8 +2,8 @@
 
 use warren_drivers::priority;
 
-/// Gives this process CPU and OOM priority over tasks. Call it before starting any threads, which inherit it, as does
-/// the data plane.
+/// Gives this process CPU and OOM priority over tasks. Call it before starting any threads, which
+/// inherit it, as does the data plane.
 pub fn raise_priority() {
     if let Err(error) = priority::raise_cpu_priority() {
         tracing::info!(%error, "cannot raise the node's cpu priority, so busy tasks may slow it down");

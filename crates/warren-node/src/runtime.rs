@@ -39,7 +39,8 @@ enum Recipe {
     Process { directory: PathBuf },
 }
 
-/// The command that supervises tasks. It's the running binary, even after an upgrade has replaced the file.
+/// The command that supervises tasks. It's the running binary, even after an upgrade has replaced
+/// the file.
 pub(crate) fn supervisor() -> Vec<OsString> {
     vec!["/proc/self/exe".into(), SUPERVISE.into()]
 }
@@ -90,15 +91,15 @@ impl Recipe {
     }
 }
 
-/// The directory for the binaries and files of process tasks. It's a sibling of the data directory, which those tasks
-/// can't access.
+/// The directory for the binaries and files of process tasks. It's a sibling of the data directory,
+/// which those tasks can't access.
 pub fn tasks_dir(data_dir: &Path) -> PathBuf {
     let name = data_dir.file_name().unwrap_or_default().to_string_lossy();
     data_dir.with_file_name(format!("{name}-tasks"))
 }
 
-/// Where `docker login` stores registry credentials. The file may not exist yet. Under systemd there's no `HOME`, so
-/// the home directory may come from the passwd database.
+/// Where `docker login` stores registry credentials. The file may not exist yet. Under systemd
+/// there's no `HOME`, so the home directory may come from the passwd database.
 fn registry_config() -> Option<PathBuf> {
     let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
     let directory = directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker")));
@@ -106,8 +107,8 @@ fn registry_config() -> Option<PathBuf> {
 }
 
 impl NodeRuntime {
-    /// Chooses the runtime: the one that the node used before, or the one in the settings. Without `has_joined`, the
-    /// node has run no tasks yet, and an earlier attempt to join does not matter.
+    /// Chooses the runtime: the one that the node used before, or the one in the settings. Without
+    /// `has_joined`, the node has run no tasks yet, and an earlier attempt to join does not matter.
     ///
     /// # Errors
     /// The runtime doesn't respond, or the node has already run tasks with a different one.
@@ -132,7 +133,8 @@ impl NodeRuntime {
         Ok(Self { info, subnet, recipe })
     }
 
-    /// The engine that [`Self::choose`] would use, without storing anything. `None` if tasks would be processes.
+    /// The engine that [`Self::choose`] would use, without storing anything. `None` if tasks would
+    /// be processes.
     ///
     /// # Errors
     /// As for [`Self::choose`].
@@ -172,7 +174,8 @@ impl NodeRuntime {
             (RuntimeChoice::Process, _) | (RuntimeChoice::Auto, Some(_)) => Ok(process),
             (RuntimeChoice::Auto, None) => match docker.info().await {
                 Ok(_) => Ok(docker),
-                // Don't fall back to processes if there's an unusable engine: its owner expects containers.
+                // Don't fall back to processes if there's an unusable engine: its owner expects
+                // containers.
                 Err(failure) if failure.kind == Kind::Usage => Err(failure),
                 Err(failure) => {
                     tracing::info!(why = %failure, "docker does not respond, running tasks as processes");
@@ -187,8 +190,8 @@ impl NodeRuntime {
         self.info.kind == RuntimeKind::Docker
     }
 
-    /// The directory for tasks' secrets and configs. The engine mounts them into containers, and processes open them
-    /// directly.
+    /// The directory for tasks' secrets and configs. The engine mounts them into containers, and
+    /// processes open them directly.
     pub(crate) fn files(&self, dir: &DataDir) -> PathBuf {
         match self.info.kind {
             RuntimeKind::Docker => dir.agent().join("files"),
@@ -196,7 +199,8 @@ impl NodeRuntime {
         }
     }
 
-    /// Returns the function that the agent opens the runtime with. The agent retries it if the runtime doesn't respond.
+    /// Returns the function that the agent opens the runtime with. The agent retries it if the
+    /// runtime doesn't respond.
     pub(crate) fn opener(&self) -> OpenRuntime {
         let recipe = self.recipe.clone();
         Box::new(move |scope| Box::pin(runtime::open(recipe.options(scope))))
@@ -223,7 +227,8 @@ mod tests {
         assert_eq!(dir.stored_runtime().unwrap().unwrap().runtime, "process");
     }
 
-    // Under systemd there's no `HOME`. A test can't change its own environment, so it re-executes itself.
+    // Under systemd there's no `HOME`. A test can't change its own environment, so it re-executes
+    // itself.
     #[test]
     fn the_credentials_of_docker_login_are_found_without_home() {
         if std::env::var_os("HOME").is_none() {

@@ -1,5 +1,5 @@
-//! A node's TLS port for other machines. A manager serves all remote requests on it; a worker only answers liveness
-//! probes.
+//! A node's TLS port for other machines. A manager serves all remote requests on it; a worker only
+//! answers liveness probes.
 
 use crate::error::{Error, Kind, Result};
 use crate::lifecycle::background::{BackgroundTask, BackgroundTasks};
@@ -85,9 +85,9 @@ pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener> {
     })
 }
 
-/// Accepts connections until `shutdown`, and passes them on after their TLS handshake. `credentials` are those of the
-/// server, and may be renewed in the meantime. `is_node` recognises the nodes of the cluster. Without it, the server
-/// asks no client for a certificate.
+/// Accepts connections until `shutdown`, and passes them on after their TLS handshake.
+/// `credentials` are those of the server, and may be renewed in the meantime. `is_node` recognises
+/// the nodes of the cluster. Without it, the server asks no client for a certificate.
 ///
 /// # Errors
 /// The certificate cannot be used.
@@ -107,7 +107,8 @@ pub(crate) async fn accept(
     let mut handshaker = Handshaker { acceptor: tls, established, is_node: is_node.clone() };
 
     let mut renewals = credentials;
-    // The guest limit bounds this set too, since a connection is a guest until its handshake completes.
+    // The guest limit bounds this set too, since a connection is a guest until its handshake
+    // completes.
     let mut handshakes = JoinSet::new();
     let mut idle_check = interval(CHECK_INTERVAL);
     idle_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -150,7 +151,8 @@ fn client_auth<'a>(
     is_node.map(|is_node| ClientAuth { ca: &credentials.authority, is_node: Arc::clone(is_node) })
 }
 
-/// Answers other nodes' liveness probes on a worker. Nothing is served: each connection is closed after its handshake.
+/// Answers other nodes' liveness probes on a worker. Nothing is served: each connection is closed
+/// after its handshake.
 pub(crate) fn serve_liveness_probes(
     listener: TcpListener,
     credentials: watch::Receiver<Option<Credentials>>,
@@ -165,8 +167,8 @@ pub(crate) fn serve_liveness_probes(
     });
 }
 
-/// Closes idle connections and updates the metrics. It logs once for all of them, so that unauthenticated clients can't
-/// flood the log.
+/// Closes idle connections and updates the metrics. It logs once for all of them, so that
+/// unauthenticated clients can't flood the log.
 fn close_idle(connections: &OpenConnections) {
     let mut limiter = connections.lock();
     let idle = limiter.close_idle(Instant::now());

@@ -1,7 +1,8 @@
 //! Reads files from a Git branch with the `git` program (ADR-038).
 //!
-//! A repository is untrusted. It's fetched into a temporary bare repository by an unprivileged process with limits on
-//! its time, disk and memory. It's never checked out or listed recursively: 88 kB can hold a billion files.
+//! A repository is untrusted. It's fetched into a temporary bare repository by an unprivileged
+//! process with limits on its time, disk and memory. It's never checked out or listed recursively:
+//! 88 kB can hold a billion files.
 
 use crate::hook::body_excerpt;
 use base64::Engine as _;
@@ -21,9 +22,9 @@ use warren_core::objects::source::SourceSettings;
 
 /// The time for everything that's done with one repository.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Limits the fetched pack to 256 MiB and each process to 4 GiB of address space. `timeout` kills the whole process
-/// group, even if the manager has died by then. Git doesn't keep the node's CPU and OOM priority, because others decide
-/// how much work a repository is.
+/// Limits the fetched pack to 256 MiB and each process to 4 GiB of address space. `timeout` kills
+/// the whole process group, even if the manager has died by then. Git doesn't keep the node's CPU
+/// and OOM priority, because others decide how much work a repository is.
 const LIMITS_SCRIPT: &str = r#"echo 1000 >/proc/self/oom_score_adj
 ulimit -f 524288 && ulimit -v 4194304 && exec nice -n 10 timeout --signal=KILL "$@""#;
 /// The maximum output of one command, and so the maximum size of a file.
@@ -39,7 +40,8 @@ const INHERITED_ENV: [&str; 8] = [
     "SSL_CERT_DIR",
     "GIT_SSL_CAINFO",
 ];
-/// Shuts out the machine's own Git configuration, prompts, pathspec magic, and all transports but HTTPS and SSH.
+/// Shuts out the machine's own Git configuration, prompts, pathspec magic, and all transports but
+/// HTTPS and SSH.
 const FIXED_ENV: [(&str, &str); 6] = [
     ("GIT_CONFIG_NOSYSTEM", "1"),
     ("GIT_CONFIG_GLOBAL", "/dev/null"),
@@ -70,7 +72,8 @@ const EXIT_NOT_FOUND: i32 = 127;
 pub struct Entry {
     /// Its path from the root.
     pub path: String,
-    /// Its mode: `0o040_000` for a directory, `0o100_644` or `0o100_755` for a file, others for links and submodules.
+    /// Its mode: `0o040_000` for a directory, `0o100_644` or `0o100_755` for a file, others for
+    /// links and submodules.
     pub mode: u32,
     id: String,
 }
@@ -105,7 +108,8 @@ struct GitUser {
 impl GitUser {
     const NOBODY: Self = Self { uid: 65_534, gid: 65_534 };
 
-    /// ssh refuses to run as a user who isn't in the user database, so this can't be an arbitrary ID.
+    /// ssh refuses to run as a user who isn't in the user database, so this can't be an arbitrary
+    /// ID.
     fn lookup() -> Self {
         match User::from_name("warren-git") {
             Ok(Some(user)) => Self { uid: user.uid.as_raw(), gid: user.gid.as_raw() },
@@ -162,7 +166,8 @@ impl Repository {
             for file in &files {
                 chown(file, Some(uid), Some(gid))?;
             }
-            // The directory comes last, so that root never touches a file that the user could have replaced.
+            // The directory comes last, so that root never touches a file that the user could have
+            // replaced.
             chown(directory.path(), Some(uid), Some(gid))?;
         }
 
@@ -181,7 +186,8 @@ impl Repository {
         *self.deadline.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + TIMEOUT;
     }
 
-    /// Creates a deploy key for a repository that was opened without one. Returns its private and its public half.
+    /// Creates a deploy key for a repository that was opened without one. Returns its private and
+    /// its public half.
     ///
     /// # Errors
     /// `ssh-keygen` fails.
@@ -315,7 +321,8 @@ impl Repository {
         }
         command.envs(FIXED_ENV);
 
-        // The configuration may hold credentials, so it travels in the environment, never in arguments.
+        // The configuration may hold credentials, so it travels in the environment, never in
+        // arguments.
         command.env("GIT_CONFIG_COUNT", self.config.len().to_string());
         for (i, (name, value)) in self.config.iter().enumerate() {
             command.env(format!("GIT_CONFIG_KEY_{i}"), name);

@@ -1,5 +1,5 @@
-//! One-shot HTTP requests, with or without TLS. Each uses a new connection, because callers send few requests and a
-//! pooled connection might be dead.
+//! One-shot HTTP requests, with or without TLS. Each uses a new connection, because callers send
+//! few requests and a pooled connection might be dead.
 
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
@@ -87,7 +87,8 @@ where
 {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
 
-    // The connection only makes progress while it is polled. Its errors are also returned by the request.
+    // The connection only makes progress while it is polled. Its errors are also returned by the
+    // request.
     let drive = async {
         let _ = connection.await;
         future::pending::<Infallible>().await

@@ -4,7 +4,8 @@ use crate::registry::Registry;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Parsed JSON takes many times its size in memory. Real manifests and configs have a few kilobytes.
+/// Parsed JSON takes many times its size in memory. Real manifests and configs have a few
+/// kilobytes.
 const DOCUMENT_BYTES_MAX: usize = 256 << 10;
 
 /// What a registry says about an image.
@@ -15,8 +16,9 @@ pub struct RemoteImage {
     pub platforms: Vec<String>,
 }
 
-/// Reads `name@digest`, with the config of the first of its platforms that's in `platforms`. `name` is a full name, and
-/// `login` a username and a password. `None` if it can't be read, in which case an engine may still be able to pull.
+/// Reads `name@digest`, with the config of the first of its platforms that's in `platforms`. `name`
+/// is a full name, and `login` a username and a password. `None` if it can't be read, in which case
+/// an engine may still be able to pull.
 pub async fn read(
     name: &str,
     digest: &str,

@@ -1,7 +1,8 @@
-//! Calls to servers outside the cluster: webhooks, mail and metric servers, ACME, registries and Git hosts.
+//! Calls to servers outside the cluster: webhooks, mail and metric servers, ACME, registries and
+//! Git hosts.
 //!
-//! Every call is one attempt with a timeout. It's safe to retry, and its error says whether a retry may help. The
-//! caller decides when to try again.
+//! Every call is one attempt with a timeout. It's safe to retry, and its error says whether a retry
+//! may help. The caller decides when to try again.
 //!
 //! # What this crate must not know
 //! Containers, Raft, and the wire protocol.

@@ -13,8 +13,8 @@ pub fn of_interfaces() -> io::Result<impl Iterator<Item = IpAddr>> {
     Ok(getifaddrs()?.filter_map(|interface| ip_of(&interface.address?)))
 }
 
-/// Whether packets to `ip` stay on this machine. That's true for its interface addresses, and for the virtual addresses
-/// of services, which no interface has.
+/// Whether packets to `ip` stay on this machine. That's true for its interface addresses, and for
+/// the virtual addresses of services, which no interface has.
 #[must_use]
 pub fn is_own(ip: IpAddr) -> bool {
     match of_interfaces() {
@@ -24,8 +24,8 @@ pub fn is_own(ip: IpAddr) -> bool {
     }
 }
 
-/// The source address that this machine would use for `ip`, found without sending anything. For an address that's local
-/// without being on an interface, it's `ip` itself.
+/// The source address that this machine would use for `ip`, found without sending anything. For an
+/// address that's local without being on an interface, it's `ip` itself.
 fn source_for(ip: IpAddr) -> io::Result<IpAddr> {
     let any = match ip {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),

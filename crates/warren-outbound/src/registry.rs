@@ -1,4 +1,5 @@
-//! Reads one repository with the OCI distribution API. A registry is untrusted, so there's a budget for everything.
+//! Reads one repository with the OCI distribution API. A registry is untrusted, so there's a budget
+//! for everything.
 
 use crate::hook::{HttpClient, Message, Reply, Targets, body_excerpt};
 use crate::https;
@@ -35,7 +36,8 @@ pub(crate) struct Registry {
     third_party_client: HttpClient,
     /// As in `https://registry.example`.
     origin: String,
-    /// Whether the registry may refer to other hosts without TLS. That would let it reach internal servers (SSRF).
+    /// Whether the registry may refer to other hosts without TLS. That would let it reach internal
+    /// servers (SSRF).
     follows_plain_http: bool,
     repository: String,
     /// The login, as the value of an `Authorization` header.
@@ -107,7 +109,8 @@ impl Registry {
         }
     }
 
-    /// Gets one of the `manifests` or `blobs` by its descriptor. `None` if it's missing, or has another digest.
+    /// Gets one of the `manifests` or `blobs` by its descriptor. `None` if it's missing, or has
+    /// another digest.
     pub(crate) async fn get_by_digest(
         &mut self,
         kind: &str,
@@ -145,7 +148,8 @@ impl Registry {
         Ok(reply)
     }
 
-    /// Responds to a challenge, with the login itself or with a token from the registry's token server.
+    /// Responds to a challenge, with the login itself or with a token from the registry's token
+    /// server.
     async fn authorize(&mut self, reply: &Reply) -> Result<Option<String>, String> {
         let challenge = header(reply, WWW_AUTHENTICATE).unwrap_or_default();
         let Some(url) = self.token_url(challenge) else {

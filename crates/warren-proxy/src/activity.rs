@@ -1,4 +1,5 @@
-//! Collects what the node records for its history: the requests of every service, and the slow and failed ones.
+//! Collects what the node records for its history: the requests of every service, and the slow and
+//! failed ones.
 
 use crate::threads::{Logged, Refusals};
 use std::collections::BTreeMap;
@@ -21,7 +22,8 @@ impl Activity {
         Self { reported_at: now, refused: Refusals::new() }
     }
 
-    /// The next report. `forwarded` and `logged` are new since the last one, and `refused` is cumulative.
+    /// The next report. `forwarded` and `logged` are new since the last one, and `refused` is
+    /// cumulative.
     pub(crate) fn report(
         &mut self,
         forwarded: BTreeMap<ServiceName, Counts>,

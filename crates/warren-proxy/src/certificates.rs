@@ -1,5 +1,5 @@
-//! TLS certificates for HTTPS routes, ACME challenge responses and password hashes. They come from the leader and are
-//! kept in memory only.
+//! TLS certificates for HTTPS routes, ACME challenge responses and password hashes. They come from
+//! the leader and are kept in memory only.
 
 use crate::passwords::Users;
 use arc_swap::ArcSwap;
@@ -21,16 +21,18 @@ pub(crate) const HTTP2: &[u8] = b"h2";
 /// The ALPN protocol ID for HTTP/1.1.
 const HTTP1: &[u8] = b"http/1.1";
 
-/// The certificates and challenges that all threads serve. Replacing them doesn't affect open connections.
+/// The certificates and challenges that all threads serve. Replacing them doesn't affect open
+/// connections.
 #[derive(Default, Debug)]
 pub(crate) struct Certificates(ArcSwap<Table>);
 
 #[derive(Default, Debug)]
 struct Table {
-    /// Keyed by hostname. A wildcard certificate's key starts with the dot: `.shop.example`. The default
-    /// certificate's is empty.
+    /// Keyed by hostname. A wildcard certificate's key starts with the dot: `.shop.example`. The
+    /// default certificate's is empty.
     keys: HashMap<String, Arc<CertifiedKey>>,
-    /// The self-signed certificate, by the hostnames that are waiting for a real one. Nobody is redirected to it.
+    /// The self-signed certificate, by the hostnames that are waiting for a real one. Nobody is
+    /// redirected to it.
     temporary_keys: HashMap<String, Arc<CertifiedKey>>,
     /// ACME key authorizations, by token.
     challenges: HashMap<String, String>,
@@ -72,7 +74,8 @@ impl Certificates {
         self.0.load().message.clone()
     }
 
-    /// Whether a certificate covers `host`, which must be lowercase. The default certificate covers the empty name.
+    /// Whether a certificate covers `host`, which must be lowercase. The default certificate covers
+    /// the empty name.
     pub(crate) fn covers(&self, host: &str) -> bool {
         self.0.load().find(host).is_some()
     }
@@ -84,7 +87,8 @@ impl Certificates {
 }
 
 impl Table {
-    /// Looks up a hostname, falling back to a wildcard certificate. Ignores the trailing dot that some clients send.
+    /// Looks up a hostname, falling back to a wildcard certificate. Ignores the trailing dot that
+    /// some clients send.
     fn find(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
         let host = host.strip_suffix('.').unwrap_or(host);
         let wildcard = || self.keys.get(&host[host.find('.')?..]);
@@ -142,8 +146,9 @@ pub(crate) struct Connectors {
     pub(crate) http2: TlsConnector,
 }
 
-/// Builds the TLS connectors for tasks that speak HTTP/1 and HTTP/2. Like nginx by default, they send no SNI and accept
-/// any certificate: tasks have self-signed ones, and the cluster's network already decides who has their address.
+/// Builds the TLS connectors for tasks that speak HTTP/1 and HTTP/2. Like nginx by default, they
+/// send no SNI and accept any certificate: tasks have self-signed ones, and the cluster's network
+/// already decides who has their address.
 ///
 /// # Errors
 /// The crypto provider supports no version of TLS.
@@ -162,8 +167,9 @@ pub(crate) fn connectors() -> Result<Connectors, Error> {
     Ok(Connectors { http1: connector(HTTP1), http2: connector(HTTP2) })
 }
 
-/// Builds a TLS acceptor that selects the certificate by SNI. Session tickets let clients that return within hours
-/// resume their session, which saves them a round trip and both sides most of the handshake.
+/// Builds a TLS acceptor that selects the certificate by SNI. Session tickets let clients that
+/// return within hours resume their session, which saves them a round trip and both sides most of
+/// the handshake.
 ///
 /// # Errors
 /// The system's random number generator fails.

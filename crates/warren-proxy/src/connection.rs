@@ -19,8 +19,8 @@ struct Outgoing {
     sockets: Vec<Arc<OwnedFd>>,
 }
 
-/// A connection to the node process. Sends happen in the background, because the two processes would deadlock if each
-/// blocked waiting for the other to read.
+/// A connection to the node process. Sends happen in the background, because the two processes
+/// would deadlock if each blocked waiting for the other to read.
 pub(crate) struct Connection {
     channel: Arc<Channel>,
     outgoing: mpsc::Sender<Outgoing>,
@@ -36,8 +36,8 @@ impl Connection {
         Self { channel, outgoing, _sender: sender }
     }
 
-    /// Queues a message. Returns false if the node process has stopped reading or is gone. The caller should then close
-    /// the connection.
+    /// Queues a message. Returns false if the node process has stopped reading or is gone. The
+    /// caller should then close the connection.
     #[must_use]
     pub(crate) fn send(&self, message: Message, sockets: Vec<Arc<OwnedFd>>) -> bool {
         self.outgoing.try_send(Outgoing { message, sockets }).is_ok()

@@ -1,4 +1,5 @@
-//! Aggregates the threads' counters: as deltas for the leader, and as running totals for Prometheus.
+//! Aggregates the threads' counters: as deltas for the leader, and as running totals for
+//! Prometheus.
 
 use crate::history::Histories;
 use crate::threads::{Endpoints, TaskReport, Usage};
@@ -19,8 +20,8 @@ pub(crate) type Counted = BTreeMap<ServiceName, BTreeMap<TaskId, TaskReport>>;
 pub(crate) struct Totals {
     /// The previous snapshot of the threads' counters.
     last: Counted,
-    /// Cumulative usage per revision. A revision stays listed after it leaves the traffic data, until the threads
-    /// forget its tasks, because their last streams may run much longer.
+    /// Cumulative usage per revision. A revision stays listed after it leaves the traffic data,
+    /// until the threads forget its tasks, because their last streams may run much longer.
     pub(crate) revisions: BTreeMap<(ServiceName, RevisionNumber), Usage>,
     histories: Histories,
     /// The requests of every service since somebody last took them.
@@ -28,8 +29,8 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// Updates the totals from the counts of the threads. Returns the requests since the last call, for the services in
-    /// `wanted`. Call this every [`CELL`](warren_core::analysis::judge::CELL).
+    /// Updates the totals from the counts of the threads. Returns the requests since the last call,
+    /// for the services in `wanted`. Call this every [`CELL`](warren_core::analysis::judge::CELL).
     pub(crate) fn update(
         &mut self,
         new_counts: Counted,
@@ -90,8 +91,9 @@ impl Totals {
         deltas
     }
 
-    /// A service's request history, or `None` once the rollout's new revision has received requests, because the leader
-    /// needs the period before that. Requests from an earlier attempt of the rollout don't count.
+    /// A service's request history, or `None` once the rollout's new revision has received
+    /// requests, because the leader needs the period before that. Requests from an earlier attempt
+    /// of the rollout don't count.
     pub(crate) fn history(&self, service: &ServiceName, view: &TrafficView) -> Option<&History> {
         let incoming = view.services.get(service).and_then(|traffic| traffic.incoming);
         let has_begun = incoming.is_some_and(|new| {
@@ -135,7 +137,8 @@ mod tests {
         TrafficView { services: [(web(), Arc::new(traffic))].into(), ..TrafficView::default() }
     }
 
-    /// Builds counters from `(revision, ok)` pairs: `ok` requests of 1ms to a task numbered like its revision.
+    /// Builds counters from `(revision, ok)` pairs: `ok` requests of 1ms to a task numbered like
+    /// its revision.
     fn counted(tasks: &[(u32, u32)]) -> Counted {
         let report = |(revision, ok): &(u32, u32)| {
             let (revision, mut usage) = (RevisionNumber(*revision), Usage::default());

@@ -1,5 +1,5 @@
-//! Detects drained tasks: those that get no new traffic and that no client still uses. The leader can stop them
-//! immediately instead of waiting for their address to expire from DNS caches.
+//! Detects drained tasks: those that get no new traffic and that no client still uses. The leader
+//! can stop them immediately instead of waiting for their address to expire from DNS caches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use warren_core::traffic::TrafficView;
 
 /// Maximum number of tasks per report. The leader stops the rest a little later.
 pub(crate) const REPORTED_MAX: usize = 1_000;
-/// How long a task is remembered beyond its drain time. The leader will have stopped it by then: it first waits for
-/// every node's data plane, which takes no longer than detecting that one is down.
+/// How long a task is remembered beyond its drain time. The leader will have stopped it by then: it
+/// first waits for every node's data plane, which takes no longer than detecting that one is down.
 const RETENTION: Duration = Duration::from_secs(60);
 
 /// Marks a task whose DNS history is unknown: any answer since epoch 0 may have included it.
@@ -21,7 +21,8 @@ const UNKNOWN: u64 = 0;
 #[derive(Default)]
 pub(crate) struct Tasks {
     view: Option<Arc<TrafficView>>,
-    /// The epoch in which each task first appeared in the view. No earlier DNS answer can have included it.
+    /// The epoch in which each task first appeared in the view. No earlier DNS answer can have
+    /// included it.
     appeared: BTreeMap<TaskId, u64>,
     /// Oldest first.
     departed: VecDeque<DepartedTask>,
@@ -69,7 +70,8 @@ impl Tasks {
 
         let appeared = &mut self.appeared;
         self.departed.retain(|departed| match appeared.get_mut(&departed.task) {
-            // The task is back. Restore its first epoch, because clients may still have its address cached.
+            // The task is back. Restore its first epoch, because clients may still have its address
+            // cached.
             Some(epoch) => {
                 *epoch = departed.appeared;
                 false
@@ -80,8 +82,9 @@ impl Tasks {
         self.view = Some(view.clone());
     }
 
-    /// The drained tasks, in ascending order. `is_busy` says whether a task has an open request or connection, and
-    /// `last_named` returns the latest epoch in which a DNS answer included one of the service's tasks.
+    /// The drained tasks, in ascending order. `is_busy` says whether a task has an open request or
+    /// connection, and `last_named` returns the latest epoch in which a DNS answer included one of
+    /// the service's tasks.
     pub(crate) fn drained(
         &self,
         is_busy: impl Fn(&ServiceName, TaskId) -> bool,

@@ -7,8 +7,8 @@ use warren_core::id::TaskId;
 use warren_core::spec::ServiceName;
 use warren_core::traffic::TrafficView;
 
-/// Cap on the combined size of all histories, equivalent to 25 MB. That's half an hour of history for 500 constantly
-/// busy tasks.
+/// Cap on the combined size of all histories, equivalent to 25 MB. That's half an hour of history
+/// for 500 constantly busy tasks.
 const SIZE_MAX: usize = 500_000;
 
 /// The histories of the services that got requests in the last half hour.
@@ -16,7 +16,8 @@ const SIZE_MAX: usize = 500_000;
 pub(crate) struct Histories(BTreeMap<ServiceName, Recorder>);
 
 impl Histories {
-    /// Adds the requests to a task since the last call of [`Self::end_cell`]. Add tasks in ascending order.
+    /// Adds the requests to a task since the last call of [`Self::end_cell`]. Add tasks in
+    /// ascending order.
     pub(crate) fn add(
         &mut self,
         service: &ServiceName,
@@ -27,7 +28,8 @@ impl Histories {
         self.0.entry(service.clone()).or_default().add(task, counts, is_stable);
     }
 
-    /// Closes the current cell for every service, and drops services that are no longer in the traffic data.
+    /// Closes the current cell for every service, and drops services that are no longer in the
+    /// traffic data.
     pub(crate) fn end_cell(&mut self, view: &TrafficView) {
         for recorder in self.0.values_mut() {
             recorder.end_cell();
@@ -45,7 +47,8 @@ impl Histories {
         self.0.get(service).map(Recorder::history)
     }
 
-    /// Evicts the largest history if the combined size exceeds the cap, so that the others stay complete.
+    /// Evicts the largest history if the combined size exceeds the cap, so that the others stay
+    /// complete.
     fn limit(&mut self, size_max: usize) {
         let sizes = self.0.iter().map(|(service, recorder)| (recorder.size(), service));
         let total: usize = sizes.clone().map(|(size, _)| size).sum();

@@ -1,8 +1,9 @@
-//! The data plane of a node: an unprivileged process that answers DNS queries, and forwards published ports and routes.
+//! The data plane of a node: an unprivileged process that answers DNS queries, and forwards
+//! published ports and routes.
 //!
-//! The node process opens the sockets and passes them over a Unix socket, with the traffic data and the settings. Both
-//! keep a copy of every socket. So the data plane keeps running while the node process is down, and the node process
-//! can replace it without closing a port.
+//! The node process opens the sockets and passes them over a Unix socket, with the traffic data and
+//! the settings. Both keep a copy of every socket. So the data plane keeps running while the node
+//! process is down, and the node process can replace it without closing a port.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -16,7 +17,8 @@
 //! | [`metrics`] | renders the counters as Prometheus metrics |
 //!
 //! # What this crate must not know
-//! Raft, sessions with managers, containers, files. All untrusted network input is parsed here and nowhere else.
+//! Raft, sessions with managers, containers, files. All untrusted network input is parsed here and
+//! nowhere else.
 
 mod activity;
 mod certificates;

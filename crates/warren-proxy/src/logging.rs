@@ -1,5 +1,5 @@
-//! Logging to stderr, as text or JSON. The node process and the data plane write to the same place, so they share a
-//! format.
+//! Logging to stderr, as text or JSON. The node process and the data plane write to the same place,
+//! so they share a format.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
@@ -41,8 +41,8 @@ impl Logging {
     }
 }
 
-/// Formats fields as `name=value`. Values can come from users and other machines, so non-printing characters are
-/// escaped to prevent log injection.
+/// Formats fields as `name=value`. Values can come from users and other machines, so non-printing
+/// characters are escaped to prevent log injection.
 fn fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
     let format_field = debug_fn(|writer, field, value| {
         let value = format!("{value:?}");

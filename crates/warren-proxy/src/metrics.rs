@@ -1,7 +1,9 @@
-//! The data plane's metrics. The node process fetches them and appends them to its own metrics page.
+//! The data plane's metrics. The node process fetches them and appends them to its own metrics
+//! page.
 //!
-//! To keep the request path lock-free, threads only update their own counters (`threads::report`), and `page` renders
-//! the metrics from their sums. A new metric needs a line in `declared` and an arm in `page` or `write_usage`.
+//! To keep the request path lock-free, threads only update their own counters (`threads::report`),
+//! and `page` renders the metrics from their sums. A new metric needs a line in `declared` and an
+//! arm in `page` or `write_usage`.
 
 use crate::counts::Totals;
 use crate::threads::{Durations, Mirrored, OUTCOMES, Refusals, RouteUsage, Usage};
@@ -16,36 +18,40 @@ use warren_core::traffic::TrafficView;
 
 mod declared {
     warren_core::metrics! {
-        /// Requests on published ports and routes, by service, version and outcome (1xx to 5xx: the class of the HTTP
-        /// status, ok: TCP and UDP, connect, timeout, reset, canceled: by the client). gRPC calls have the class that
-        /// fits their status, as in 5xx for UNAVAILABLE. A connection without HTTP counts as one request.
+        /// Requests on published ports and routes, by service, version and outcome (1xx to 5xx: the
+        /// class of the HTTP status, ok: TCP and UDP, connect, timeout, reset, canceled: by the
+        /// client). gRPC calls have the class that fits their status, as in 5xx for UNAVAILABLE. A
+        /// connection without HTTP counts as one request.
         counter warren_requests_total(service, version, outcome);
-        /// Requests and TCP connections that Warren refused without trying a task, by service and reason
-        /// (no-ready-task, overload). No other metric counts them.
+        /// Requests and TCP connections that Warren refused without trying a task, by service and
+        /// reason (no-ready-task, overload). No other metric counts them.
         counter warren_requests_refused_total(service, reason);
-        /// Seconds from the end of a request on a published port or a route to the first byte of the response, accurate
-        /// to 9%.
+        /// Seconds from the end of a request on a published port or a route to the first byte of
+        /// the response, accurate to 9%.
         histogram warren_request_duration_seconds(service, version);
         /// Open connections to published ports and routes.
         gauge warren_client_connections();
-        /// Requests that were also sent to the new version, by service and outcome (completed, failed, dropped: too
-        /// many were in progress). No other metric counts them.
+        /// Requests that were also sent to the new version, by service and outcome (completed,
+        /// failed, dropped: too many were in progress). No other metric counts them.
         counter warren_mirrored_requests_total(service, outcome);
         /// The traffic weight of each version of a service, in percent, as applied on this node.
         gauge warren_traffic_weight(service, version);
-        /// Seconds until the end of the response to a request on a published port or a route, accurate to 9%. For TCP
-        /// and UDP, until the end of the connection.
+        /// Seconds until the end of the response to a request on a published port or a route,
+        /// accurate to 9%. For TCP and UDP, until the end of the connection.
         histogram warren_request_full_duration_seconds(service, version);
-        /// Bytes that clients have sent to published ports and routes. With HTTP, only bodies count.
+        /// Bytes that clients have sent to published ports and routes. With HTTP, only bodies
+        /// count.
         counter warren_request_bytes_total(service, version);
-        /// Bytes that clients have received from published ports and routes. With HTTP, only bodies count.
+        /// Bytes that clients have received from published ports and routes. With HTTP, only bodies
+        /// count.
         counter warren_response_bytes_total(service, version);
         /// Open requests on published ports and routes. For TCP and UDP, open connections.
         gauge warren_requests_in_flight(service, version);
-        /// Requests on routes, by service, route (hostname and path, as in shop.example/api) and outcome (as in
-        /// warren_requests_total).
+        /// Requests on routes, by service, route (hostname and path, as in shop.example/api) and
+        /// outcome (as in warren_requests_total).
         counter warren_route_requests_total(service, route, outcome);
-        /// Seconds from the end of a request on a route to the first byte of the response, accurate to 9%.
+        /// Seconds from the end of a request on a route to the first byte of the response, accurate
+        /// to 9%.
         histogram warren_route_request_duration_seconds(service, route);
         /// Total seconds spent on requests on routes, until the end of their responses.
         counter warren_route_request_seconds_total(service, route);
@@ -63,8 +69,8 @@ pub use declared::ALL;
 /// Histogram bucket upper bounds, in seconds. Together with `+Inf` there are twelve.
 const SECONDS: [f64; 11] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
 
-/// Once the page reaches this size, further per-version and per-route series are omitted. The node process accepts no
-/// more.
+/// Once the page reaches this size, further per-version and per-route series are omitted. The node
+/// process accepts no more.
 const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Bucket upper bounds for DNS histograms, in seconds.
@@ -89,7 +95,8 @@ pub(crate) fn install() -> Result<PrometheusHandle, BuildError> {
     Ok(handle)
 }
 
-/// Writes the metrics of published ports and routes in the Prometheus text format. `view` is the traffic data in use.
+/// Writes the metrics of published ports and routes in the Prometheus text format. `view` is the
+/// traffic data in use.
 pub(crate) fn page(
     totals: &Totals,
     routes: &RouteUsage,

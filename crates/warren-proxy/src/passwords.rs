@@ -1,8 +1,9 @@
 //! HTTP basic authentication (RFC 7617) against bcrypt hashes.
 //!
-//! bcrypt is slow on purpose, so wrong passwords are a cheap way to burn a node's CPU. Hashes are therefore computed
-//! one at a time, off the proxy threads, and clients take turns. A password that was right once is recognized by its
-//! SHA-256 digest, so a flood doesn't affect users who are logged in.
+//! bcrypt is slow on purpose, so wrong passwords are a cheap way to burn a node's CPU. Hashes are
+//! therefore computed one at a time, off the proxy threads, and clients take turns. A password that
+//! was right once is recognized by its SHA-256 digest, so a flood doesn't affect users who are
+//! logged in.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use sha2::{Digest as _, Sha256};
@@ -97,7 +98,8 @@ impl Verifier {
         let Ok(Some(permits)) = timeout(QUEUE_TIMEOUT, acquire).await else {
             return Verification::Busy;
         };
-        // Check again after the wait, because a browser sends many requests with the same password at once.
+        // Check again after the wait, because a browser sends many requests with the same password
+        // at once.
         if is_verified() {
             return Verification::Accepted;
         }

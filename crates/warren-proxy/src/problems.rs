@@ -1,5 +1,6 @@
-//! Detects traffic problems that an operator should know about: failing services, ejected tasks and overload. They're
-//! reported as node problems, which appear in `warren status`, `warren why` and the dashboard.
+//! Detects traffic problems that an operator should know about: failing services, ejected tasks and
+//! overload. They're reported as node problems, which appear in `warren status`, `warren why` and
+//! the dashboard.
 
 use crate::threads::{NO_READY_TASK, OUTCOMES, Overload, Report};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +13,8 @@ use warren_core::spec::ServiceName;
 /// Maximum number of problems per report. A node has room for 16, including its own.
 pub const PROBLEMS_MAX: usize = 8;
 
-/// How many failing services get a problem of their own. That leaves room for an overload, and for one about the rest.
+/// How many failing services get a problem of their own. That leaves room for an overload, and for
+/// one about the rest.
 const DESCRIBED_MAX: usize = PROBLEMS_MAX - 2;
 /// How many of the rest are named.
 const NAMED_MAX: usize = 20;
@@ -20,7 +22,8 @@ const NAMED_MAX: usize = 20;
 /// The sliding window in which failures count.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// A quiet service has too few requests in that window, so its last [`FAILURES_MIN`] count for up to this long.
+/// A quiet service has too few requests in that window, so its last [`FAILURES_MIN`] count for up
+/// to this long.
 const QUIET_WINDOW: Duration = Duration::from_secs(3_600);
 
 /// A service is failing if this many requests and this percentage of its recent ones failed.
@@ -30,7 +33,8 @@ const PERCENT_MIN: u64 = 20;
 /// It has recovered after this many requests without a failure.
 const RECOVERED_AFTER: u64 = 20;
 
-/// Failures that all fall within this time are one interruption, as when a database restarts or moves.
+/// Failures that all fall within this time are one interruption, as when a database restarts or
+/// moves.
 const INTERRUPTION_MAX: Duration = Duration::from_secs(30);
 /// An interruption is over once a request has worked, and none has failed for this long.
 const CALM_MIN: Duration = Duration::from_secs(10);
@@ -66,7 +70,8 @@ impl Sample {
 }
 
 impl Problems {
-    /// Adds a report and returns the current problems. Their texts avoid exact figures so that they rarely change.
+    /// Adds a report and returns the current problems. Their texts avoid exact figures so that they
+    /// rarely change.
     pub(crate) fn update(&mut self, report: &Report, now: Instant) -> Vec<NodeProblem> {
         self.count(report, now);
 
@@ -89,7 +94,8 @@ impl Problems {
         overloaded.into_iter().chain(failing).chain(ejected).take(PROBLEMS_MAX).collect()
     }
 
-    /// Describes the failing services that fit beside an overload. The others are named, so that none can be hidden.
+    /// Describes the failing services that fit beside an overload. The others are named, so that
+    /// none can be hidden.
     fn failing_services(&self, now: Instant) -> Vec<NodeProblem> {
         let mut problems = Vec::new();
         let mut others = Vec::new();
@@ -152,7 +158,8 @@ impl Problems {
         }
 
         for (service, recent) in &mut self.recent {
-            // Old failures say nothing about new tasks, and the next visitor may be a long time coming.
+            // Old failures say nothing about new tasks, and the next visitor may be a long time
+            // coming.
             let has_same_tasks = old_tasks.get(service) == self.tasks.get(service);
             let age_max = if has_same_tasks { QUIET_WINDOW } else { WINDOW };
 
@@ -221,8 +228,8 @@ fn failing(service: &ServiceName, recent: &VecDeque<Sample>, now: Instant) -> Op
     Some(NodeProblem { kind, subject: Subject::Service(service.clone()), text })
 }
 
-/// Whether the failures were one short interruption that's over. Waiting for [`RECOVERED_AFTER`] successes instead
-/// would take a small site a minute, which is long enough to raise an alarm.
+/// Whether the failures were one short interruption that's over. Waiting for [`RECOVERED_AFTER`]
+/// successes instead would take a small site a minute, which is long enough to raise an alarm.
 fn is_past_interruption(recent: &VecDeque<Sample>, now: Instant) -> bool {
     let mut failed = recent.iter().filter(|sample| sample.has_failures());
     let Some(first) = failed.next() else { return false };
@@ -277,7 +284,8 @@ mod tests {
         assert_eq!(at(172, 1031, 120), "");
     }
 
-    /// The seconds at which a site with a request every three seconds is reported, within two minutes.
+    /// The seconds at which a site with a request every three seconds is reported, within two
+    /// minutes.
     fn reported_seconds(fails_at: impl Fn(u64) -> bool) -> Vec<u64> {
         let mut problems = Problems::default();
         let start = Instant::now();

@@ -1,4 +1,5 @@
-//! Entry point of the data plane process. It parses untrusted input, so it first drops every privilege it doesn't need.
+//! Entry point of the data plane process. It parses untrusted input, so it first drops every
+//! privilege it doesn't need.
 
 use crate::error::StartError;
 use crate::serve::serve;
@@ -21,8 +22,8 @@ use std::os::fd::AsFd as _;
 /// Tokio worker threads. Proxied requests and most DNS queries run on dedicated threads instead.
 const WORKERS: usize = 2;
 
-/// The syscalls other than `clone` that create a process. Seccomp can't inspect the flags of `clone3`, but when it
-/// fails with `ENOSYS`, threads are created with `clone` instead.
+/// The syscalls other than `clone` that create a process. Seccomp can't inspect the flags of
+/// `clone3`, but when it fails with `ENOSYS`, threads are created with `clone` instead.
 #[cfg(target_arch = "x86_64")]
 const FORKS: &[i64] = &[
     libc::SYS_clone3,
@@ -55,8 +56,8 @@ pub struct Account {
     pub group: u32,
 }
 
-/// Runs the data plane, as the hidden `__data-plane` command. Stdin is the listening socket that node processes connect
-/// to. Call this before spawning any threads.
+/// Runs the data plane, as the hidden `__data-plane` command. Stdin is the listening socket that
+/// node processes connect to. Call this before spawning any threads.
 ///
 /// # Errors
 /// The data plane cannot start, or a part of it has failed.
@@ -84,7 +85,8 @@ pub fn run(account: Option<Account>) -> Result<(), StartError> {
     served
 }
 
-/// The node can't do this when it spawns the process, because `exec` would then clear all capabilities.
+/// The node can't do this when it spawns the process, because `exec` would then clear all
+/// capabilities.
 fn switch_user(account: Account) -> io::Result<()> {
     rustix::thread::set_keep_capabilities(true)?;
     // Some user namespaces forbid this call, which is harmless without any groups.
@@ -97,12 +99,14 @@ fn switch_user(account: Account) -> io::Result<()> {
 
 /// `has_filter` says whether seccomp forbids raw sockets.
 fn drop_privileges(has_filter: bool) -> rustix::io::Result<()> {
-    // In its own session, the process can neither inject input into the node's terminal nor receive its Ctrl-C. This
-    // only fails for a process group leader, which means it was started from a shell.
+    // In its own session, the process can neither inject input into the node's terminal nor receive
+    // its Ctrl-C. This only fails for a process group leader, which means it was started from a
+    // shell.
     let _ = rustix::process::setsid();
     rustix::thread::set_no_new_privs(true)?;
 
-    // `CAP_NET_RAW` lets it connect to a task from the client's address. Without the filter, it could also sniff.
+    // `CAP_NET_RAW` lets it connect to a task from the client's address. Without the filter, it
+    // could also sniff.
     let none = CapabilitySet::empty();
     let wanted = if has_filter { CapabilitySet::NET_RAW } else { none };
     let kept = rustix::thread::capabilities(None)?.permitted & wanted;
@@ -111,22 +115,24 @@ fn drop_privileges(has_filter: bool) -> rustix::io::Result<()> {
         CapabilitySets { effective: kept, permitted: kept, inheritable: none },
     )?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    // Each connection takes two file descriptors. Failing to raise the limit just means fewer connections.
+    // Each connection takes two file descriptors. Failing to raise the limit just means fewer
+    // connections.
     let Rlimit { maximum, .. } = rustix::process::getrlimit(Resource::Nofile);
     let _ = rustix::process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     Ok(())
 }
 
-/// Uses Landlock to stop this thread and its descendants from opening files or signaling other processes. Older kernels
-/// enforce this only partially, or not at all.
+/// Uses Landlock to stop this thread and its descendants from opening files or signaling other
+/// processes. Older kernels enforce this only partially, or not at all.
 fn forbid_files() -> Result<RulesetStatus, RulesetError> {
     let ruleset = Ruleset::default().handle_access(AccessFs::from_all(ABI::V10))?;
     let ruleset = ruleset.scope(Scope::from_all(ABI::V10))?.create()?;
     Ok(ruleset.restrict_self()?.ruleset)
 }
 
-/// Uses seccomp to stop this thread and its descendants from forking and from opening raw sockets. Otherwise an
-/// attacker could live on in a child process after the node kills this one, or read the traffic of others.
+/// Uses seccomp to stop this thread and its descendants from forking and from opening raw sockets.
+/// Otherwise an attacker could live on in a child process after the node kills this one, or read
+/// the traffic of others.
 fn forbid_syscalls() -> Result<(), seccompiler::Error> {
     let thread = libc::CLONE_THREAD as u64;
     let thread_flag = SeccompCmpOp::MaskedEq(thread);

@@ -1,5 +1,5 @@
-//! What the data plane reports to the node process: the traffic data in use, drained tasks, and the requests of some
-//! services.
+//! What the data plane reports to the node process: the traffic data in use, drained tasks, and the
+//! requests of some services.
 
 use crate::activity::Activity;
 use crate::counts::Totals;
@@ -77,7 +77,8 @@ impl Reports {
         }
     }
 
-    /// Sets the services to report on. Returns a history message for each one whose number is new, and not 0.
+    /// Sets the services to report on. Returns a history message for each one whose number is new,
+    /// and not 0.
     ///
     /// # Errors
     /// There are too many services, or a name is invalid.
@@ -114,8 +115,8 @@ impl Reports {
         Ok(histories)
     }
 
-    /// Reports the applied traffic epoch and the drained tasks. `last_named` returns the latest epoch in which a DNS
-    /// answer included one of the service's tasks.
+    /// Reports the applied traffic epoch and the drained tasks. `last_named` returns the latest
+    /// epoch in which a DNS answer included one of the service's tasks.
     pub(crate) fn applied(
         &self,
         report: &Report,
@@ -142,8 +143,9 @@ impl Reports {
         Some(Message::Problems(internal::DataPlaneProblems { problems }))
     }
 
-    /// Reports the requests since the last call, for each wanted service that had some. If none had, there's an empty
-    /// one, so that the leader can tell a quiet node from one that doesn't report.
+    /// Reports the requests since the last call, for each wanted service that had some. If none
+    /// had, there's an empty one, so that the leader can tell a quiet node from one that doesn't
+    /// report.
     pub(crate) fn report_counts(
         &mut self,
         report: Report,

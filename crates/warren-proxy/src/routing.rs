@@ -76,7 +76,8 @@ impl Routing {
         self.changes.subscribe()
     }
 
-    /// Whether the leader's lease is valid. Every request checks this, because no event signals expiry.
+    /// Whether the leader's lease is valid. Every request checks this, because no event signals
+    /// expiry.
     pub(crate) fn is_valid(&self, now: Instant) -> bool {
         millis(now.saturating_duration_since(self.started))
             < self.valid_until.load(Ordering::Acquire)

@@ -1,5 +1,5 @@
-//! Parses the settings from the node process. That process is trusted but may be a different version, so values are
-//! validated.
+//! Parses the settings from the node process. That process is trusted but may be a different
+//! version, so values are validated.
 
 use crate::logging::Logging;
 use std::num::NonZeroUsize;
@@ -68,8 +68,8 @@ impl Settings {
     }
 }
 
-/// When a lease expires on this process's clock, or `None` if it already has. `monotonic` is the value of
-/// `CLOCK_MONOTONIC` at `now`.
+/// When a lease expires on this process's clock, or `None` if it already has. `monotonic` is the
+/// value of `CLOCK_MONOTONIC` at `now`.
 pub(crate) fn lease_end(
     lease: internal::TrafficLease,
     monotonic: Duration,

@@ -1,4 +1,5 @@
-//! The data plane's listening sockets. It keeps a duplicate of each to hand to the next node process.
+//! The data plane's listening sockets. It keeps a duplicate of each to hand to the next node
+//! process.
 
 use crate::control::SocketName;
 use crate::threads::{Serving, Threads};
@@ -16,7 +17,8 @@ pub(crate) struct Sockets(BTreeMap<SocketName, OpenSocket>);
 
 struct OpenSocket {
     copy: Arc<OwnedFd>,
-    /// Serves a published port or routes until dropped. `None` for DNS, whose server tracks its own sockets.
+    /// Serves a published port or routes until dropped. `None` for DNS, whose server tracks its own
+    /// sockets.
     _serving: Option<Serving>,
 }
 

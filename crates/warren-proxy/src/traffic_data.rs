@@ -82,12 +82,14 @@ impl TrafficData {
             return Ok(());
         }
 
-        // A node process of another version may have traffic fields that this one doesn't know, so it omits the digest.
+        // A node process of another version may have traffic fields that this one doesn't know, so
+        // it omits the digest.
         if !digest.is_empty() && digest != view.digest() {
             return Err(FieldError::new("traffic.digest", "not that of the resulting data"));
         }
 
-        // The threads get it first, so `track_applied` only waits for them after DNS has acknowledged the view.
+        // The threads get it first, so `track_applied` only waits for them after DNS has
+        // acknowledged the view.
         self.update_routes(&view);
         self.views.send_replace(Arc::new(view));
         Ok(())

@@ -4,9 +4,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_core::time::ClusterTime;
 
-/// The maximum that cluster time advances between two readings of the monotonic clock. A process or machine that was
-/// suspended for longer wasn't leading in the meantime, so that time must not count as time in which the cluster was
-/// observed.
+/// The maximum that cluster time advances between two readings of the monotonic clock. A process or
+/// machine that was suspended for longer wasn't leading in the meantime, so that time must not
+/// count as time in which the cluster was observed.
 const STRIDE_MAX: Duration = Duration::from_secs(2);
 
 /// The clock of one manager. It runs while the manager leads and is paused otherwise.
@@ -37,7 +37,8 @@ impl Clock {
         self.running = None;
     }
 
-    /// Cluster time at `now`, never before `committed`. The leader must call this more often than every two seconds.
+    /// Cluster time at `now`, never before `committed`. The leader must call this more often than
+    /// every two seconds.
     pub(crate) fn at(&mut self, committed: ClusterTime, now: Instant) -> ClusterTime {
         let Some(running) = &mut self.running else { return committed };
         running.counted += now.saturating_duration_since(running.last_reading).min(STRIDE_MAX);
@@ -110,7 +111,8 @@ mod tests {
             clock.lead(ClusterTime::START, start);
             let mut last = ClusterTime::START;
             for look in looks {
-                // Readings may arrive out of order: two threads may have read the clock at about the same time.
+                // Readings may arrive out of order: two threads may have read the clock at about
+                // the same time.
                 let at = clock.at(ClusterTime::START, start + ms(look));
                 prop_assert!(at >= last);
                 prop_assert!(at <= ClusterTime::from_ms(10_000));

@@ -1,5 +1,5 @@
-//! Tracks which managers are reachable, for operators and for safety checks. Only changes are logged, not every failed
-//! request.
+//! Tracks which managers are reachable, for operators and for safety checks. Only changes are
+//! logged, not every failed request.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -48,8 +48,8 @@ impl Contacts {
         Self { grace_period, silent: BTreeMap::new() }
     }
 
-    /// Records whether `node` responded to a message from this manager, and returns what to log. `failed` is the error
-    /// if it did not.
+    /// Records whether `node` responded to a message from this manager, and returns what to log.
+    /// `failed` is the error if it did not.
     pub(crate) fn record_attempt(
         &mut self,
         now: Instant,
@@ -72,8 +72,8 @@ impl Contacts {
         Some(ContactChange::Lost)
     }
 
-    /// Records which managers the leader reports as unreachable. `me` has just responded to it, which the leader may
-    /// not know yet.
+    /// Records which managers the leader reports as unreachable. `me` has just responded to it,
+    /// which the leader may not know yet.
     pub(crate) fn record_leader_report(
         &mut self,
         now: Instant,

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use warren_core::id::NodeId;
 
-/// The free space that new writes require. It leaves room for what Raft itself writes: votes, the entries in flight (at
-/// most a few MiB), a snapshot, and one growth step of the engine.
+/// The free space that new writes require. It leaves room for what Raft itself writes: votes, the
+/// entries in flight (at most a few MiB), a snapshot, and one growth step of the engine.
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
-/// The free space that is required to open a log. Engines also write when they open. If the disk fills up during that,
-/// sled leaves files behind that it cannot open again.
+/// The free space that is required to open a log. Engines also write when they open. If the disk
+/// fills up during that, sled leaves files behind that it cannot open again.
 const OPEN_BYTES: u64 = 8 << 20;
 
 /// A locked directory, which only this process uses.
@@ -28,7 +28,8 @@ impl StoreDir {
     /// Locks the directory `raft` in `data_dir`, and creates it if it does not exist.
     ///
     /// # Errors
-    /// The directory is in use or not writable, has a newer format, or was created for another node or engine.
+    /// The directory is in use or not writable, has a newer format, or was created for another node
+    /// or engine.
     pub(crate) fn claim(
         data_dir: &Path,
         node: NodeId,
@@ -62,8 +63,8 @@ impl StoreDir {
         }
     }
 
-    /// Creates an empty log with `make` and then renames it, so that it appears atomically. The remains of an
-    /// interrupted first start are deleted: nothing was acknowledged from them.
+    /// Creates an empty log with `make` and then renames it, so that it appears atomically. The
+    /// remains of an interrupted first start are deleted: nothing was acknowledged from them.
     ///
     /// # Errors
     /// The OS or engine error.
@@ -84,8 +85,8 @@ impl StoreDir {
         sync_dir(&self.root)
     }
 
-    /// The path of the watermark file. It's outside the directory, so that restoring an older copy of the directory
-    /// doesn't roll it back too.
+    /// The path of the watermark file. It's outside the directory, so that restoring an older copy
+    /// of the directory doesn't roll it back too.
     pub(crate) fn watermark(&self) -> PathBuf {
         self.root.with_extension("mark")
     }
@@ -96,8 +97,8 @@ impl StoreDir {
     }
 }
 
-/// Replaces a file atomically and durably. After a crash, it has the old or the new content. After this function
-/// returns, it always has the new one.
+/// Replaces a file atomically and durably. After a crash, it has the old or the new content. After
+/// this function returns, it always has the new one.
 ///
 /// # Errors
 /// The OS error.
@@ -142,8 +143,8 @@ fn check_free(path: &Path, need: u64) -> Result<(), StorageFault> {
     }
 }
 
-/// Converts an error during `doing` to a fault of the store in `path`. If the disk is full, the fault says how much
-/// space is free.
+/// Converts an error during `doing` to a fault of the store in `path`. If the disk is full, the
+/// fault says how much space is free.
 pub(crate) fn io_fault(doing: &'static str, path: &Path, error: io::Error) -> StorageFault {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -173,7 +174,8 @@ fn lock(root: &Path) -> Result<File, StartError> {
         Err(TryLockError::Error(source)) => return Err(not_writable(path, source)),
     }
 
-    // The process ID is only informational. The lock works without it, so a full disk does not matter here.
+    // The process ID is only informational. The lock works without it, so a full disk does not
+    // matter here.
     let written = file
         .set_len(0)
         .and_then(|()| file.rewind())

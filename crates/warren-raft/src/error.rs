@@ -11,7 +11,8 @@ const REPLACE: &str = "If other managers run, replace this one: run `warren node
     --force` on one of them, then start Warren here with a new data directory and a token of `warren cluster token \
     manager`. If there is no other manager, restore a backup with `warren cluster restore`";
 
-/// Durable state cannot be read or written. Raft stops at the first such fault, unless the disk is merely low on space.
+/// Durable state cannot be read or written. Raft stops at the first such fault, unless the disk is
+/// merely low on space.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageFault {
     /// The disk is full, or so nearly full that this manager accepts no new writes.
@@ -198,8 +199,9 @@ pub enum ProposeError {
         /// The maximum number of commands in one entry.
         commands_max: usize,
     },
-    /// Durable state cannot be written. With [`StorageFault::DiskFull`], nothing was done and the node continues. With
-    /// any other fault, the node stops, and a change in flight may or may not have been made.
+    /// Durable state cannot be written. With [`StorageFault::DiskFull`], nothing was done and the
+    /// node continues. With any other fault, the node stops, and a change in flight may or may not
+    /// have been made.
     #[error(transparent)]
     Storage(StorageFault),
     /// No quorum responded in time. The change may or may not still be committed.
@@ -210,7 +212,8 @@ pub enum ProposeError {
     /// This node is stopping. Nothing was done.
     #[error("this manager is stopping")]
     Stopped,
-    /// This node stopped or lost leadership while writing the change. The change may or may not have been made.
+    /// This node stopped or lost leadership while writing the change. The change may or may not
+    /// have been made.
     #[error("this manager stopped or lost leadership before it knew whether the change was made")]
     CutOff,
 }
@@ -262,7 +265,8 @@ pub enum TransferError {
     /// There is no other voter.
     #[error("no other manager can become the leader")]
     Alone,
-    /// No other manager took over in time. If none was ready for it, this manager remains the leader.
+    /// No other manager took over in time. If none was ready for it, this manager remains the
+    /// leader.
     #[error("no other manager took over in time: {why}")]
     NotTaken {
         /// The managers that were asked, and why each did not take over.

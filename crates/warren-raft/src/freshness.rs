@@ -1,25 +1,28 @@
 //! Bounds the staleness of a manager's state, for reads that don't go through the leader.
 //!
-//! As long as a quorum responds, the leader has every acknowledged change. With each message, it tells its followers
-//! until when that was true, and its commit index. A follower that has applied this entry has the same changes.
+//! As long as a quorum responds, the leader has every acknowledged change. With each message, it
+//! tells its followers until when that was true, and its commit index. A follower that has applied
+//! this entry has the same changes.
 //!
-//! A message may sit in a buffer while its receiver is suspended, so the leader sends timestamps from its own clock and
-//! the follower converts them. The follower estimates the clock offset as the smallest difference that it has seen,
-//! that of the fastest message. A new leader's first messages may all have been delayed, so the follower doesn't trust
-//! them yet.
+//! A message may sit in a buffer while its receiver is suspended, so the leader sends timestamps
+//! from its own clock and the follower converts them. The follower estimates the clock offset as
+//! the smallest difference that it has seen, that of the fastest message. A new leader's first
+//! messages may all have been delayed, so the follower doesn't trust them yet.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The jitter within which message delays count as equal, in milliseconds. A busy machine causes a few.
+/// The jitter within which message delays count as equal, in milliseconds. A busy machine causes a
+/// few.
 const JITTER_MS: i64 = 50;
 
-/// How long the delay must be stable before a follower trusts it, in milliseconds. Delayed messages arrive in a burst,
-/// whereas heartbeats come every 200 ms.
+/// How long the delay must be stable before a follower trusts it, in milliseconds. Delayed messages
+/// arrive in a burst, whereas heartbeats come every 200 ms.
 const SETTLED_MS: i64 = 100;
 
-/// What a leader tells its followers about its state. Times are in milliseconds of the leader's clock.
+/// What a leader tells its followers about its state. Times are in milliseconds of the leader's
+/// clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FreshnessReport {
@@ -48,7 +51,8 @@ struct Checkpoint {
     index: u64,
 }
 
-/// Until when the local state has every acknowledged change. Times are in milliseconds since this value was created.
+/// Until when the local state has every acknowledged change. Times are in milliseconds since this
+/// value was created.
 #[derive(Debug)]
 pub(crate) struct Freshness {
     clock: u64,
@@ -64,8 +68,8 @@ impl Freshness {
         Self { clock, zero: now, complete: None, awaited: None, leader: None }
     }
 
-    /// Records that this manager leads, and that a quorum responded at `acked`. Everything from before its term is in
-    /// the log up to `fence`. The log is applied up to `applied`.
+    /// Records that this manager leads, and that a quorum responded at `acked`. Everything from
+    /// before its term is in the log up to `fence`. The log is applied up to `applied`.
     pub(crate) fn record_quorum_ack(&mut self, acked: Instant, fence: u64, applied: u64) {
         self.complete_until(self.millis(acked), fence, applied);
     }
@@ -75,7 +79,8 @@ impl Freshness {
         FreshnessReport { clock: self.clock, sent: self.millis(now), complete: self.complete }
     }
 
-    /// Records what the leader sent. The log is committed up to `committed`, and applied here up to `applied`.
+    /// Records what the leader sent. The log is committed up to `committed`, and applied here up to
+    /// `applied`.
     pub(crate) fn record_report(
         &mut self,
         now: Instant,
@@ -101,8 +106,8 @@ impl Freshness {
         }
     }
 
-    /// An upper bound on the age of the state after entry `applied`. Absent if this manager hasn't heard from a leader
-    /// since it started.
+    /// An upper bound on the age of the state after entry `applied`. Absent if this manager hasn't
+    /// heard from a leader since it started.
     pub(crate) fn age(&mut self, now: Instant, applied: u64) -> Option<Duration> {
         self.settle(applied);
         let age = self.millis(now) - self.complete?;
@@ -138,7 +143,8 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// A leader that has just heard from a quorum. The follower started 500 ms later and has heard from it once.
+    /// A leader that has just heard from a quorum. The follower started 500 ms later and has heard
+    /// from it once.
     fn pair() -> (Freshness, Freshness, Instant) {
         let start = Instant::now();
         let (mut leader, mut follower) =
@@ -155,7 +161,8 @@ mod tests {
         assert_eq!(follower.age(now, 5), None, "the leader knew nothing yet");
         follower.record_report(now, leader.report(now), 5, 5);
         assert_eq!(follower.age(now, 5), Some(ms(0)));
-        // Entry 6 is committed but hasn't arrived yet. Later messages don't make the state any fresher.
+        // Entry 6 is committed but hasn't arrived yet. Later messages don't make the state any
+        // fresher.
         for beat in 1..=9 {
             let at = now + ms(beat * 100);
             leader.record_quorum_ack(at, 5, 6);

@@ -1,7 +1,8 @@
 //! Tells openraft when to send heartbeats.
 //!
-//! Its own timer is off, because its heartbeat interval is also the timeout of a heartbeat. With an interval short
-//! enough for three heartbeats per lease, a follower that takes longer than that to respond would never renew it.
+//! Its own timer is off, because its heartbeat interval is also the timeout of a heartbeat. With an
+//! interval short enough for three heartbeats per lease, a follower that takes longer than that to
+//! respond would never renew it.
 
 use crate::shared::Shared;
 use crate::types::Fatal;

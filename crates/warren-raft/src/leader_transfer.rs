@@ -1,7 +1,8 @@
 //! Chooses the target of a leadership transfer, which openraft then carries out.
 //!
-//! openraft can't cancel a transfer: from its start, the leader rejects writes until the next election. So the
-//! leader first probes the voters, and only transfers to one that responds, has caught up and has free disk space.
+//! openraft can't cancel a transfer: from its start, the leader rejects writes until the next
+//! election. So the leader first probes the voters, and only transfers to one that responds, has
+//! caught up and has free disk space.
 
 use crate::error::TransferError;
 use crate::shared::{Leadership, Shared, is_only_voter};
@@ -15,8 +16,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::id::NodeId;
 
-/// The timeout of each half of a transfer: the probe and the election. It's many times the normal duration, and shorter
-/// than an operator waits for a process to stop.
+/// The timeout of each half of a transfer: the probe and the election. It's many times the normal
+/// duration, and shorter than an operator waits for a process to stop.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A voter's response to a probe, which asks whether it could lead.
@@ -40,7 +41,8 @@ pub(crate) async fn transfer_leader(shared: &Shared) -> Result<NodeId, TransferE
     let target = choose_target(shared, &metrics).await?;
     shared.core.trigger().transfer_leader(target.0).await.map_err(|_| TransferError::NotLeader)?;
 
-    // Wait until an entry of the next leader is applied here. By then, every write in flight has its response.
+    // Wait until an entry of the next leader is applied here. By then, every write in flight has
+    // its response.
     let old_term = metrics.current_term;
     let has_applied_newer_term =
         |metrics: &Metrics| metrics.last_applied.is_some_and(|id| id.leader_id.term > old_term);
@@ -50,7 +52,8 @@ pub(crate) async fn transfer_leader(shared: &Shared) -> Result<NodeId, TransferE
         return Err(TransferError::NotTaken { why: format!("{target} did not win the election") });
     };
 
-    // Wait for the proposer to publish the change, because callers expect to see it when this returns.
+    // Wait for the proposer to publish the change, because callers expect to see it when this
+    // returns.
     let mut leadership = shared.leadership.clone();
     let _ = timeout(
         STEP_TIMEOUT,
@@ -61,8 +64,8 @@ pub(crate) async fn transfer_leader(shared: &Shared) -> Result<NodeId, TransferE
     Ok(NodeId(leader))
 }
 
-/// Transfers leadership because the disk of this manager is full. If all disks are full, it remains the leader, since
-/// the state can still be read.
+/// Transfers leadership because the disk of this manager is full. If all disks are full, it remains
+/// the leader, since the state can still be read.
 pub(crate) async fn transfer_on_full_disk(shared: &Shared) {
     tracing::warn!("the disk is full, transferring leadership to a manager with free space");
     if let Err(error) = transfer_leader(shared).await {
@@ -70,7 +73,8 @@ pub(crate) async fn transfer_on_full_disk(shared: &Shared) {
     }
 }
 
-/// Handles the probe of a leader whose log ends at `last`. It gives this manager some time to catch up.
+/// Handles the probe of a leader whose log ends at `last`. It gives this manager some time to catch
+/// up.
 pub(crate) async fn readiness(shared: &Shared, last: Option<u64>) -> Readiness {
     if shared.is_full() {
         return Readiness::DiskFull;

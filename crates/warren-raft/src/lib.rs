@@ -1,12 +1,14 @@
-//! Replicates the cluster state: one log, durable on a quorum, applied in the same order everywhere.
+//! Replicates the cluster state: one log, durable on a quorum, applied in the same order
+//! everywhere.
 //!
-//! [`start`] opens a data directory and returns a [`Raft`] handle and a [`Proposer`]. The handle proposes commands and
-//! watches the state. The proposer is the task that does the work. openraft provides consensus, and the log is in a
-//! storage engine behind [`LogDb`].
+//! [`start`] opens a data directory and returns a [`Raft`] handle and a [`Proposer`]. The handle
+//! proposes commands and watches the state. The proposer is the task that does the work. openraft
+//! provides consensus, and the log is in a storage engine behind [`LogDb`].
 //!
 //! # What this crate must not know
-//! This crate does not know what a service or a task is: it sees only commands and bytes. It does not know how bytes
-//! travel between managers either: [`Transport`] does. Its public API exposes no openraft, redb or sled types.
+//! This crate does not know what a service or a task is: it sees only commands and bytes. It does
+//! not know how bytes travel between managers either: [`Transport`] does. Its public API exposes no
+//! openraft, redb or sled types.
 
 mod clock;
 mod contacts;

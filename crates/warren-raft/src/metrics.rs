@@ -9,7 +9,8 @@ warren_core::metrics! {
     counter warren_raft_commits_total(outcome);
     /// Commands that shared one log entry, and so one fsync.
     histogram warren_raft_batch_commands();
-    /// Proposals, by outcome (ok, not_leader, overloaded, too_large, storage, timeout, stopped, cut_off).
+    /// Proposals, by outcome (ok, not_leader, overloaded, too_large, storage, timeout, stopped,
+    /// cut_off).
     counter warren_raft_proposals_total(outcome);
     /// Seconds from a proposal to its response.
     histogram warren_raft_propose_seconds();

@@ -32,8 +32,9 @@ use warren_core::id::NodeId;
 /// How long a follower may take to write a snapshot to its disk.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a request that only carries a new commit index waits for entries to travel with. This halves the number of
-/// messages while clients write back to back, and delays nothing but the state of followers.
+/// How long a request that only carries a new commit index waits for entries to travel with. This
+/// halves the number of messages while clients write back to back, and delays nothing but the state
+/// of followers.
 const COMMIT_LINGER: Duration = Duration::from_millis(2);
 
 type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
@@ -50,7 +51,8 @@ type RpcError = openraft::errors::RPCError<TypeConfig>;
 struct Append {
     request: AppendRequest,
     freshness: FreshnessReport,
-    /// The commit index that `freshness` refers to. The one in `request` is older if the request has waited.
+    /// The commit index that `freshness` refers to. The one in `request` is older if the request
+    /// has waited.
     committed: u64,
     silent: BTreeMap<NodeId, Silence>,
 }
@@ -164,7 +166,8 @@ impl RaftNetworkFactory<TypeConfig> for Links {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Link {
-        // openraft sends no further heartbeat until this one returns, and ignores a response that's any later.
+        // openraft sends no further heartbeat until this one returns, and ignores a response that's
+        // any later.
         let append_timeout = self.timers.response_timeout() * 9 / 10;
         Link { append_timeout, ..self.new_client(target, node).await }
     }
@@ -195,7 +198,8 @@ impl Link {
     ) -> Result<Resp, RpcError> {
         let sent = self.links.peers.call(self.node, &self.address(), rpc, request, timeout).await;
         let response: Result<Resp, RaftError<TypeConfig>> = sent.map_err(|error| match error {
-            // openraft retries a network error immediately, and backs off from a manager that is unreachable.
+            // openraft retries a network error immediately, and backs off from a manager that is
+            // unreachable.
             TransportError::Timeout { .. } => RpcError::Network(NetworkError::new(&error)),
             TransportError::Unreachable { .. } | TransportError::Refused { .. } => {
                 Unreachable::new(&error).into()
@@ -204,8 +208,9 @@ impl Link {
         response.map_err(|error| Unreachable::new(&error).into())
     }
 
-    /// Handles a follower that has lost `entry`. This manager no longer talks to it. openraft doesn't learn the reason,
-    /// because it can only panic or refill the log, which would hide the loss.
+    /// Handles a follower that has lost `entry`. This manager no longer talks to it. openraft
+    /// doesn't learn the reason, because it can only panic or refill the log, which would hide the
+    /// loss.
     fn record_lost_entry(&self, entry: u64) -> RpcError {
         let node = self.node;
         let address = self.address();
@@ -250,8 +255,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let prev_index = index(request.prev_log_id);
 
-        // Read this before sending. A later acknowledgement may be newer than the response to this request, and would
-        // make an ordinary conflict look like a lost entry.
+        // Read this before sending. A later acknowledgement may be newer than the response to this
+        // request, and would make an ordinary conflict look like a lost entry.
         let acked_index = peers.incarnations().acknowledged(node, term);
 
         let freshness = peers.freshness().report(Instant::now());
@@ -329,8 +334,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     }
 }
 
-/// Drops a request without entries if the next one follows within [`COMMIT_LINGER`], since that one carries the commit
-/// index too. Heartbeats aren't delayed: each is a stream of its own, which ends at once.
+/// Drops a request without entries if the next one follows within [`COMMIT_LINGER`], since that one
+/// carries the commit index too. Heartbeats aren't delayed: each is a stream of its own, which ends
+/// at once.
 fn piggyback_commits(
     requests: impl Stream<Item = AppendRequest> + Send + Unpin + 'static,
 ) -> BoxStream<'static, AppendRequest> {

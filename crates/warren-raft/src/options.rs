@@ -22,7 +22,8 @@ pub struct Options {
     pub node: NodeId,
     /// Whether this node has had a log before. If so, it does not start without one.
     pub had_log: bool,
-    /// The address at which the other managers can reach this node: `host:port`. Empty for a node that does not listen.
+    /// The address at which the other managers can reach this node: `host:port`. Empty for a node
+    /// that does not listen.
     pub address: String,
     /// The intervals and timeouts of Raft.
     pub timers: Timers,
@@ -86,31 +87,34 @@ impl FromStr for StoreKind {
 pub struct Timers {
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The leader's lease: how long it leads after a quorum last responded, and how long a follower that has heard from
-    /// it votes for nobody else. It must be at least ten times a slow fsync, since an fsync delays heartbeats.
+    /// The leader's lease: how long it leads after a quorum last responded, and how long a follower
+    /// that has heard from it votes for nobody else. It must be at least ten times a slow fsync,
+    /// since an fsync delays heartbeats.
     pub election_min: Duration,
-    /// The timeout of a proposal or a barrier. After it, the caller gets [`crate::ProposeError::Timeout`].
+    /// The timeout of a proposal or a barrier. After it, the caller gets
+    /// [`crate::ProposeError::Timeout`].
     pub propose: Duration,
 }
 
 impl Timers {
-    /// The longest silence after which a follower asks for pre-votes. openraft waits for the lease, and then for a
-    /// random election timeout between [`Self::response_timeout`] and the length of the lease.
+    /// The longest silence after which a follower asks for pre-votes. openraft waits for the lease,
+    /// and then for a random election timeout between [`Self::response_timeout`] and the length of
+    /// the lease.
     pub(crate) fn election_max(&self) -> Duration {
         self.election_min * 2
     }
 
-    /// The timeout of a heartbeat or a vote request. openraft ties it to the shortest election timeout, so a longer one
-    /// would slow down failover.
+    /// The timeout of a heartbeat or a vote request. openraft ties it to the shortest election
+    /// timeout, so a longer one would slow down failover.
     pub(crate) fn response_timeout(&self) -> Duration {
         self.election_min * 2 / 3
     }
 }
 
-/// The default timers: 200 ms and 600 ms. They replace a lost leader in about a second, and a disk or a starved CPU may
-/// stall for 600 ms without a needless election. Halving these values saved half a second per failover, but then three
-/// managers on two cores, with five times as much work as they could handle, kept electing new leaders (38 terms within
-/// a minute).
+/// The default timers: 200 ms and 600 ms. They replace a lost leader in about a second, and a disk
+/// or a starved CPU may stall for 600 ms without a needless election. Halving these values saved
+/// half a second per failover, but then three managers on two cores, with five times as much work
+/// as they could handle, kept electing new leaders (38 terms within a minute).
 pub const TIMERS: Timers = Timers {
     heartbeat: Duration::from_millis(200),
     election_min: Timings::STANDARD.election,
@@ -128,6 +132,6 @@ pub struct SnapshotPolicy {
     pub keep: u64,
 }
 
-/// The default snapshot policy. At startup, a node reads 8,192 entries in well under a second. The 64 MiB limit bounds
-/// the file size if entries are large.
+/// The default snapshot policy. At startup, a node reads 8,192 entries in well under a second. The
+/// 64 MiB limit bounds the file size if entries are large.
 pub const SNAPSHOTS: SnapshotPolicy = SnapshotPolicy { entries: 8_192, bytes: 64 << 20, keep: 512 };

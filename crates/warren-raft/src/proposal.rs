@@ -1,4 +1,5 @@
-//! Proposals: commands that wait to be written to the log, each with a caller that waits for the response.
+//! Proposals: commands that wait to be written to the log, each with a caller that waits for the
+//! response.
 
 use crate::error::ProposeError;
 use crate::types::CommandResults;
@@ -6,15 +7,16 @@ use std::collections::VecDeque;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use warren_core::command::Command;
 
-/// The maximum number of commands in one entry. A follower applies an entry in one go, and 1,000 commands take a few
-/// milliseconds.
+/// The maximum number of commands in one entry. A follower applies an entry in one go, and 1,000
+/// commands take a few milliseconds.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 1_000;
 
-/// The maximum total size of the commands in one entry. An entry travels to followers in one message, which gRPC limits
-/// to 4 MiB.
+/// The maximum total size of the commands in one entry. An entry travels to followers in one
+/// message, which gRPC limits to 4 MiB.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The maximum total size of queued commands: a few seconds of writes on a slow disk. Further callers must retry.
+/// The maximum total size of queued commands: a few seconds of writes on a slow disk. Further
+/// callers must retry.
 pub(crate) const QUEUE_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of queued proposals, each of which has a caller waiting for its response.

@@ -1,5 +1,5 @@
-//! The task behind a [`crate::Raft`] handle. It batches proposals into log entries, tracks the leader, runs the cluster
-//! clock, requests snapshots, and shuts down gracefully.
+//! The task behind a [`crate::Raft`] handle. It batches proposals into log entries, tracks the
+//! leader, runs the cluster clock, requests snapshots, and shuts down gracefully.
 
 use crate::dir;
 use crate::error::{ProposeError, StorageFault, TransferError};
@@ -32,22 +32,24 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 use warren_core::time::WallTime;
 
-/// The maximum number of entries in flight: one is being written while the next is replicated. With more, each entry
-/// would only be smaller.
+/// The maximum number of entries in flight: one is being written while the next is replicated. With
+/// more, each entry would only be smaller.
 const IN_FLIGHT_MAX: usize = 2;
 
-/// How often the proposer updates the clock and the metrics, and checks whether a snapshot is due. The clock needs this
-/// at least every two seconds.
+/// How often the proposer updates the clock and the metrics, and checks whether a snapshot is due.
+/// The clock needs this at least every two seconds.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The delay between attempts by a leader with a full disk to transfer leadership. It is short, because all writes are
-/// refused meanwhile. An attempt that finds nobody costs one message to each manager.
+/// The delay between attempts by a leader with a full disk to transfer leadership. It is short,
+/// because all writes are refused meanwhile. An attempt that finds nobody costs one message to each
+/// manager.
 const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long a shutdown waits for entries in flight, and for files to be closed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The task behind a [`crate::Raft`] handle. Unless it runs, nothing is written and there is no leader.
+/// The task behind a [`crate::Raft`] handle. Unless it runs, nothing is written and there is no
+/// leader.
 pub struct Proposer {
     pub(crate) shared: Arc<Shared>,
     pub(crate) queue: mpsc::Receiver<Proposal>,
@@ -80,7 +82,8 @@ struct Signals {
 struct Progress {
     waiting: VecDeque<Proposal>,
     in_flight: JoinSet<()>,
-    /// When a quorum last responded to this leader, or when it was elected. Absent if this manager doesn't lead.
+    /// When a quorum last responded to this leader, or when it was elected. Absent if this manager
+    /// doesn't lead.
     last_quorum_ack: Option<Instant>,
     /// The bytes that had been written to the log when the last snapshot was requested.
     snapshot_bytes: u64,
@@ -93,8 +96,8 @@ struct Progress {
 }
 
 impl Proposer {
-    /// Runs until `shutdown`, or until durable state fails. When it returns, the files are closed and the directory is
-    /// free.
+    /// Runs until `shutdown`, or until durable state fails. When it returns, the files are closed
+    /// and the directory is free.
     ///
     /// # Errors
     /// The storage fault that stopped it. The node cannot continue: exit and show the error.
@@ -184,8 +187,9 @@ impl Proposer {
         self.shared.now(now);
     }
 
-    /// Steps down if no quorum has responded for a long time (CheckQuorum). The others may still hear this leader, and
-    /// would then never elect another one. openraft only stops accepting writes, and keeps retrying those it has.
+    /// Steps down if no quorum has responded for a long time (CheckQuorum). The others may still
+    /// hear this leader, and would then never elect another one. openraft only stops accepting
+    /// writes, and keeps retrying those it has.
     async fn step_down(&self, raft: &Metrics, progress: &Progress) {
         if progress
             .last_quorum_ack
@@ -203,8 +207,8 @@ impl Proposer {
         }
     }
 
-    /// Transfers leadership to a manager that has free space if this leader's disk is full. Until then, it refuses
-    /// every write.
+    /// Transfers leadership to a manager that has free space if this leader's disk is full. Until
+    /// then, it refuses every write.
     fn transfer_on_full_disk(&self, raft: &Metrics, progress: &mut Progress) {
         let fault = self.check_space().err();
         let full = fault.is_some();

@@ -22,11 +22,12 @@ use warren_core::command::{Applied, Command, Record, Rejection};
 use warren_core::id::{LogIndex, NodeId};
 use warren_core::time::ClusterTime;
 
-/// A manager that lags by at most this many entries counts as caught up. Under load, a follower is always a few entries
-/// behind, and one message carries this many.
+/// A manager that lags by at most this many entries counts as caught up. Under load, a follower is
+/// always a few entries behind, and one message carries this many.
 const CAUGHT_UP_MAX: u64 = 256;
 
-/// A manager's handle to the replicated state. It is cheap to clone, and all clones are the same manager.
+/// A manager's handle to the replicated state. It is cheap to clone, and all clones are the same
+/// manager.
 #[derive(Clone)]
 pub struct Raft {
     pub(crate) shared: Arc<Shared>,
@@ -55,12 +56,14 @@ pub struct Status {
     pub voters: BTreeMap<NodeId, String>,
     /// The learners (non-voting managers), with their addresses.
     pub learners: BTreeMap<NodeId, String>,
-    /// The target voters of a membership change that a leader started and did not finish. To finish it, set these
-    /// voters.
+    /// The target voters of a membership change that a leader started and did not finish. To finish
+    /// it, set these voters.
     pub changing: Option<BTreeSet<NodeId>>,
-    /// The last log entry that each other manager has acknowledged. Empty unless this manager leads.
+    /// The last log entry that each other manager has acknowledged. Empty unless this manager
+    /// leads.
     pub followers: BTreeMap<NodeId, LogIndex>,
-    /// The managers that the leader can't reach. Without a leader, those that this manager can't reach.
+    /// The managers that the leader can't reach. Without a leader, those that this manager can't
+    /// reach.
     pub silent: BTreeMap<NodeId, Silence>,
     /// The storage fault, if there is one. The manager then stops.
     pub fault: Option<String>,
@@ -72,7 +75,8 @@ impl Status {
     /// The managers that have caught up, voters included. Empty unless this manager leads.
     #[must_use]
     pub fn caught_up(&self) -> BTreeSet<NodeId> {
-        // In a young cluster, even an empty log is near the end, so the follower must also be accepting entries.
+        // In a young cluster, even an empty log is near the end, so the follower must also be
+        // accepting entries.
         let threshold = self.last.0.saturating_sub(CAUGHT_UP_MAX).max(1);
         let near = self.followers.iter().filter(|(_, matched)| matched.0 >= threshold);
         near.map(|(node, _)| *node).filter(|node| !self.silent.contains_key(node)).collect()
@@ -80,7 +84,8 @@ impl Status {
 }
 
 impl Raft {
-    /// Creates a cluster with this manager as its only voter. The other managers reach it at `address`.
+    /// Creates a cluster with this manager as its only voter. The other managers reach it at
+    /// `address`.
     ///
     /// # Errors
     /// There is already a cluster, or the log cannot be written.
@@ -106,9 +111,9 @@ impl Raft {
         initialised.map_err(|fatal| self.shared.fatal(&fatal))
     }
 
-    /// Proposes `commands`, and waits until they are applied here. They go into one log entry, in order, without other
-    /// callers' commands between them. Each is accepted or rejected on its own. A result means that they are durable on
-    /// a quorum.
+    /// Proposes `commands`, and waits until they are applied here. They go into one log entry, in
+    /// order, without other callers' commands between them. Each is accepted or rejected on its
+    /// own. A result means that they are durable on a quorum.
     ///
     /// # Errors
     /// See [`ProposeError`], which tells whether the commands may have been applied.
@@ -120,8 +125,8 @@ impl Raft {
         Ok(outcomes.map(|outcome| outcome.map(|(applied, _)| applied)).collect())
     }
 
-    /// Proposes one command, like [`Self::propose`]. It also returns what the command changed, as it was right after
-    /// the command.
+    /// Proposes one command, like [`Self::propose`]. It also returns what the command changed, as
+    /// it was right after the command.
     ///
     /// # Errors
     /// See [`Self::propose`].
@@ -186,7 +191,8 @@ impl Raft {
         }
     }
 
-    /// Watches the locally applied state. On a follower, or without [`Self::barrier`], it may be stale.
+    /// Watches the locally applied state. On a follower, or without [`Self::barrier`], it may be
+    /// stale.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<Arc<State>> {
         self.shared.state.clone()
@@ -198,15 +204,15 @@ impl Raft {
         self.shared.leadership.clone()
     }
 
-    /// The current cluster time. On the leader, it advances. On other managers, it is the time of the last applied
-    /// entry.
+    /// The current cluster time. On the leader, it advances. On other managers, it is the time of
+    /// the last applied entry.
     #[must_use]
     pub fn now(&self) -> ClusterTime {
         self.shared.now(Instant::now())
     }
 
-    /// Waits until [`Self::state`] has everything that was acknowledged anywhere before this call. A read after it is
-    /// linearizable. This costs a round of heartbeats, but no disk write.
+    /// Waits until [`Self::state`] has everything that was acknowledged anywhere before this call.
+    /// A read after it is linearizable. This costs a round of heartbeats, but no disk write.
     ///
     /// # Errors
     /// This manager isn't the leader, or no quorum responds in time.
@@ -217,7 +223,8 @@ impl Raft {
             let result = timeout_at(deadline, read).await;
             match result.map_err(|_| ProposeError::Timeout)? {
                 Ok(_) => return Ok(()),
-                // The round has only as much time as the leader's lease, so it may fail first and then succeed.
+                // The round has only as much time as the leader's lease, so it may fail first and
+                // then succeed.
                 Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {}
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                     return Err(not_leader(forward));
@@ -227,16 +234,18 @@ impl Raft {
         }
     }
 
-    /// An upper bound on the age of [`Self::state`]. The state has every change that was acknowledged longer ago than
-    /// this. Absent if this manager hasn't heard from a leader since it started.
+    /// An upper bound on the age of [`Self::state`]. The state has every change that was
+    /// acknowledged longer ago than this. Absent if this manager hasn't heard from a leader since
+    /// it started.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
         let applied = self.shared.applied();
         self.shared.peers.freshness().age(Instant::now(), applied)
     }
 
-    /// Whether [`Self::state`] may be more than a few seconds old: this manager has just started, is replaying the log,
-    /// or has lost the leader. The state may then predate the join or promotion of the current leader.
+    /// Whether [`Self::state`] may be more than a few seconds old: this manager has just started,
+    /// is replaying the log, or has lost the leader. The state may then predate the join or
+    /// promotion of the current leader.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         self.age().is_none_or(|age| age > self.shared.timers.election_max() * 4)
@@ -292,8 +301,8 @@ impl Raft {
         }
     }
 
-    /// Adds a learner, or changes the address of a known manager, voter or not. It returns when the change is
-    /// committed. [`Status::followers`] shows when a new manager has caught up.
+    /// Adds a learner, or changes the address of a known manager, voter or not. It returns when the
+    /// change is committed. [`Status::followers`] shows when a new manager has caught up.
     ///
     /// # Errors
     /// This manager isn't the leader, or the change was not committed in time.
@@ -302,22 +311,23 @@ impl Raft {
         self.change(ChangeMembers::SetNodes(BTreeMap::from([(node.0, peer)]))).await
     }
 
-    /// Changes the voters to exactly `voters`. Each must already be a voter or a learner. A voter that is not in the
-    /// new set is removed from the cluster.
+    /// Changes the voters to exactly `voters`. Each must already be a voter or a learner. A voter
+    /// that is not in the new set is removed from the cluster.
     ///
     /// # Errors
-    /// This manager isn't the leader, another change is in progress, or it was not committed in time.
+    /// This manager isn't the leader, another change is in progress, or it was not committed in
+    /// time.
     pub async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
         let ids: BTreeSet<u64> = voters.iter().map(|node| node.0).collect();
         self.change(ChangeMembers::ReplaceAllVoters(ids)).await
     }
 
-    /// Removes a manager, voter or learner. A leader does not remove itself: it transfers leadership, and the next
-    /// leader removes it.
+    /// Removes a manager, voter or learner. A leader does not remove itself: it transfers
+    /// leadership, and the next leader removes it.
     ///
     /// # Errors
-    /// This manager isn't the leader, it is the one to be removed, another change is in progress, or it was not
-    /// committed in time.
+    /// This manager isn't the leader, it is the one to be removed, another change is in progress,
+    /// or it was not committed in time.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
         if node == self.shared.node {
             let why = format!(
@@ -336,9 +346,9 @@ impl Raft {
         self.change(change).await
     }
 
-    /// Transfers leadership to another voter that has caught up, and returns the new leader. This normally takes
-    /// milliseconds. Writes in flight are completed, and new ones fail with [`ProposeError::NotLeader`]. The proposer
-    /// also does this when it shuts down.
+    /// Transfers leadership to another voter that has caught up, and returns the new leader. This
+    /// normally takes milliseconds. Writes in flight are completed, and new ones fail with
+    /// [`ProposeError::NotLeader`]. The proposer also does this when it shuts down.
     ///
     /// # Errors
     /// See [`TransferError`]. After an error, this manager may still be the leader.
@@ -346,8 +356,8 @@ impl Raft {
         leader_transfer::transfer_leader(&self.shared).await
     }
 
-    /// Why this manager must stop, as soon as another manager has reported it: its data directory is in use twice, or
-    /// is an old copy. The caller must then stop this manager.
+    /// Why this manager must stop, as soon as another manager has reported it: its data directory
+    /// is in use twice, or is an old copy. The caller must then stop this manager.
     #[must_use]
     pub fn duplicate(&self) -> watch::Receiver<Option<DuplicateNode>> {
         self.shared.peers.duplicate()
@@ -385,6 +395,7 @@ impl Raft {
 
 /// The size of the commands in a log entry, without building the entry.
 fn encoded_bytes(commands: &[Command]) -> usize {
-    // Commands are plain values, so they can always be encoded. If one could not, it would be refused as too large.
+    // Commands are plain values, so they can always be encoded. If one could not, it would be
+    // refused as too large.
     warren_core::codec::encode(commands).map_or(usize::MAX, |bytes| bytes.len())
 }

@@ -1,5 +1,6 @@
-//! The requests and responses between managers. Each has a format byte, the sender and the receiver, and then the
-//! content, encoded by [`codec`]. [`Incarnations`] decides whose messages this manager accepts.
+//! The requests and responses between managers. Each has a format byte, the sender and the
+//! receiver, and then the content, encoded by [`codec`]. [`Incarnations`] decides whose messages
+//! this manager accepts.
 
 use crate::contacts::{ContactChange, Contacts};
 use crate::error::ReceiveError;
@@ -17,12 +18,12 @@ use tokio::time::Instant;
 use warren_core::codec;
 use warren_core::id::NodeId;
 
-/// The format of messages between managers. Both ends must use the same one. A newer build supports the older ones for
-/// one version.
+/// The format of messages between managers. Both ends must use the same one. A newer build supports
+/// the older ones for one version.
 pub(crate) const VERSION: u8 = 4;
 
-/// How much each byte of a request adds to its timeout. A large entry or a snapshot chunk then gets through on any link
-/// that carries 32 kB/s, instead of timing out and being sent again forever.
+/// How much each byte of a request adds to its timeout. A large entry or a snapshot chunk then gets
+/// through on any link that carries 32 kB/s, instead of timing out and being sent again forever.
 const TIMEOUT_PER_BYTE: Duration = Duration::from_micros(30);
 
 /// The header of a request.
@@ -70,8 +71,8 @@ impl PeerRpc {
         timers: &Timers,
         transport: Arc<dyn Transport>,
     ) -> Self {
-        // The hasher has new random keys in each process and for each use, so two incarnations collide with a
-        // probability of 2^-64. 0 and the highest number are reserved.
+        // The hasher has new random keys in each process and for each use, so two incarnations
+        // collide with a probability of 2^-64. 0 and the highest number are reserved.
         let incarnation = RandomState::new().hash_one(node).clamp(1, u64::MAX - 1);
         let me = Sender { node: node.0, incarnation, address };
         let incarnations = Arc::new(Mutex::new(Incarnations::new(timers)));
@@ -80,7 +81,8 @@ impl PeerRpc {
         Self { me, transport, incarnations, freshness, contacts, duplicate: watch::channel(None).0 }
     }
 
-    /// The known incarnations. Lock poisoning is harmless: each change is complete before anything can panic.
+    /// The known incarnations. Lock poisoning is harmless: each change is complete before anything
+    /// can panic.
     pub(crate) fn incarnations(&self) -> MutexGuard<'_, Incarnations> {
         self.incarnations.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -121,11 +123,12 @@ impl PeerRpc {
         self.duplicate.subscribe()
     }
 
-    /// Sends `request` to `node`, whose committed address is `address`, and waits for the response. `timeout`
-    /// doesn't include the time to transmit the request.
+    /// Sends `request` to `node`, whose committed address is `address`, and waits for the response.
+    /// `timeout` doesn't include the time to transmit the request.
     ///
     /// # Errors
-    /// There is no response, it cannot be read, or it comes from an incarnation that this manager refuses.
+    /// There is no response, it cannot be read, or it comes from an incarnation that this manager
+    /// refuses.
     pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         node: NodeId,

@@ -45,7 +45,8 @@ pub enum Leadership {
     /// There is no known leader: an election is in progress, or this manager has lost contact.
     #[default]
     None,
-    /// This manager is the leader, everything committed before its term is applied here, and a quorum is responding.
+    /// This manager is the leader, everything committed before its term is applied here, and a
+    /// quorum is responding.
     Leader {
         /// The term. An action that started in one term must not finish in another.
         term: u64,
@@ -60,7 +61,8 @@ pub enum Leadership {
 impl Shared {
     pub(crate) fn now(&self, now: Instant) -> ClusterTime {
         let committed = self.state.borrow().time();
-        // Lock poisoning is harmless: a clock is a few plain numbers, which are replaced as a whole.
+        // Lock poisoning is harmless: a clock is a few plain numbers, which are replaced as a
+        // whole.
         self.clock.lock().unwrap_or_else(PoisonError::into_inner).at(committed, now)
     }
 
@@ -68,7 +70,8 @@ impl Shared {
         self.core.metrics().borrow_watched().clone()
     }
 
-    /// Waits at most `timeout` for openraft's metrics to meet a condition, and returns whether they do.
+    /// Waits at most `timeout` for openraft's metrics to meet a condition, and returns whether they
+    /// do.
     pub(crate) async fn wait_until(
         &self,
         timeout: Duration,
@@ -122,13 +125,15 @@ pub(crate) fn is_only_voter(raft: &Metrics) -> bool {
     raft.membership_config.voter_ids().eq([raft.id])
 }
 
-/// Whether an entry that this manager wrote in the current term is applied, and so everything committed before it.
+/// Whether an entry that this manager wrote in the current term is applied, and so everything
+/// committed before it.
 pub(crate) fn has_applied_own_entry(raft: &Metrics) -> bool {
     let own = LeaderId { term: raft.current_term, node_id: raft.id };
     raft.last_applied.is_some_and(|id| id.leader_id == own)
 }
 
-/// The leader according to openraft's metrics. `has_lease` is whether a quorum has recently responded to this manager.
+/// The leader according to openraft's metrics. `has_lease` is whether a quorum has recently
+/// responded to this manager.
 pub(crate) fn leadership(raft: &Metrics, has_lease: bool) -> Leadership {
     let term = raft.current_term;
     match raft.current_leader {

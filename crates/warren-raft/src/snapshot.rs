@@ -11,8 +11,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use warren_core::State;
 
-/// The place of a snapshot, which is part of its checksum. A snapshot travels between nodes, so the place cannot be a
-/// file name.
+/// The place of a snapshot, which is part of its checksum. A snapshot travels between nodes, so the
+/// place cannot be a file name.
 const SNAPSHOT_PLACE: u64 = 0;
 
 /// Where snapshots are kept.
@@ -65,8 +65,8 @@ impl SnapshotStore {
         sync_dir(dir).map_err(|error| io_fault("write to", dir, error))
     }
 
-    /// Reads the newest snapshot, and returns it with its path. It never returns an older one, since the log entries
-    /// after that one may be deleted.
+    /// Reads the newest snapshot, and returns it with its path. It never returns an older one,
+    /// since the log entries after that one may be deleted.
     ///
     /// # Errors
     /// The snapshot cannot be read.
@@ -101,8 +101,8 @@ fn file_name(index: u64) -> String {
     format!("{index}.snapshot")
 }
 
-/// Lists the snapshots. Other files stay as they are: incomplete snapshots will be overwritten, and the rest does not
-/// belong to Warren.
+/// Lists the snapshots. Other files stay as they are: incomplete snapshots will be overwritten, and
+/// the rest does not belong to Warren.
 fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, StorageFault> {
     let unreadable = |error| io_fault("read", dir, error);
     let mut found = Vec::new();

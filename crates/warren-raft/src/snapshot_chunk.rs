@@ -1,5 +1,6 @@
-//! Splits a snapshot into chunks for the network, and reassembles it. The receiver responds with the offset that it
-//! needs next, so duplicates do no harm and an interrupted transfer resumes where it stopped.
+//! Splits a snapshot into chunks for the network, and reassembles it. The receiver responds with
+//! the offset that it needs next, so duplicates do no harm and an interrupted transfer resumes
+//! where it stopped.
 
 use crate::types::{SnapshotMeta, Vote};
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,8 @@ pub(crate) struct PartialSnapshot {
     bytes: Vec<u8>,
 }
 
-/// Identifies a snapshot. Two leaders may encode the same state differently, so it includes the sender's vote.
+/// Identifies a snapshot. Two leaders may encode the same state differently, so it includes the
+/// sender's vote.
 #[derive(PartialEq, Debug)]
 struct TransferId {
     vote: Vote,
@@ -53,7 +55,8 @@ impl Chunk {
 }
 
 impl PartialSnapshot {
-    /// Adds a chunk, and returns the snapshot if it's now complete. A chunk of another snapshot starts over.
+    /// Adds a chunk, and returns the snapshot if it's now complete. A chunk of another snapshot
+    /// starts over.
     ///
     /// # Errors
     /// The offset of the next chunk that is needed.

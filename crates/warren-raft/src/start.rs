@@ -28,11 +28,12 @@ use warren_core::cluster::data_loss::{self, Known};
 use warren_core::id::NodeId;
 use warren_core::time::millis;
 
-/// The backoff between attempts to replicate to an unreachable manager. The first is short, because a broken connection
-/// may be holding up writes.
+/// The backoff between attempts to replicate to an unreachable manager. The first is short, because
+/// a broken connection may be holding up writes.
 const BACKOFF: &str = "100ms 200ms ...500ms";
 
-/// The maximum number of entries in one message to a follower. Their bytes are also limited, when they are read.
+/// The maximum number of entries in one message to a follower. Their bytes are also limited, when
+/// they are read.
 const APPEND_ENTRIES_MAX: u64 = 256;
 
 /// Why a log is opened.
@@ -56,8 +57,8 @@ pub(crate) struct Opened {
     released: watch::Receiver<()>,
 }
 
-/// Opens a data directory, checks all of it, and starts to take part in consensus. No proposal is written before the
-/// [`Proposer`] runs.
+/// Opens a data directory, checks all of it, and starts to take part in consensus. No proposal is
+/// written before the [`Proposer`] runs.
 ///
 /// # Errors
 /// See [`StartError`]: each says what to do.
@@ -121,7 +122,8 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
     let response_timeout = millis(timers.response_timeout());
     let config = openraft::Config {
         cluster_name: "warren".to_owned(),
-        // See `heartbeat.rs`. Without openraft's timer, the interval is only the timeout of a heartbeat.
+        // See `heartbeat.rs`. Without openraft's timer, the interval is only the timeout of a
+        // heartbeat.
         enable_heartbeat: false,
         // openraft requires it to be less than `election_timeout_min`.
         heartbeat_interval: response_timeout - 1,
@@ -133,13 +135,16 @@ fn config(timers: &Timers, snapshots: &SnapshotPolicy) -> Result<openraft::Confi
         election_timeout_max: lease,
         // The leader replicates an entry while it's still writing it to its own disk.
         broadcast_submitted_on_append: Some(true),
-        // A restarted leader would otherwise campaign at once, without a pre-vote or the watchdog's consent.
+        // A restarted leader would otherwise campaign at once, without a pre-vote or the watchdog's
+        // consent.
         enable_leader_restore: Some(false),
         backoff: Some(BACKOFF.to_owned()),
-        // If a batch's response is lost and the leader then purges its start, the follower gets a snapshot. That must
-        // not end inside the batch: openraft would move its I/O cursor backwards, and stall until the next entry.
+        // If a batch's response is lost and the leader then purges its start, the follower gets a
+        // snapshot. That must not end inside the batch: openraft would move its I/O cursor
+        // backwards, and stall until the next entry.
         max_payload_entries: APPEND_ENTRIES_MAX.min(snapshots.keep.max(1)),
-        // The proposer requests snapshots. It also considers the bytes in the log, and whether the disk has room.
+        // The proposer requests snapshots. It also considers the bytes in the log, and whether the
+        // disk has room.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: snapshots.keep,
         replication_lag_threshold: snapshots.entries.max(snapshots.keep) + snapshots.keep,
@@ -192,8 +197,8 @@ pub(crate) fn open_dir(
         data_loss::check(known, None).map_err(|_| StorageFault::NoLog { path: root.clone() })
     };
     if !root.join("FORMAT").exists() {
-        // This check comes before anything is created there. The directory may be the mount point of a disk that is not
-        // mounted.
+        // This check comes before anything is created there. The directory may be the mount point
+        // of a disk that is not mounted.
         check_may_start_empty(&known)?;
     }
 
@@ -207,7 +212,8 @@ pub(crate) fn open_dir(
             let opened = WatermarkFile::open(&watermark_path);
             Some(opened.map_err(|error| dir::io_fault("open", &watermark_path, error))?)
         }
-        // Leave the watermark untouched, so that the manager still refuses to start if this log has lost entries.
+        // Leave the watermark untouched, so that the manager still refuses to start if this log has
+        // lost entries.
         Purpose::Read => None,
     };
     if let Some((_, watermark)) = &watermark {
@@ -230,8 +236,8 @@ pub(crate) fn open_dir(
     Ok(Opened { log, state_machine, state, path, released })
 }
 
-/// Opens or creates only the storage engine of a log at `path`, without a lock or checksums. It is public for
-/// benchmarks.
+/// Opens or creates only the storage engine of a log at `path`, without a lock or checksums. It is
+/// public for benchmarks.
 ///
 /// # Errors
 /// See [`LogDb`].

@@ -1,5 +1,5 @@
-//! The replicated state machine. It applies committed entries to the [`State`], and publishes the result in a watch
-//! channel.
+//! The replicated state machine. It applies committed entries to the [`State`], and publishes the
+//! result in a watch channel.
 
 use crate::dir::io_fault;
 use crate::error::{FaultCell, StorageFault};
@@ -49,7 +49,8 @@ struct Snapshots {
 }
 
 impl StateMachine {
-    /// Loads the state from the newest snapshot. The log then brings it up to date. This function blocks.
+    /// Loads the state from the newest snapshot. The log then brings it up to date. This function
+    /// blocks.
     ///
     /// # Errors
     /// The snapshot cannot be read or is damaged.
@@ -77,7 +78,8 @@ impl StateMachine {
     }
 
     fn apply_batch(&mut self, id: &LogId, batch: Batch) -> CommandResults {
-        // Readers may still use the old state. Cloning it is cheap, since the clone shares nearly everything.
+        // Readers may still use the old state. Cloning it is cheap, since the clone shares nearly
+        // everything.
         let state = Arc::make_mut(&mut self.current.state);
         let index = LogIndex(id.index);
         let Batch { at, wall, commands } = batch;
@@ -208,7 +210,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Ok(found);
         }
 
-        // openraft would stop without this snapshot. The state is still in memory, so it can be written again.
+        // openraft would stop without this snapshot. The state is still in memory, so it can be
+        // written again.
         let directory = self.snapshots.store.path().display().to_string();
         tracing::warn!(directory, covers, "a snapshot file was deleted, writing a new one");
         self.get_snapshot_builder().await.build_snapshot().await.map(Some)

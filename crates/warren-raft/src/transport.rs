@@ -1,10 +1,12 @@
-//! The interface for messages between managers. This crate defines what the bytes mean, and a transport carries them.
+//! The interface for messages between managers. This crate defines what the bytes mean, and a
+//! transport carries them.
 
 use async_trait::async_trait;
 use std::time::Duration;
 use warren_core::id::NodeId;
 
-/// The kind of a message. A transport may give each kind its own channel, so that a snapshot does not delay votes.
+/// The kind of a message. A transport may give each kind its own channel, so that a snapshot does
+/// not delay votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rpc {
     /// Log entries, or only a heartbeat.
@@ -13,11 +15,13 @@ pub enum Rpc {
     Vote,
     /// A snapshot chunk.
     Snapshot,
-    /// A pre-vote request: asks whether the sender may start an election. It changes nothing at the receiver.
+    /// A pre-vote request: asks whether the sender may start an election. It changes nothing at the
+    /// receiver.
     PreVote,
     /// The leader's probe of whether a voter is ready to lead. It changes nothing at the receiver.
     Probe,
-    /// The leader's announcement that it transfers leadership. The target starts an election at once.
+    /// The leader's announcement that it transfers leadership. The target starts an election at
+    /// once.
     TransferLeader,
 }
 
@@ -82,8 +86,8 @@ pub trait Transport: Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<Vec<u8>, TransportError>;
 
-    /// Whether `node` may be running at `address`. This is false only if the machine there refuses the connection.
-    /// Silence until the `timeout` proves nothing, so the result is then true.
+    /// Whether `node` may be running at `address`. This is false only if the machine there refuses
+    /// the connection. Silence until the `timeout` proves nothing, so the result is then true.
     async fn listens(&self, node: NodeId, address: &str, timeout: Duration) -> bool;
 }
 

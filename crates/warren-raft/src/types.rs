@@ -24,7 +24,8 @@ pub(crate) type MetricsReceiver = alias::WatchReceiverOf<TypeConfig, Metrics>;
 /// A node ID that no manager has. A vote for it ranks below all others of its term.
 pub(crate) const NOBODY: u64 = 0;
 
-/// The content of one log entry: commands that were proposed at about the same time and share an fsync.
+/// The content of one log entry: commands that were proposed at about the same time and share an
+/// fsync.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Batch {
@@ -42,15 +43,16 @@ impl std::fmt::Display for Batch {
     }
 }
 
-/// The result of each command of a batch, in the same order. It includes what the command changed, as it was right
-/// after the command.
+/// The result of each command of a batch, in the same order. It includes what the command changed,
+/// as it was right after the command.
 pub(crate) type CommandResults = Vec<Result<(Applied, Option<Record>), Rejection>>;
 
 /// A manager in the cluster's membership.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Peer {
-    /// Its address for other nodes: `host:port`. Empty for a single manager that does not listen yet.
+    /// Its address for other nodes: `host:port`. Empty for a single manager that does not listen
+    /// yet.
     pub(crate) address: String,
 }
 

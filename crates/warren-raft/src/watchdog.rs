@@ -1,9 +1,10 @@
-//! Adjusts openraft's election timer for what the library doesn't know: that the leader's process has exited, that this
-//! manager's disk is full, or that its membership is long out of date.
+//! Adjusts openraft's election timer for what the library doesn't know: that the leader's process
+//! has exited, that this manager's disk is full, or that its membership is long out of date.
 //!
-//! Silence may be a slow disk or a congested link, so a follower normally waits for the leader's lease to expire before
-//! its election timeout starts. A refused connection is different: nothing listens at the leader's address, so the
-//! follower drops the lease. If it's wrong, that costs at most an election, and only if a majority is wrong too.
+//! Silence may be a slow disk or a congested link, so a follower normally waits for the leader's
+//! lease to expire before its election timeout starts. A refused connection is different: nothing
+//! listens at the leader's address, so the follower drops the lease. If it's wrong, that costs at
+//! most an election, and only if a majority is wrong too.
 
 use crate::options::Timers;
 use crate::shared::Shared;
@@ -58,8 +59,8 @@ pub(crate) async fn run(shared: &Shared) -> Result<Infallible, Fatal> {
         }
 
         if exited_leader_vote != Some(vote) && leader_has_exited(shared, &vote).await {
-            // A transfer to nobody ends the lease without starting an election. openraft ignores it if another leader
-            // has been elected in the meantime.
+            // A transfer to nobody ends the lease without starting an election. openraft ignores it
+            // if another leader has been elected in the meantime.
             let request = TransferLeaderRequest::new(vote, NOBODY, None);
             let lease_dropped = shared.core.handle_transfer_leader(request).await?.is_ok();
             exited_leader_vote = lease_dropped.then_some(vote);
@@ -84,18 +85,21 @@ impl ElectionState {
         }
     }
 
-    /// openraft elects an only voter at once, so elections stay off until there is a reason for one.
+    /// openraft elects an only voter at once, so elections stay off until there is a reason for
+    /// one.
     fn may_campaign(&self, timers: &Timers) -> bool {
         let voted_for = self.vote.leader_id;
         match (self.is_only_voter, self.is_full) {
-            // A manager that rejoins with an empty log replays old memberships, and may be the only voter in one.
-            // Electing itself would split the cluster. It has then voted for a leader whose entries it hasn't reached.
+            // A manager that rejoins with an empty log replays old memberships, and may be the only
+            // voter in one. Electing itself would split the cluster. It has then voted for a leader
+            // whose entries it hasn't reached.
             (true, _) => {
                 voted_for.node_id == self.node
                     || self.last.is_some_and(|last| last.leader_id == voted_for)
             }
-            // With a full disk it couldn't write anything as the leader, so it lets the others go first. It still
-            // campaigns in the end: it may be the only one with the whole log, and reads need a leader too.
+            // With a full disk it couldn't write anything as the leader, so it lets the others go
+            // first. It still campaigns in the end: it may be the only one with the whole log, and
+            // reads need a leader too.
             (false, true) => self.is_voter && self.silence >= timers.election_max() * 2,
             (false, false) => self.is_voter && self.silence >= overdue_after(timers),
         }

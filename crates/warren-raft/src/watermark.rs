@@ -1,9 +1,11 @@
-//! The watermark: a small file with the last durable log entry, vote and commit. It shows whether a log has lost data.
+//! The watermark: a small file with the last durable log entry, vote and commit. It shows whether a
+//! log has lost data.
 //!
-//! After damage, a storage engine may silently fall back to an older state of its file. Somebody may also replace the
-//! directory with an older copy. That's why the watermark file is outside the directory. It is written after each
-//! durable commit, without an fsync of its own, so it is never ahead of the log. A log that ends before its watermark
-//! has lost acknowledged entries. The watermark also lets a restarted node show its state before there is a leader.
+//! After damage, a storage engine may silently fall back to an older state of its file. Somebody
+//! may also replace the directory with an older copy. That's why the watermark file is outside the
+//! directory. It is written after each durable commit, without an fsync of its own, so it is never
+//! ahead of the log. A log that ends before its watermark has lost acknowledged entries. The
+//! watermark also lets a restarted node show its state before there is a leader.
 
 use crate::record;
 use crate::types::{LogId, Vote};
@@ -44,8 +46,8 @@ pub(crate) struct WatermarkFile {
 }
 
 impl WatermarkFile {
-    /// Opens or creates the file. A short or damaged file counts as empty, since it is only a check and not the state
-    /// itself.
+    /// Opens or creates the file. A short or damaged file counts as empty, since it is only a check
+    /// and not the state itself.
     ///
     /// # Errors
     /// The file cannot be created or read.

@@ -34,7 +34,8 @@ pub enum Behaviour {
     NoImage,
 }
 
-/// How the tasks of a revision respond to requests to published ports. Their health checks pass anyway.
+/// How the tasks of a revision respond to requests to published ports. Their health checks pass
+/// anyway.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Answering {
     /// This fraction of the requests fails.
@@ -43,7 +44,8 @@ pub enum Answering {
     Reject(Weight),
     /// Responses take this many times as long.
     Slow(u32),
-    /// Each task's responses take this many times as long at its first request, and speed up steadily for this time.
+    /// Each task's responses take this many times as long at its first request, and speed up
+    /// steadily for this time.
     Jit(u32, Duration),
     /// Each task's responses take this many times as long, for this time from its first request.
     Cache(u32, Duration),
@@ -52,8 +54,9 @@ pub enum Answering {
 /// A fault. Its text form is `KIND[:SUBJECT][@WHEN[+LENGTH]]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fault {
-    /// `crash:v2`, `crash:v2@50%` (of its tasks), `crash:v2@90s` (after this time), `never-ready:v2`, `slow:v2@40s`,
-    /// `flap:v2`, `no-image:v2`, `healthy:v2`: the behaviour of a revision's tasks that start from now on.
+    /// `crash:v2`, `crash:v2@50%` (of its tasks), `crash:v2@90s` (after this time),
+    /// `never-ready:v2`, `slow:v2@40s`, `flap:v2`, `no-image:v2`, `healthy:v2`: the behaviour of a
+    /// revision's tasks that start from now on.
     Behave {
         /// The revision.
         revision: RevisionNumber,
@@ -62,8 +65,8 @@ pub enum Fault {
         /// The percentage of affected tasks.
         percent: u8,
     },
-    /// `errors:v2=50%`, `404:v2=50%`, `latency:v2=x3`, `jit:v2=x10/60s`, `cache:v2=x5/2m`: how a revision responds to
-    /// requests. `errors:v2:/checkout=100%` and the like affect one path.
+    /// `errors:v2=50%`, `404:v2=50%`, `latency:v2=x3`, `jit:v2=x10/60s`, `cache:v2=x5/2m`: how a
+    /// revision responds to requests. `errors:v2:/checkout=100%` and the like affect one path.
     Answer {
         /// The revision.
         revision: RevisionNumber,
@@ -72,8 +75,8 @@ pub enum Fault {
         /// How its tasks respond.
         how: Answering,
     },
-    /// `metric:v2:queue_depth=500`, `metric:v2:queue_depth=none`: the value of a metric for all tasks of a revision.
-    /// Without this fault, it's within its thresholds.
+    /// `metric:v2:queue_depth=500`, `metric:v2:queue_depth=none`: the value of a metric for all
+    /// tasks of a revision. Without this fault, it's within its thresholds.
     Metric {
         /// The revision.
         revision: RevisionNumber,
@@ -86,7 +89,8 @@ pub enum Fault {
     NodeLoss(Disturbance),
     /// `partition:node-2@1m+30s`: a node keeps running without contact to the leader.
     Partition(Disturbance),
-    /// `docker-outage:node-2@1m+30s`: a node's container runtime stops its containers, and is unavailable for a while.
+    /// `docker-outage:node-2@1m+30s`: a node's container runtime stops its containers, and is
+    /// unavailable for a while.
     RuntimeOutage(Disturbance),
     /// `leader-change@2m`: another manager becomes the leader, and the received reports are lost.
     LeaderChange {

@@ -1,10 +1,12 @@
-//! A simulated cluster in one thread and in virtual time, for tests and for `warren rollout simulate`.
+//! A simulated cluster in one thread and in virtual time, for tests and for
+//! `warren rollout simulate`.
 //!
-//! The decisions come from the real code. A leader plans with [`reconcile`](warren_core::leader::reconcile), and knows
-//! what an [`Observer`](warren_core::leader::observer::Observer) has heard. An agent runs its tasks with
-//! [`converge`](warren_core::converge::converge). The rest is a model: a simplified Raft, messages, containers, DNS
-//! servers, and faults in all of them. After every log entry, the invariants are checked. All randomness comes from a
-//! seed, so you can reproduce a run.
+//! The decisions come from the real code. A leader plans with
+//! [`reconcile`](warren_core::leader::reconcile), and knows what an
+//! [`Observer`](warren_core::leader::observer::Observer) has heard. An agent runs its tasks with
+//! [`converge`](warren_core::converge::converge). The rest is a model: a simplified Raft, messages,
+//! containers, DNS servers, and faults in all of them. After every log entry, the invariants are
+//! checked. All randomness comes from a seed, so you can reproduce a run.
 //!
 //! | to | use |
 //! |---|---|

@@ -16,7 +16,8 @@ impl<Event> Default for Queue<Event> {
 }
 
 impl<Event> Queue<Event> {
-    /// Adds an event that happens at `at`. Returns its number, which no other event of this queue has.
+    /// Adds an event that happens at `at`. Returns its number, which no other event of this queue
+    /// has.
     pub(crate) fn add(&mut self, at: u64, event: Event) -> u64 {
         self.added += 1;
         self.events.insert((at, self.added), event);

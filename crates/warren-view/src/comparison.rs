@@ -3,7 +3,8 @@
 use crate::format::{counted, latency, percent, rate};
 use warren_wire::v1;
 
-/// Maximum age, in milliseconds, at which the latest sample still counts as current. Samples are 10s apart.
+/// Maximum age, in milliseconds, at which the latest sample still counts as current. Samples are
+/// 10s apart.
 pub const CURRENT_MS: u64 = 30_000;
 
 /// Explains why there is nothing to compare.
@@ -116,7 +117,8 @@ pub fn rows(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> Vec<Row> {
     std::iter::once(tasks_row).chain(metric_rows).collect()
 }
 
-/// Whether any version got requests in the time of the samples. Without them, there is nothing to compare.
+/// Whether any version got requests in the time of the samples. Without them, there is nothing to
+/// compare.
 #[must_use]
 pub fn has_requests(samples: &[v1::TrafficSample]) -> bool {
     let mut versions = samples.iter().flat_map(|sample| &sample.versions);
@@ -128,7 +130,8 @@ fn ready(rollout: &v1::Rollout, version: u32) -> String {
     tasks.map_or_else(|| "–".to_owned(), |tasks| format!("{} of {}", tasks.ready(), tasks.live))
 }
 
-/// Summarizes failed requests since the new version started getting traffic. `None` if Warren doesn't analyze them.
+/// Summarizes failed requests since the new version started getting traffic. `None` if Warren
+/// doesn't analyze them.
 #[must_use]
 pub fn failed(rollout: &v1::Rollout) -> Option<String> {
     let old = rollout.from_version;
@@ -146,7 +149,8 @@ pub fn failed(rollout: &v1::Rollout) -> Option<String> {
     ))
 }
 
-/// Describes whether all nodes have applied the traffic split, and the share of requests the new version actually got.
+/// Describes whether all nodes have applied the traffic split, and the share of requests the new
+/// version actually got.
 #[must_use]
 pub fn traffic(rollout: &v1::Rollout, samples: &[v1::TrafficSample]) -> String {
     let behind = &rollout.nodes_behind;

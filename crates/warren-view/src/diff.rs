@@ -4,10 +4,11 @@ use serde::Serialize;
 use similar::{Algorithm, ChangeTag};
 use std::time::{Duration, Instant};
 
-/// The time after which the rest of a comparison counts as replaced. The worst case is quadratic, and users choose the
-/// input.
+/// The time after which the rest of a comparison counts as replaced. The worst case is quadratic,
+/// and users choose the input.
 const DEADLINE: Duration = Duration::from_millis(200);
-/// Up to this many lines, even the worst case is quick, so the result needn't depend on how busy the machine is.
+/// Up to this many lines, even the worst case is quick, so the result needn't depend on how busy
+/// the machine is.
 const SMALL_LINES_MAX: usize = 1_000;
 
 /// A line of the diff.
@@ -37,8 +38,8 @@ pub fn compare(old: &[String], new: &[String]) -> Vec<DiffLine> {
     lines.collect()
 }
 
-/// The settings that differ, each with all of its lines. In YAML, the lines of a list or a section follow its key, with
-/// an indent or a dash.
+/// The settings that differ, each with all of its lines. In YAML, the lines of a list or a section
+/// follow its key, with an indent or a dash.
 #[must_use]
 pub fn changed(lines: &[DiffLine]) -> Vec<DiffLine> {
     let settings = lines.chunk_by(|_, next| next.text.starts_with([' ', '-']));

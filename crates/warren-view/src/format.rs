@@ -76,7 +76,8 @@ pub fn version_change(rollout: &v1::Rollout) -> String {
     }
 }
 
-/// Shortens an image reference to its last path segment, with seven digits of a digest: `shop:42`, `shop@9c1e07a`.
+/// Shortens an image reference to its last path segment, with seven digits of a digest: `shop:42`,
+/// `shop@9c1e07a`.
 #[must_use]
 pub fn image(reference: &str) -> String {
     let name = reference.rsplit('/').next().unwrap_or(reference);
@@ -84,14 +85,16 @@ pub fn image(reference: &str) -> String {
     pinned.map_or_else(|| name.to_owned(), |(name, digest)| format!("{name}@{digest:.7}"))
 }
 
-/// A service's image reference. All builds of a project are pushed under one name, so those include their digest.
+/// A service's image reference. All builds of a project are pushed under one name, so those include
+/// their digest.
 #[must_use]
 pub fn image_of(spec: &v1::ServiceSpec) -> String {
     let is_pushed = spec.image.starts_with(warren_wire::PUSHED);
     if is_pushed { image(&format!("{}@{}", spec.image, spec.pinned)) } else { spec.image.clone() }
 }
 
-/// Formats a change of image as `shop:41 → shop:42`. Without a change, or if `old` is empty, it's only the new one.
+/// Formats a change of image as `shop:41 → shop:42`. Without a change, or if `old` is empty, it's
+/// only the new one.
 #[must_use]
 pub fn images(old: &str, new: &str) -> String {
     match (image(old), image(new)) {
@@ -102,7 +105,8 @@ pub fn images(old: &str, new: &str) -> String {
     }
 }
 
-/// Formats the versions of a rollout with their images: `v1 (shop:41) → v2 (shop:42)`, or `v1 → v2 (shop:41)`.
+/// Formats the versions of a rollout with their images: `v1 (shop:41) → v2 (shop:42)`, or
+/// `v1 → v2 (shop:41)`.
 #[must_use]
 pub fn versions(rollout: &v1::Rollout) -> String {
     let images = images(&rollout.from_image, &rollout.to_image);

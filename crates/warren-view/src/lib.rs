@@ -1,4 +1,5 @@
-//! Turns API responses into the summaries, sentences and diffs that the CLI, `warren top` and the dashboard share.
+//! Turns API responses into the summaries, sentences and diffs that the CLI, `warren top` and the
+//! dashboard share.
 //!
 //! # What this crate must not know
 //! HTML, terminals, and anything that isn't in the public API.

@@ -3,7 +3,8 @@
 use crate::format::latency;
 use warren_wire::v1;
 
-/// One request in a line, without its time and node: `502 (reset) 12ms GET /cart from 192.0.2.7 to v3 t41`.
+/// One request in a line, without its time and node:
+/// `502 (reset) 12ms GET /cart from 192.0.2.7 to v3 t41`.
 #[must_use]
 pub fn describe(request: &v1::LoggedRequest) -> String {
     if request.omitted > 0 {

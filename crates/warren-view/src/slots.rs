@@ -1,4 +1,5 @@
-//! The tasks of a service during a rollout: the old and the new task of each slot, those with problems first.
+//! The tasks of a service during a rollout: the old and the new task of each slot, those with
+//! problems first.
 
 use crate::format::counted;
 use std::collections::BTreeMap;

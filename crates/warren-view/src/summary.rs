@@ -1,5 +1,5 @@
-//! A short summary of a rollout: how the new version is doing, what happens next, and who has to act. Shared by the
-//! pages and the CLI.
+//! A short summary of a rollout: how the new version is doing, what happens next, and who has to
+//! act. Shared by the pages and the CLI.
 
 use crate::format::{counted, share};
 use warren_wire::Signs;

@@ -1,4 +1,5 @@
-// Live updates and keyboard shortcuts. This is progressive enhancement: links and forms work without it.
+// Live updates and keyboard shortcuts. This is progressive enhancement: links and forms work
+// without it.
 "use strict";
 
 const main = document.getElementById("main");
@@ -6,7 +7,8 @@ const fresh = document.getElementById("fresh");
 const said = document.getElementById("said");
 const help = document.getElementById("help");
 
-// A page is stale after this long without an event. The server sends one at least every five seconds.
+// A page is stale after this long without an event. The server sends one at least every five
+// seconds.
 const OLD_MS = 12000;
 
 // When the latest data arrived, by the server's clock and by ours.
@@ -50,13 +52,15 @@ function prepare(part) {
     left.due = Date.now() + Number(left.dataset.left);
   }
   const words = part.querySelector("[data-say]")?.dataset.say;
-  // Only touch the live region when its text changes, so that screen readers don't repeat themselves.
+  // Only touch the live region when its text changes, so that screen readers don't repeat
+  // themselves.
   if (words && words !== said.textContent) said.textContent = words;
 }
 
 // ---- Changes
 
-// When the user last followed a link or submitted a form. A reload would abort that navigation if it's still pending.
+// When the user last followed a link or submitted a form. A reload would abort that navigation if
+// it's still pending.
 let left = 0;
 addEventListener("beforeunload", () => { left = Date.now(); });
 
@@ -88,7 +92,8 @@ function resume() {
   for (const event of [...waiting.values()]) update(event);
 }
 
-// The part's links with this href. There can be several, since a node can appear in more than one table row.
+// The part's links with this href. There can be several, since a node can appear in more than one
+// table row.
 function links(part, address) {
   return [...part.querySelectorAll("a")].filter((link) => link.getAttribute("href") === address);
 }
@@ -156,7 +161,8 @@ if (document.body.hasAttribute("data-live")) {
       setTimeout(resume);
     });
   }
-  // Browsers allow only six connections per server without TLS, so only visible tabs keep their stream open.
+  // Browsers allow only six connections per server without TLS, so only visible tabs keep their
+  // stream open.
   document.addEventListener("visibilitychange", () => {
     source.close();
     if (document.visibilityState === "visible") connect();

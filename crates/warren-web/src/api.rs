@@ -16,12 +16,13 @@ use warren_wire::pki::TokenSecret;
 use warren_wire::request::{REQUEST_ID, RequestId};
 use warren_wire::v1;
 
-/// Timeout for reads: long enough to ride out an election, and as long as anyone will wait for a page.
+/// Timeout for reads: long enough to ride out an election, and as long as anyone will wait for a
+/// page.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for writes. The cluster responds within 10s, if only with an error.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum calls in flight; the rest queue. A single event can make hundreds of open pages reload, and a manager
-/// rejects more than 128 concurrent calls per connection.
+/// Maximum calls in flight; the rest queue. A single event can make hundreds of open pages reload,
+/// and a manager rejects more than 128 concurrent calls per connection.
 const CALLS_MAX: usize = 64;
 
 /// Sends calls to a manager, failing over to another if needed.
@@ -66,15 +67,16 @@ macro_rules! clients {
 }
 
 impl Api {
-    /// Creates a client on `transport`. `authorization` is the value of that header, or `None` if the connection itself
-    /// authenticates the caller.
+    /// Creates a client on `transport`. `authorization` is the value of that header, or `None` if
+    /// the connection itself authenticates the caller.
     #[must_use]
     pub fn new(transport: Transport, authorization: Option<MetadataValue<Ascii>>) -> Self {
         let credentials = Credentials { authorization };
         Self { transport: limited(transport), credentials }
     }
 
-    /// Uses the API with an access token. All visitors share `transport` and its limit: see [`limited`].
+    /// Uses the API with an access token. All visitors share `transport` and its limit: see
+    /// [`limited`].
     pub(crate) fn with_token(transport: Transport, secret: &TokenSecret) -> Self {
         let value = format!("Bearer {}", *secret.to_text()).parse::<MetadataValue<Ascii>>();
         let authorization = value.ok().map(|mut value| {
@@ -133,7 +135,8 @@ pub(crate) fn read<T>(message: T) -> tonic::Request<T> {
     request
 }
 
-/// A list, or an empty one if the visitor may not see it, as with a token that is limited to some apps.
+/// A list, or an empty one if the visitor may not see it, as with a token that is limited to some
+/// apps.
 pub(crate) fn if_permitted<T: Default>(
     list: Result<tonic::Response<T>, Status>,
 ) -> Result<T, Status> {
@@ -143,7 +146,8 @@ pub(crate) fn if_permitted<T: Default>(
     }
 }
 
-/// Builds a write request. `id` is an idempotency key: the cluster applies requests with the same ID only once.
+/// Builds a write request. `id` is an idempotency key: the cluster applies requests with the same
+/// ID only once.
 pub(crate) fn change<T>(message: T, id: RequestId) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(WRITE_TIMEOUT);

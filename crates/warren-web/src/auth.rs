@@ -29,8 +29,8 @@ const FORM_BYTES_MAX: usize = 64 * 1024;
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of an unauthenticated form, which holds only an access token and a return URL.
 const LOGIN_BYTES_MAX: usize = 8 * 1024;
-/// Maximum login forms being read concurrently; beyond that, the oldest is evicted. Browsers send a form in one go, so
-/// only an attacker needs more.
+/// Maximum login forms being read concurrently; beyond that, the oldest is evicted. Browsers send a
+/// form in one go, so only an attacker needs more.
 const LOGINS_MAX: usize = 64;
 /// The page that asks for an access token.
 const LOGIN: &str = "/login";
@@ -40,11 +40,12 @@ const LOGOUT: &str = "logout";
 const TOKEN: &str = "token";
 /// The field with the URL to return to after login.
 const TO: &str = "to";
-/// The query parameter with the last index the script saw. Automatic reconnects send `Last-Event-ID` instead.
+/// The query parameter with the last index the script saw. Automatic reconnects send
+/// `Last-Event-ID` instead.
 const SEEN: &str = "seen";
 
-/// Security headers, set on every response. The CSP allows only our own stylesheet and script, and nothing inline, so
-/// even an injected script (XSS) wouldn't run.
+/// Security headers, set on every response. The CSP allows only our own stylesheet and script, and
+/// nothing inline, so even an injected script (XSS) wouldn't run.
 const HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
@@ -98,7 +99,8 @@ impl Auth {
             response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
         if matches!(self.mode, AuthMode::Tokens(_)) {
-            // HSTS for a year. Not on localhost, where it would apply to every other local server too.
+            // HSTS for a year. Not on localhost, where it would apply to every other local server
+            // too.
             let hsts = HeaderValue::from_static("max-age=31536000");
             response.headers_mut().insert("strict-transport-security", hsts);
         }
@@ -130,7 +132,8 @@ impl Auth {
             return self.open_link(&parts, code);
         }
 
-        // Check the session before reading the body, so that unauthenticated clients can't make us buffer one.
+        // Check the session before reading the body, so that unauthenticated clients can't make us
+        // buffer one.
         let Some(session) = self.session(&parts.headers) else {
             return self.handle_unauthenticated(&parts);
         };
@@ -218,7 +221,8 @@ impl Auth {
     /// Responds to an unauthenticated request.
     fn handle_unauthenticated(&self, parts: &Parts) -> Result<Response, Failure> {
         let is_page = parts.method == Method::GET && !accepts_events(&parts.headers);
-        // The cookie is `SameSite=Strict`, so a cross-site navigation arrives without it. Reload from our own origin.
+        // The cookie is `SameSite=Strict`, so a cross-site navigation arrives without it. Reload
+        // from our own origin.
         if is_page && is_external_navigation(&parts.headers) {
             return Ok(frame::reload());
         }
@@ -260,7 +264,8 @@ impl Auth {
         Ok(self.redirect_with_cookie(&started, &started.session.base))
     }
 
-    /// Starts a session with the submitted access token, or shows the login form again with the error.
+    /// Starts a session with the submitted access token, or shows the login form again with the
+    /// error.
     async fn log_in(&self, transport: Transport, fields: &Fields) -> Result<Response, Failure> {
         let to = fields.get(TO);
         let secret = match fields.get(TOKEN).parse::<AccessToken>() {
@@ -319,7 +324,8 @@ impl Auth {
         }
     }
 
-    /// The cookie's name. The `__Host-` prefix makes browsers reject a cookie set by another host or over plain HTTP.
+    /// The cookie's name. The `__Host-` prefix makes browsers reject a cookie set by another host
+    /// or over plain HTTP.
     fn cookie_name(&self) -> &'static str {
         match self.mode {
             AuthMode::Links => "warren",
@@ -370,14 +376,15 @@ fn login(to: &str, problem: Option<&Failure>) -> Response {
     frame::public_page(status, "Log in", &content)
 }
 
-/// Sanitizes the post-login redirect target, which whoever sent the login link may have chosen, to prevent an open
-/// redirect. Note that browsers ignore tabs in URLs.
+/// Sanitizes the post-login redirect target, which whoever sent the login link may have chosen, to
+/// prevent an open redirect. Note that browsers ignore tabs in URLs.
 fn local_redirect_target(to: &str) -> String {
     let address = PathAndQuery::try_from(format!("/{}", strip_leading_slashes(to)));
     address.map_or_else(|_| "/".to_owned(), |address| address.to_string())
 }
 
-/// Strips leading slashes, since two of them make a URL protocol-relative. Browsers treat backslashes as slashes.
+/// Strips leading slashes, since two of them make a URL protocol-relative. Browsers treat
+/// backslashes as slashes.
 fn strip_leading_slashes(address: &str) -> &str {
     address.trim_start_matches(['/', '\\'])
 }
@@ -395,8 +402,8 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     }
 }
 
-/// Whether `Host` is a loopback address or `localhost`. This defends against DNS rebinding, where a site resolves its
-/// own name to 127.0.0.1 so that its scripts can read our responses.
+/// Whether `Host` is a loopback address or `localhost`. This defends against DNS rebinding, where a
+/// site resolves its own name to 127.0.0.1 so that its scripts can read our responses.
 fn has_loopback_host(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else { return true };
     let host = host.to_str().unwrap_or_default();
@@ -421,7 +428,8 @@ fn accepts_events(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT).is_some_and(|accepts| accepts.as_bytes().starts_with(b"text/event"))
 }
 
-/// Whether the request arrived over HTTPS. The node's data plane sets this header and strips any that the client sent.
+/// Whether the request arrived over HTTPS. The node's data plane sets this header and strips any
+/// that the client sent.
 fn is_https(headers: &HeaderMap) -> bool {
     headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https")
 }

@@ -42,8 +42,8 @@ impl Caller {
         self.find(permission).is_some_and(|entry| entry.granted)
     }
 
-    /// The roles with this permission, as in `operator or deployer`. An administrator has all permissions, so `admin`
-    /// only appears if no other role is enough.
+    /// The roles with this permission, as in `operator or deployer`. An administrator has all
+    /// permissions, so `admin` only appears if no other role is enough.
     pub(crate) fn roles_for(&self, permission: Permission) -> String {
         let roles: &[String] = self.find(permission).map_or(&[], |entry| entry.roles.as_slice());
         let others: Vec<&str> =

@@ -1,9 +1,10 @@
 //! Turns the backticks in the cluster's messages, which are written for terminals, into `<code>`.
 //!
-//! It works on finished markup, so that no page can forget it. That's safe because maud escapes `<` and `>` in all text
-//! and attributes: each one that's left delimits a tag.
+//! It works on finished markup, so that no page can forget it. That's safe because maud escapes `<`
+//! and `>` in all text and attributes: each one that's left delimits a tag.
 
-/// How the opening tags of elements begin whose text is quoted, or can't have markup. None nests in itself.
+/// How the opening tags of elements begin whose text is quoted, or can't have markup. None nests in
+/// itself.
 const VERBATIM: [&str; 7] = ["pre", "code", "title", "select", "textarea", "svg", "ol class=\"log"];
 
 pub(crate) fn convert(html: &str) -> String {

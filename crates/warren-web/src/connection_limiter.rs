@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-/// A fixed number of permits, each for one connection or pending login of an unauthenticated client.
+/// A fixed number of permits, each for one connection or pending login of an unauthenticated
+/// client.
 #[derive(Debug)]
 pub(crate) struct ConnectionLimiter {
     max: usize,
@@ -33,8 +34,8 @@ impl ConnectionLimiter {
         Arc::new(Self { max, state: Mutex::default() })
     }
 
-    /// Acquires a permit, evicting the oldest holder if none is free. `evicted` is cancelled when this permit is
-    /// evicted in turn.
+    /// Acquires a permit, evicting the oldest holder if none is free. `evicted` is cancelled when
+    /// this permit is evicted in turn.
     pub(crate) fn acquire(self: &Arc<Self>, evicted: &CancellationToken) -> Permit {
         let mut state = self.state();
         if state.holders.len() >= self.max

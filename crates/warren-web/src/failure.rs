@@ -32,8 +32,8 @@ impl Failure {
         self
     }
 
-    /// Whether the visitor's input caused the error, such as an unknown service name. A page with a search field can
-    /// show such an error alongside its other content.
+    /// Whether the visitor's input caused the error, such as an unknown service name. A page with a
+    /// search field can show such an error alongside its other content.
     pub(crate) fn is_about_input(&self) -> bool {
         [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&self.status)
     }

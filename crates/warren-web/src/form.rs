@@ -1,7 +1,7 @@
 //! Confirmation forms. Each one previews what the action will do, and most ask for a reason.
 //!
-//! An action has two handlers at the same URL. GET shows the form; POST performs the action, and shows the form again
-//! with the error if it fails. `auth` has already done the CSRF check by then.
+//! An action has two handlers at the same URL. GET shows the form; POST performs the action, and
+//! shows the form again with the error if it fails. `auth` has already done the CSRF check by then.
 
 use crate::caller::Permission;
 use crate::failure::Failure;
@@ -137,8 +137,8 @@ pub(crate) fn accepted(visit: &Visit) -> Vec<String> {
     visit.fields.with_prefix(ACCEPT).map(str::to_owned).collect()
 }
 
-/// The request ID for the next attempt. If the last attempt's outcome is unknown, its ID is reused so that the cluster
-/// doesn't apply the action twice.
+/// The request ID for the next attempt. If the last attempt's outcome is unknown, its ID is reused
+/// so that the cluster doesn't apply the action twice.
 fn request_id(visit: &Visit, problem: Option<&Failure>) -> Result<RequestId, TrustError> {
     match visit.fields.get(REQUEST).parse() {
         Ok(sent) if problem.is_some_and(Failure::is_transient) => Ok(sent),
@@ -158,7 +158,8 @@ pub(crate) fn action(visit: &Visit, address: &str, verb: &str, permission: Permi
     }
 }
 
-/// Whether the action at this address takes something out of service. Its link and its form's button are then red.
+/// Whether the action at this address takes something out of service. Its link and its form's
+/// button are then red.
 fn is_destructive(address: &str) -> bool {
     let path = address.split('?').next().unwrap_or_default();
     matches!(path.rsplit('/').next(), Some("delete" | "drain" | "rollback"))

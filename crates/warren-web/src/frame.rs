@@ -84,7 +84,8 @@ pub(crate) fn public_failure(failure: &Failure) -> Response {
     public_page(failure.status, title_of(failure), &error_message(failure))
 }
 
-/// Reloads the page. Browsers withhold a `SameSite=Strict` cookie on cross-site navigation, but send it on the reload.
+/// Reloads the page. Browsers withhold a `SameSite=Strict` cookie on cross-site navigation, but
+/// send it on the reload.
 pub(crate) fn reload() -> Response {
     let page = html! {
         (DOCTYPE)
@@ -96,8 +97,8 @@ pub(crate) fn reload() -> Response {
     response::Html(page.into_string()).into_response()
 }
 
-/// Serializes markup. Names, messages and log lines can contain invisible or bidi control characters, which are shown
-/// as escapes such as `\u{202e}`.
+/// Serializes markup. Names, messages and log lines can contain invisible or bidi control
+/// characters, which are shown as escapes such as `\u{202e}`.
 pub(crate) fn text(content: Html) -> String {
     safe_text::lines(&crate::code_spans::convert(&content.into_string())).into_owned()
 }

@@ -1,8 +1,8 @@
 //! The web dashboard, for viewing the cluster and controlling rollouts.
 //!
-//! It's an ordinary client of the public API, so anything it does can be scripted with the same permissions.
-//! `warren dashboard` serves it to one person ([`Dashboard::personal`]), and nodes serve it to a team
-//! ([`Dashboard::shared`]).
+//! It's an ordinary client of the public API, so anything it does can be scripted with the same
+//! permissions. `warren dashboard` serves it to one person ([`Dashboard::personal`]), and nodes
+//! serve it to a team ([`Dashboard::shared`]).
 //!
 //! | module | purpose |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! Live page updates over server-sent events (SSE).
 //!
-//! The script requests the page's own URL as an event stream, which carries the parts that changed, the time of the
-//! latest data, and any error. The page is reloaded after every change in the cluster, and every few seconds
-//! regardless, so nothing has to remember what a browser is showing.
+//! The script requests the page's own URL as an event stream, which carries the parts that changed,
+//! the time of the latest data, and any error. The page is reloaded after every change in the
+//! cluster, and every few seconds regardless, so nothing has to remember what a browser is showing.
 
 use crate::failure::Failure;
 use crate::frame;
@@ -64,8 +64,8 @@ struct Live<P> {
     signals: Signals,
     /// The cluster state's index at the last change.
     index: Option<u64>,
-    /// Hashes of the parts the browser has. Keeping the parts themselves would take far more memory with hundreds of
-    /// open pages.
+    /// Hashes of the parts the browser has. Keeping the parts themselves would take far more memory
+    /// with hundreds of open pages.
     shown: BTreeMap<&'static str, [u8; 32]>,
     events: VecDeque<Event>,
     /// When the page was last loaded. `None` before the first load.

@@ -106,7 +106,8 @@ pub(crate) fn moment(unix_ms: u64) -> Html {
     html! { time datetime=(exact) { (utc(unix_ms)) } }
 }
 
-/// A date and time, which the script shows in the visitor's time zone. People match it against charts and logs.
+/// A date and time, which the script shows in the visitor's time zone. People match it against
+/// charts and logs.
 pub(crate) fn local_time(unix_ms: u64) -> Html {
     let exact = timestamp(unix_ms).strftime("%Y-%m-%dT%H:%M:%SZ");
     html! { time datetime=(exact) data-exact { (utc(unix_ms)) } }

@@ -6,8 +6,8 @@ use maud::Html;
 
 /// A page that updates live while it's open.
 pub(crate) trait Page: Send + Sync + 'static {
-    /// Whether the page changes constantly and is therefore reloaded every second. Such a page must cache what it has
-    /// read.
+    /// Whether the page changes constantly and is therefore reloaded every second. Such a page must
+    /// cache what it has read.
     const CHANGES_ALWAYS: bool = false;
 
     /// Reads everything that the page shows.
@@ -16,7 +16,8 @@ pub(crate) trait Page: Send + Sync + 'static {
     /// The cluster rejects the request or is unavailable.
     fn load(&self, visit: &Visit) -> impl Future<Output = Result<View, Failure>> + Send;
 
-    /// The changes that trigger an immediate reload. The page is polled every few seconds regardless.
+    /// The changes that trigger an immediate reload. The page is polled every few seconds
+    /// regardless.
     fn signals(&self) -> Vec<Signal>;
 }
 
@@ -38,7 +39,8 @@ pub(crate) struct View {
     pub(crate) title: String,
     /// Content that stays fixed while the page is open, such as a search form.
     pub(crate) fixed: Html,
-    /// The parts, from top to bottom. While the page is open, the browser gets those that have changed.
+    /// The parts, from top to bottom. While the page is open, the browser gets those that have
+    /// changed.
     pub(crate) parts: Vec<Part>,
 }
 

@@ -22,14 +22,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Maximum open connections; further clients wait. Each open page holds one, and browsers keep a few idle ones.
+/// Maximum open connections; further clients wait. Each open page holds one, and browsers keep a
+/// few idle ones.
 const CONNECTIONS_MAX: usize = 2_000;
-/// Maximum unauthenticated connections. Beyond that the oldest is evicted, so half of all connections always remain
-/// available to logged-in visitors.
+/// Maximum unauthenticated connections. Beyond that the oldest is evicted, so half of all
+/// connections always remain available to logged-in visitors.
 const UNAUTHENTICATED_MAX: usize = CONNECTIONS_MAX / 2;
-/// Timeout for reading request headers, which doubles as the idle timeout. Browsers simply reconnect.
+/// Timeout for reading request headers, which doubles as the idle timeout. Browsers simply
+/// reconnect.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of the request headers. It's generous because browsers send the cookies of every server on 127.0.0.1.
+/// Maximum size of the request headers. It's generous because browsers send the cookies of every
+/// server on 127.0.0.1.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Backoff after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -70,8 +73,8 @@ impl Dashboard {
         Self::new(AuthMode::Links)
     }
 
-    /// A team dashboard, where users log in with access tokens. It rejects requests that didn't arrive over HTTPS.
-    /// Other machines must only be able to reach it through the data plane.
+    /// A team dashboard, where users log in with access tokens. It rejects requests that didn't
+    /// arrive over HTTPS. Other machines must only be able to reach it through the data plane.
     #[must_use]
     pub fn shared(transport: Transport) -> Self {
         Self::new(AuthMode::Tokens(limited(transport)))

@@ -13,7 +13,8 @@ use warren_wire::pki::{TokenSecret, TrustError, hex, random, sha256};
 
 /// How long a session lasts: a long working day.
 pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
-/// Maximum sessions, about 2 MB in total. Beyond that, the visitor who has the most loses their oldest.
+/// Maximum sessions, about 2 MB in total. Beyond that, the visitor who has the most loses their
+/// oldest.
 const SESSIONS_MAX: usize = 1_000;
 
 /// A user who may access the dashboard.
@@ -36,7 +37,8 @@ pub(crate) struct Session {
     pub(crate) base: String,
     /// Cancelled when the session ends early.
     pub(crate) ended: CancellationToken,
-    /// The CSRF token embedded in every form of this session. Other sites can't read it, so they can't forge a form.
+    /// The CSRF token embedded in every form of this session. Other sites can't read it, so they
+    /// can't forge a form.
     pub(crate) csrf_token: String,
     key: Key,
 }
@@ -50,8 +52,9 @@ pub(crate) struct NewSession {
 /// All sessions and links.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    /// Whether all sessions are rooted at `/`. Otherwise each gets a secret base path: cookies aren't isolated by port,
-    /// so without one the browser would send ours to other users' servers on 127.0.0.1.
+    /// Whether all sessions are rooted at `/`. Otherwise each gets a secret base path: cookies
+    /// aren't isolated by port, so without one the browser would send ours to other users' servers
+    /// on 127.0.0.1.
     has_one_base: bool,
     table: Mutex<Table>,
 }
@@ -139,8 +142,8 @@ impl Sessions {
         Ok(format!("/open/{}", *code.to_text()))
     }
 
-    /// Starts a session from a link's code. Reusing a link also ends the first session, because one of the two users is
-    /// an intruder.
+    /// Starts a session from a link's code. Reusing a link also ends the first session, because one
+    /// of the two users is an intruder.
     ///
     /// # Errors
     /// The link is unknown, has expired, or was used before.
@@ -179,7 +182,8 @@ impl Table {
         }
     }
 
-    /// Drops ended sessions. If the table is still full, evicts the oldest session of the visitor who has the most.
+    /// Drops ended sessions. If the table is still full, evicts the oldest session of the visitor
+    /// who has the most.
     fn make_room(&mut self, now: Instant) {
         self.sessions.retain(|_, session| session.is_open(now));
         if self.sessions.len() < SESSIONS_MAX {

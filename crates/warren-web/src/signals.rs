@@ -63,8 +63,8 @@ impl Watch {
     }
 }
 
-/// Whether retrying is pointless, for example because the visitor has too many watches. The page is still polled every
-/// few seconds.
+/// Whether retrying is pointless, for example because the visitor has too many watches. The page is
+/// still polled every few seconds.
 fn is_final(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -110,7 +110,8 @@ async fn rollout(api: Api, service_id: String) -> Result<Indexes, Status> {
     Ok(rollouts.map_ok(|message| message.index).boxed())
 }
 
-/// Keeps the nodes counting a service's requests. It never yields, because the numbers change constantly.
+/// Keeps the nodes counting a service's requests. It never yields, because the numbers change
+/// constantly.
 async fn counting(api: Api, service_id: String) -> Result<Indexes, Status> {
     let traffic = api.services().watch_traffic(v1::WatchTrafficRequest { service_id }).await?;
     let silent = traffic.into_inner().try_filter_map(|_| async { Ok::<Option<u64>, _>(None) });

@@ -75,8 +75,8 @@ impl Visit {
         &self.session.visitor.caller
     }
 
-    /// Builds the API request for the submitted form. If the browser submits it twice, the cluster applies it only
-    /// once.
+    /// Builds the API request for the submitted form. If the browser submits it twice, the cluster
+    /// applies it only once.
     ///
     /// # Errors
     /// The form has no valid ID.

@@ -1,4 +1,5 @@
-//! Connections to managers: addresses, timeouts, message size limits, and Unix socket peer credentials.
+//! Connections to managers: addresses, timeouts, message size limits, and Unix socket peer
+//! credentials.
 
 use crate::pki::{
     Credentials, Fingerprint, HANDSHAKE_TIMEOUT, MANAGER_NAME, TrustError, Via, check_alive,
@@ -22,21 +23,21 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use warren_core::cluster::known_managers::KnownManager;
 use warren_core::id::NodeId;
 
-/// Maximum request size for the public API. The largest valid spec has 128 KiB of environment, 128 KiB of command and
-/// two sets of 64 labels of 4 KiB, which is under 1 MiB.
+/// Maximum request size for the public API. The largest valid spec has 128 KiB of environment, 128
+/// KiB of command and two sets of 64 labels of 4 KiB, which is under 1 MiB.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum response size for the public API: twice a list of 50,000 tasks at 600 bytes each.
 pub const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum size of a message from a manager to an agent. It fits a node's 252 tasks, each with a spec of the maximum
-/// size.
+/// Maximum size of a message from a manager to an agent. It fits a node's 252 tasks, each with a
+/// spec of the maximum size.
 pub const SESSION_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Maximum size of a message from an agent to a manager. A node's request history for one service needs nearly all of
-/// it. A larger message ends the session, so agents bound everything they send.
+/// Maximum size of a message from an agent to a manager. A node's request history for one service
+/// needs nearly all of it. A larger message ends the session, so agents bound everything they send.
 pub const AGENT_BYTES_MAX: usize = 1024 * 1024;
 /// The HTTP/2 flow control window per stream. At a 10ms round trip, it's enough for 100 MiB/s.
 pub const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The HTTP/2 flow control window per connection, as large as 1,024 stream windows. With less, unread streams would
-/// stall the others, such as a node's heartbeats.
+/// The HTTP/2 flow control window per connection, as large as 1,024 stream windows. With less,
+/// unread streams would stall the others, such as a node's heartbeats.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1024 * STREAM_WINDOW_BYTES;
 /// The timeout for opening a connection. It is too short for three retransmissions of a lost SYN.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,7 +45,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long to wait for a keep-alive ping to be acknowledged before closing the connection.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a Unix socket path: the kernel's `sun_path`, leaving room for the trailing NUL.
+/// Maximum length of a Unix socket path: the kernel's `sun_path`, leaving room for the trailing
+/// NUL.
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// The socket in a node's data directory for the command line.
@@ -117,7 +119,8 @@ pub struct ConnectError {
     pub source: tonic::transport::Error,
 }
 
-/// Returns the endpoint of `target` with Warren's timeouts. The caller connects immediately or at the first call.
+/// Returns the endpoint of `target` with Warren's timeouts. The caller connects immediately or at
+/// the first call.
 ///
 /// # Errors
 /// The target cannot be written as a URI.
@@ -151,8 +154,8 @@ pub async fn connect(target: &Target) -> Result<Channel, ConnectError> {
     connected.map_err(|source| ConnectError { target: target.clone(), source })
 }
 
-/// The current certificate and key of a node, whose certificate is renewed while it runs. `None` for a client without
-/// a certificate.
+/// The current certificate and key of a node, whose certificate is renewed while it runs. `None`
+/// for a client without a certificate.
 pub type CurrentCredentials = watch::Receiver<Option<Credentials>>;
 
 /// Connects as a node: over mTLS, and only to peers whose keys are pinned.
@@ -178,7 +181,8 @@ impl Dialer {
         Self { credentials: watch::channel(None).1, managers: watch::channel(Vec::new()).1 }
     }
 
-    /// Connects to a manager immediately. At a TCP address, the peer must be one of the known managers.
+    /// Connects to a manager immediately. At a TCP address, the peer must be one of the known
+    /// managers.
     ///
     /// # Errors
     /// No manager is known, the target is unreachable, or the peer isn't a known manager.
@@ -207,7 +211,8 @@ impl Dialer {
         ))
     }
 
-    /// Connects to the manager `node` immediately. The connection closes when the second value is dropped.
+    /// Connects to the manager `node` immediately. The connection closes when the second value is
+    /// dropped.
     ///
     /// # Errors
     /// The node isn't a known manager, or is unreachable.
@@ -288,7 +293,8 @@ fn keys_of(managers: &[KnownManager]) -> BTreeSet<Fingerprint> {
     managers.iter().filter_map(|manager| manager.key.parse().ok()).collect()
 }
 
-/// Connects to `address`, where the peer must be one of the `known` managers. Returns that manager's key.
+/// Connects to `address`, where the peer must be one of the `known` managers. Returns that
+/// manager's key.
 ///
 /// # Errors
 /// The address is unreachable, or the peer isn't a known manager.
@@ -347,8 +353,8 @@ fn reconnecting(
     endpoint.connect_timeout(HANDSHAKE_TIMEOUT).connect_with_connector_lazy(connector)
 }
 
-/// Connects to a manager without a client certificate, verifying it only against its CA's certificate (PEM). This is
-/// how machines and users with a token make first contact.
+/// Connects to a manager without a client certificate, verifying it only against its CA's
+/// certificate (PEM). This is how machines and users with a token make first contact.
 ///
 /// # Errors
 /// The address can't be reached within [`CONNECT_TIMEOUT`], or the peer isn't a manager of that CA.
@@ -382,12 +388,12 @@ pub enum DialError {
     Connect(#[from] ConnectError),
 }
 
-/// Listens on a unix socket at `path` that only its owner may connect to. It replaces the socket of a dead process, but
-/// not that of a running one.
+/// Listens on a unix socket at `path` that only its owner may connect to. It replaces the socket of
+/// a dead process, but not that of a running one.
 ///
 /// # Errors
-/// `AddrInUse`: another process listens there. `InvalidInput`: the path is too long, or the file there is not a socket.
-/// Otherwise the error of the file system.
+/// `AddrInUse`: another process listens there. `InvalidInput`: the path is too long, or the file
+/// there is not a socket. Otherwise the error of the file system.
 pub async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
     if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
         return Err(invalid_input(format!(

@@ -1,7 +1,7 @@
 //! The Protobuf codec of all generated clients and servers: tonic's own, with smaller buffers.
 //!
-//! A stream's buffers never shrink, and the leader has a stream for each node. With tonic's defaults of 8 KiB and
-//! 32 KiB, one burst of messages would cost it that much per node for good.
+//! A stream's buffers never shrink, and the leader has a stream for each node. With tonic's
+//! defaults of 8 KiB and 32 KiB, one burst of messages would cost it that much per node for good.
 
 use prost::Message;
 use std::marker::PhantomData;

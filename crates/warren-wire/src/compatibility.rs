@@ -4,7 +4,8 @@ use crate::v1::FILE_DESCRIPTOR_SET;
 use prost_reflect::{DescriptorPool, FieldDescriptor};
 use std::collections::BTreeSet;
 
-/// One line for each thing that a generated client relies on. A change is compatible if it only adds lines.
+/// One line for each thing that a generated client relies on. A change is compatible if it only
+/// adds lines.
 fn surface() -> BTreeSet<String> {
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();
     let describe_field = |field: FieldDescriptor| {
@@ -40,8 +41,9 @@ fn surface() -> BTreeSet<String> {
     lines
 }
 
-/// `released.txt` lists the API of the last release, including the protocols between nodes, which have to work during
-/// an upgrade. `UPDATE_EXPECT=1` adds new lines to it, but never removes one. The first release creates the file.
+/// `released.txt` lists the API of the last release, including the protocols between nodes, which
+/// have to work during an upgrade. `UPDATE_EXPECT=1` adds new lines to it, but never removes one.
+/// The first release creates the file.
 #[test]
 fn api_has_no_breaking_change() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto/released.txt");

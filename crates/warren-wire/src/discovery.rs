@@ -15,8 +15,8 @@ use warren_core::cluster::known_managers::{
     Conclusion, KNOWN_MANAGERS_MAX, KnownManager, ManagerReport, conclude,
 };
 
-/// Timeout for the managers' responses. A majority usually responds within milliseconds, which ends the wait, so this
-/// only matters when managers are unreachable.
+/// Timeout for the managers' responses. A majority usually responds within milliseconds, which ends
+/// the wait, so this only matters when managers are unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum addresses queried, so that a lying manager can't send the caller everywhere.
@@ -26,9 +26,11 @@ const ADDRESSES_MAX: usize = 2 * KNOWN_MANAGERS_MAX;
 pub struct Discovery {
     /// The conclusion drawn from the responses.
     pub conclusion: Conclusion,
-    /// The certificate of the CA that the managers agree on, DER. Absent if there is no new conclusion.
+    /// The certificate of the CA that the managers agree on, DER. Absent if there is no new
+    /// conclusion.
     pub ca: Option<Vec<u8>>,
-    /// Connections to the managers that responded, each with its key. Only use those whose key is still trusted.
+    /// Connections to the managers that responded, each with its key. Only use those whose key is
+    /// still trusted.
     pub channels: Vec<(Fingerprint, Channel)>,
     /// Why the other managers didn't respond.
     pub failures: Vec<String>,
@@ -44,8 +46,9 @@ struct ManagerResponse {
     channel: Channel,
 }
 
-/// Asks all `known` managers at the same time. `ca` is the known certificate of the CA, DER. `credentials` are those of
-/// the caller, if it is a node. `extra_addresses` has other addresses where the managers may be.
+/// Asks all `known` managers at the same time. `ca` is the known certificate of the CA, DER.
+/// `credentials` are those of the caller, if it is a node. `extra_addresses` has other addresses
+/// where the managers may be.
 pub async fn discover_managers(
     known: &[KnownManager],
     ca: &[u8],

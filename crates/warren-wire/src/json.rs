@@ -8,7 +8,8 @@ pub(crate) fn is_unset<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Writes a value of the enum `E` as the command line does. One that only a newer version knows stays a number.
+/// Writes a value of the enum `E` as the command line does. One that only a newer version knows
+/// stays a number.
 pub(crate) fn enum_name<E: TryFrom<i32> + Display, S: Serializer>(
     number: &i32,
     out: S,

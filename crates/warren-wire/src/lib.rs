@@ -1,4 +1,5 @@
-//! The wire protocol: the API's messages, their conversion to the model, status codes, and channels.
+//! The wire protocol: the API's messages, their conversion to the model, status codes, and
+//! channels.
 //!
 //! # What wire must not know
 //! Raft, Docker, who the leader is, and which role a process has.
@@ -19,7 +20,8 @@ pub mod request;
 pub mod status;
 pub mod web_address;
 
-/// What the evidence in a [`RequestAnalysis`](v1::RequestAnalysis) means, for clients that only know the API.
+/// What the evidence in a [`RequestAnalysis`](v1::RequestAnalysis) means, for clients that only
+/// know the API.
 pub use warren_core::analysis::judge::Signs;
 pub use warren_core::objects::image::PUSHED;
 pub use warren_core::rollout::REQUESTS_MIN;
@@ -31,8 +33,8 @@ pub use warren_core::units::{latency, percent};
 pub use generated::internal::v1 as internal;
 pub use generated::v1;
 
-/// The generated code. Its modules mirror the proto packages, because prost refers from one to another by relative
-/// path.
+/// The generated code. Its modules mirror the proto packages, because prost refers from one to
+/// another by relative path.
 mod generated {
     #![allow(
         missing_docs,

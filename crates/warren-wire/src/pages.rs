@@ -1,7 +1,7 @@
 //! Pages of the lists that grow with the cluster (Google's AIP-158).
 //!
-//! A page token is the sort key of the last item that was sent. So an item that exists throughout is listed exactly
-//! once, whatever else changes between two pages.
+//! A page token is the sort key of the last item that was sent. So an item that exists throughout
+//! is listed exactly once, whatever else changes between two pages.
 
 use crate::status::ApiError;
 use crate::v1;
@@ -12,7 +12,8 @@ use tonic::client::GrpcService;
 use tonic::codegen::{Bytes, StdError};
 use tonic::{IntoRequest, Request, Response, Status};
 
-/// The size at which a page ends. Stock clients accept 4 MiB, which leaves room for the largest item.
+/// The size at which a page ends. Stock clients accept 4 MiB, which leaves room for the largest
+/// item.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
 /// The part of a list that a request asks for.

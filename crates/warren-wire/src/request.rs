@@ -29,7 +29,8 @@ impl RequestId {
         random().map(Self)
     }
 
-    /// What the cluster stores about a request: hashes, which reveal neither the ID nor the content.
+    /// What the cluster stores about a request: hashes, which reveal neither the ID nor the
+    /// content.
     #[must_use]
     pub fn request(&self, by: &str, method: &str, message: &impl Message) -> Request {
         let mut content = Zeroizing::new(Vec::with_capacity(64 + message.encoded_len()));

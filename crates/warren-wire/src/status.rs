@@ -20,7 +20,8 @@ pub const DETAILS_DESCRIPTOR_SET: &[u8] = tonic_types::pb::FILE_DESCRIPTOR_SET;
 const DOMAIN: &str = "warren";
 /// The key in an `ErrorInfo`'s metadata for a hint about what to do next.
 const HINT: &str = "hint";
-/// The key for the field that the message starts with, if that isn't the path in `BadRequest`. Empty for none.
+/// The key for the field that the message starts with, if that isn't the path in `BadRequest`.
+/// Empty for none.
 const FIELD: &str = "field";
 
 /// The metadata key for the leader's address, if another manager is the leader.
@@ -30,16 +31,17 @@ pub const EPOCH: &str = "warren-epoch";
 /// The metadata key that tells a refused node that a user has removed it. Its value is ignored.
 pub const REMOVED: &str = "warren-removed";
 
-/// The request metadata key that opts into a stale read from the receiving manager. Its value is ignored, and only
-/// reads support it.
+/// The request metadata key that opts into a stale read from the receiving manager. Its value is
+/// ignored, and only reads support it.
 pub const STALE: &str = "warren-stale";
 /// The response metadata key for the last log entry that a stale read includes.
 pub const APPLIED: &str = "warren-applied";
-/// The response metadata key for a stale read's age in milliseconds. Changes acknowledged within that time may be
-/// missing. Absent if the manager hasn't heard from a leader since it started.
+/// The response metadata key for a stale read's age in milliseconds. Changes acknowledged within
+/// that time may be missing. Absent if the manager hasn't heard from a leader since it started.
 pub const AGE: &str = "warren-age-ms";
 
-/// How many bytes of the headers an error's message may take. Clients built on gRPC's C core accept 8 KiB in all.
+/// How many bytes of the headers an error's message may take. Clients built on gRPC's C core accept
+/// 8 KiB in all.
 const MESSAGE_HEADER_BYTES_MAX: usize = 5000;
 /// Maximum length of a hint, which shares those headers.
 const HINT_BYTES_MAX: usize = 768;
@@ -63,13 +65,15 @@ const TOO_LARGE: &str = "Error, decoded message length too large";
 pub struct ApiError {
     /// The gRPC code.
     pub code: Code,
-    /// The cause for programs, such as `NAME_TAKEN`. Without a more specific one, it's the name of the code.
+    /// The cause for programs, such as `NAME_TAKEN`. Without a more specific one, it's the name of
+    /// the code.
     pub reason: String,
     /// What went wrong and why, in a sentence.
     pub message: String,
     /// The invalid field as the message names it, for example `spec.image`.
     pub field: Option<String>,
-    /// The path of that field in the request, if it's another one, for example `members[2].spec.image`.
+    /// The path of that field in the request, if it's another one, for example
+    /// `members[2].spec.image`.
     pub path: Option<Box<str>>,
     /// What to do next, if the message does not say it.
     pub hint: Option<String>,
@@ -116,7 +120,8 @@ impl ApiError {
         self
     }
 
-    /// Makes the path relative to a request in which the checked message is the field `parent`. The text stays.
+    /// Makes the path relative to a request in which the checked message is the field `parent`. The
+    /// text stays.
     #[must_use]
     pub fn below(self, parent: &str) -> Self {
         match self.request_path().map(str::to_owned) {
@@ -137,12 +142,14 @@ impl ApiError {
         FieldError::new(field, problem).into()
     }
 
-    /// Creates an UNAVAILABLE error: certainly nothing was changed, and a later attempt may succeed.
+    /// Creates an UNAVAILABLE error: certainly nothing was changed, and a later attempt may
+    /// succeed.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(Code::Unavailable, message).hint("nothing was changed: try again in a moment")
     }
 
-    /// Creates an UNKNOWN error: the request was forwarded, and it is unknown whether it was executed.
+    /// Creates an UNKNOWN error: the request was forwarded, and it is unknown whether it was
+    /// executed.
     pub fn unsure(message: impl Into<String>) -> Self {
         Self::new(Code::Unknown, message).hint(UNSURE)
     }
@@ -164,7 +171,8 @@ impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
         let mut error = Self::new(code_of(&rejection), rejection.to_string());
 
-        // Many handlers look an object up themselves. Its absence has the same reason whoever notices it.
+        // Many handlers look an object up themselves. Its absence has the same reason whoever
+        // notices it.
         if error.code != Code::NotFound {
             error.reason = rejection.code().to_uppercase().replace('-', "_");
         }
@@ -345,7 +353,8 @@ pub fn service_of(status: &Status) -> Option<String> {
     Some(status.get_details_resource_info()?.resource_name)
 }
 
-/// Truncates a message to [`MESSAGE_HEADER_BYTES_MAX`]. It travels twice: percent-encoded, and in base64.
+/// Truncates a message to [`MESSAGE_HEADER_BYTES_MAX`]. It travels twice: percent-encoded, and in
+/// base64.
 fn fit_into_headers(message: &str) -> &str {
     let mut percent_encoded = 0;
     for (length, byte) in message.bytes().enumerate() {
@@ -376,8 +385,8 @@ fn code_name(code: Code) -> String {
 /// The default hint for a status without one.
 fn advice(status: &Status) -> Option<&'static str> {
     match status.code() {
-        // Don't say whether anything changed, because a broken connection has this code too. A manager that knows the
-        // outcome adds its own hint.
+        // Don't say whether anything changed, because a broken connection has this code too. A
+        // manager that knows the outcome adds its own hint.
         Code::Unavailable => Some("try again in a moment"),
         Code::DeadlineExceeded => Some(UNSURE),
         Code::PermissionDenied

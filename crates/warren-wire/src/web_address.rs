@@ -1,4 +1,5 @@
-//! Parses the URLs and headers that users give to ask which service and version would handle a request.
+//! Parses the URLs and headers that users give to ask which service and version would handle a
+//! request.
 
 use std::str::FromStr;
 
@@ -45,8 +46,8 @@ impl FromStr for WebAddress {
 }
 
 impl WebAddress {
-    /// A note about HTTPS for this URL, or empty if there's nothing to say. `tls` is the route's certificate source, as
-    /// in `IngressRoute`.
+    /// A note about HTTPS for this URL, or empty if there's nothing to say. `tls` is the route's
+    /// certificate source, as in `IngressRoute`.
     #[must_use]
     pub fn note(&self, tls: &str) -> &'static str {
         match (self.is_secure, tls) {

@@ -1,5 +1,5 @@
-# Limits for programs that work through a queue. Each service says which of its metrics has the length of the queue. To
-# create this template, run `warren apply -f jobs.yaml`.
+# Limits for programs that work through a queue. Each service says which of its metrics has the
+# length of the queue. To create this template, run `warren apply -f jobs.yaml`.
 name: jobs
 args: {queue: ""}
 metrics:

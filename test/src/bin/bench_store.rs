@@ -1,5 +1,5 @@
-//! Measures durable writes per second: of the storage engines alone, of the engines with Raft, and of the disk alone.
-//! Each result is the median of three alternating runs. Compare the ratios.
+//! Measures durable writes per second: of the storage engines alone, of the engines with Raft, and
+//! of the disk alone. Each result is the median of three alternating runs. Compare the ratios.
 
 use std::io::Write as _;
 use std::path::Path;

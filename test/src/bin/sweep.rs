@@ -1,4 +1,5 @@
-//! Removes images that tests of this tree share, and testbeds of killed tests. `make test` runs it at the end.
+//! Removes images that tests of this tree share, and testbeds of killed tests. `make test` runs it
+//! at the end.
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {

@@ -47,8 +47,8 @@ async fn up(machines: usize, docker: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Replaces this process with a shell in a machine. There, `warren` is this tree's binary, with its data in the
-/// machine's directory.
+/// Replaces this process with a shell in a machine. There, `warren` is this tree's binary, with its
+/// data in the machine's directory.
 fn shell(machine: &str) -> anyhow::Result<()> {
     let (namespace, dir) = testbed::by_hand(machine);
     ensure!(

@@ -1,5 +1,6 @@
-//! `make torture`: repeatedly kills a store while it's writing, 200 times per engine or `WARREN_TORTURE_CYCLES` times.
-//! Each run prints its seed, and `WARREN_TORTURE_SEED` reproduces it.
+//! `make torture`: repeatedly kills a store while it's writing, 200 times per engine or
+//! `WARREN_TORTURE_CYCLES` times. Each run prints its seed, and `WARREN_TORTURE_SEED` reproduces
+//! it.
 
 use std::io::Write as _;
 use std::path::Path;

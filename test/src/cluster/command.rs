@@ -10,8 +10,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use super::Node;
 use crate::binary;
 
-/// The command timeout. At real timings, a healthy rolling update with few requests takes 4m15s, and up to 6m more if a
-/// busy machine makes the new version look worse.
+/// The command timeout. At real timings, a healthy rolling update with few requests takes 4m15s,
+/// and up to 6m more if a busy machine makes the new version look worse.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(660);
 
 /// The result of a command.

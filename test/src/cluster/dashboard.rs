@@ -9,7 +9,8 @@ use tokio::time::timeout;
 
 use super::Node;
 
-/// How long to wait for a link. The command only has to fetch its user's permissions from the cluster.
+/// How long to wait for a link. The command only has to fetch its user's permissions from the
+/// cluster.
 const LINK_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A running `warren dashboard`, stopped on drop.

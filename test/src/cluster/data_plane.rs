@@ -43,15 +43,15 @@ impl Node {
         Ok(())
     }
 
-    /// Kills the node and its data plane, as if its machine was lost. Its tasks keep running, so that others can see
-    /// them.
+    /// Kills the node and its data plane, as if its machine was lost. Its tasks keep running, so
+    /// that others can see them.
     ///
     /// # Errors
     /// The node is not running.
     pub fn lose(&mut self) -> anyhow::Result<()> {
         self.crash()?;
-        // Only root can tell which data plane belongs to the node. Otherwise, it exits when the data directory is
-        // removed.
+        // Only root can tell which data plane belongs to the node. Otherwise, it exits when the
+        // data directory is removed.
         let _ = self.crash_data_plane();
         Ok(())
     }
@@ -87,14 +87,16 @@ impl Node {
         Ok(found)
     }
 
-    /// The number of data planes: the current one, plus replaced ones that are still draining connections.
+    /// The number of data planes: the current one, plus replaced ones that are still draining
+    /// connections.
     #[must_use]
     pub fn data_planes(&self) -> usize {
         // Each has its own socket there.
         std::fs::read_dir(self.data_dir().join("proxy")).into_iter().flatten().count()
     }
 
-    /// Replaces the binary for the next start, as an upgrade does. The new one is a copy, but Warren compares files.
+    /// Replaces the binary for the next start, as an upgrade does. The new one is a copy, but
+    /// Warren compares files.
     ///
     /// # Errors
     /// The program cannot be copied.

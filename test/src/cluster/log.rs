@@ -18,8 +18,9 @@ impl Node {
         format!("the end of its log:\n{}", self.last_lines(|_| true))
     }
 
-    /// Prints the node's warnings, failed health checks and elections. A test that returns an error has dropped its
-    /// nodes before it panics, so this can't depend on the outcome; nextest only shows it if the test fails.
+    /// Prints the node's warnings, failed health checks and elections. A test that returns an error
+    /// has dropped its nodes before it panics, so this can't depend on the outcome; nextest only
+    /// shows it if the test fails.
     pub(super) fn print_notable_lines(&self) {
         let has = |line: &str, marks: &[&str]| marks.iter().any(|mark| line.contains(mark));
         let lines = self.last_lines(|line| has(line, &NOTABLE) && !has(line, &EXPECTED));

@@ -6,8 +6,8 @@ use super::Node;
 use crate::http;
 
 impl Node {
-    /// The value of the first series of a metric whose line contains all these `labels`, for example `service="web"`. A
-    /// metric may have no labels.
+    /// The value of the first series of a metric whose line contains all these `labels`, for
+    /// example `service="web"`. A metric may have no labels.
     ///
     /// # Errors
     /// There is no such series.

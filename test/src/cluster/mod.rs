@@ -1,4 +1,5 @@
-//! A real node: a `warren up` process with its own directory, ports and tasks, all removed when the test ends.
+//! A real node: a `warren up` process with its own directory, ports and tasks, all removed when the
+//! test ends.
 
 mod command;
 mod copied;
@@ -35,13 +36,15 @@ pub const WIDE_POOL: &str = "10.210.0.0/16";
 pub const PORT: u16 = 8080;
 /// Benchmarks and the demo have to show the timings that users get.
 const TIMINGS: &str = if cfg!(feature = "tools") { "standard" } else { "short-relaxed" };
-/// The argument of `warren up` for a test of the judge or of DNS caches. Other clusters cut those waits short.
+/// The argument of `warren up` for a test of the judge or of DNS caches. Other clusters cut those
+/// waits short.
 pub const REAL_WAITS: &str = "--timings=relaxed";
 /// The argument for a test of failure detection. Other clusters have relaxed elections and leases.
 pub const QUICK_DETECTION: &str = "--timings=short";
 /// The argument for a test that needs both, exactly as users get them.
 pub const REAL_TIMINGS: &str = "--timings=standard";
-/// A node's startup timeout. A single-node cluster needs less than a second, but longer on a busy machine.
+/// A node's startup timeout. A single-node cluster needs less than a second, but longer on a busy
+/// machine.
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 /// A node's shutdown timeout. Warren itself stops within 20s or forces an exit.
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
@@ -55,7 +58,8 @@ pub enum Runtime {
     Docker,
 }
 
-/// The testbed machine that a node runs in. Without a seat, the node runs in the test's own network.
+/// The testbed machine that a node runs in. Without a seat, the node runs in the test's own
+/// network.
 #[derive(Clone)]
 pub struct Seat {
     /// The machine's network.
@@ -66,7 +70,8 @@ pub struct Seat {
     pub clock: Option<Clock>,
 }
 
-/// A node, running or not. Dropping it kills the process and removes its tasks, network and directory.
+/// A node, running or not. Dropping it kills the process and removes its tasks, network and
+/// directory.
 pub struct Node {
     dir: TempDir,
     runtime: Runtime,
@@ -152,7 +157,8 @@ impl Node {
         self
     }
 
-    /// Makes the node trust only the certificates in this file for calls to the outside, from its next start.
+    /// Makes the node trust only the certificates in this file for calls to the outside, from its
+    /// next start.
     pub fn trust(&mut self, certificates: PathBuf) {
         self.environment.push(("SSL_CERT_FILE".to_owned(), certificates));
     }
@@ -172,7 +178,8 @@ impl Node {
         Ok(path)
     }
 
-    /// Starts a node that must refuse to start, and returns its output. The arguments must contain its HTTP address.
+    /// Starts a node that must refuse to start, and returns its output. The arguments must contain
+    /// its HTTP address.
     ///
     /// # Errors
     /// The node starts anyway.
@@ -356,7 +363,8 @@ impl Node {
         Ok(ended)
     }
 
-    /// Waits until the process has exited. `warren down` returns a moment earlier, when the data directory is free.
+    /// Waits until the process has exited. `warren down` returns a moment earlier, when the data
+    /// directory is free.
     ///
     /// # Errors
     /// It keeps running.

@@ -8,7 +8,8 @@ use super::{Node, Runtime};
 use crate::binary;
 
 impl Node {
-    /// Where the node looks for registry credentials, so that it doesn't use those of whoever runs the tests.
+    /// Where the node looks for registry credentials, so that it doesn't use those of whoever runs
+    /// the tests.
     pub fn docker_config(&self) -> PathBuf {
         self.scratch("docker")
     }
@@ -24,7 +25,8 @@ impl Runtime {
         }
     }
 
-    /// The demo workload's image for this runtime: the path of the binary, or the name of a container image.
+    /// The demo workload's image for this runtime: the path of the binary, or the name of a
+    /// container image.
     ///
     /// # Errors
     /// The workload cannot be built, or Docker isn't running.

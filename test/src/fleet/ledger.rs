@@ -68,7 +68,8 @@ impl Ledger {
         self.writers.iter().map(|writer| lock(writer).acknowledged).sum()
     }
 
-    /// Waits until the writer `place` gets an acknowledgement for a write that started after this call.
+    /// Waits until the writer `place` gets an acknowledgement for a write that started after this
+    /// call.
     ///
     /// # Errors
     /// No write is acknowledged in time.
@@ -81,8 +82,8 @@ impl Ledger {
         .await
     }
 
-    /// Stops the writers and compares the cluster with their records. Fails if an acknowledged write is missing, or if
-    /// there is a value that nobody wrote.
+    /// Stops the writers and compares the cluster with their records. Fails if an acknowledged
+    /// write is missing, or if there is a value that nobody wrote.
     ///
     /// # Errors
     /// The message contains the lost or unknown write.

@@ -1,4 +1,5 @@
-//! The tasks that really run on a machine, according to its engine or its processes instead of Warren.
+//! The tasks that really run on a machine, according to its engine or its processes instead of
+//! Warren.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,8 @@ impl Fleet {
 
     async fn containers(&self, index: usize) -> anyhow::Result<Runs> {
         let engine = self.bed().machine(index).engine.as_ref().context("an engine")?.client()?;
-        // Without `all`, this lists only running containers. All containers of this engine belong to Warren.
+        // Without `all`, this lists only running containers. All containers of this engine belong
+        // to Warren.
         let listed = ListContainersOptionsBuilder::new().build();
         let mut runs = Runs::new();
         for container in engine.list_containers(Some(listed)).await? {
@@ -65,7 +67,8 @@ impl Fleet {
                 runs.insert(id.to_owned(), pid);
             }
         }
-        // Processes without a task directory can still be found by the workload's name and the machine's network.
+        // Processes without a task directory can still be found by the workload's name and the
+        // machine's network.
         let known: BTreeSet<u32> = runs.values().copied().collect();
         let machine = &self.bed().machine(index).namespace;
         let strays = processes::serving_in(machine)?;

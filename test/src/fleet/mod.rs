@@ -1,5 +1,5 @@
-//! A cluster with one node on each machine of a testbed. It can inject faults, and check the cluster once they're
-//! healed.
+//! A cluster with one node on each machine of a testbed. It can inject faults, and check the
+//! cluster once they're healed.
 
 mod ledger;
 mod machine;
@@ -20,8 +20,8 @@ use crate::wait;
 /// A generous timeout that only a broken cluster reaches.
 pub const SOON: Duration = Duration::from_secs(90);
 
-/// A cluster with one machine for each node. While it exists, the test's thread is in the hub and reaches all machines,
-/// whatever links are cut.
+/// A cluster with one machine for each node. While it exists, the test's thread is in the hub and
+/// reaches all machines, whatever links are cut.
 pub struct Fleet {
     // Dropped first, because nodes must exit before their machines are removed.
     nodes: Vec<Node>,
@@ -32,12 +32,13 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Creates the machines and the cluster. The first `managers` nodes are managers and the others are workers. Each
-    /// is named after its machine, and all get the same additional `arguments` of `warren up`.
+    /// Creates the machines and the cluster. The first `managers` nodes are managers and the others
+    /// are workers. Each is named after its machine, and all get the same additional `arguments` of
+    /// `warren up`.
     ///
     /// # Errors
-    /// [`NotHere`](crate::testbed::NotHere) if this machine does not support testbeds. Any other error means that the
-    /// cluster did not start.
+    /// [`NotHere`](crate::testbed::NotHere) if this machine does not support testbeds. Any other
+    /// error means that the cluster did not start.
     pub async fn build(plan: Plan, managers: usize, arguments: &[&str]) -> anyhow::Result<Self> {
         let all: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
         Self::build_with(plan, managers, |_| all.clone()).await
@@ -88,8 +89,8 @@ impl Fleet {
              add rule ip cloud outbound ip saddr 198.18.1.11 snat to 198.19.0.2";
 
         Self::build_with(Plan { machines: 2, links: 2, engines }, 1, |machine| {
-            // A real NIC completes checksums before a packet reaches the NAT. A veth leaves that undone, and with some
-            // kernels the hub's NAT then corrupts those of tunnelled packets.
+            // A real NIC completes checksums before a packet reaches the NAT. A veth leaves that
+            // undone, and with some kernels the hub's NAT then corrupts those of tunnelled packets.
             let no_offload = ["--offload", "eth0", "tx", "off"];
             machine.namespace.run("ethtool", &no_offload, "").expect("ethtool is installed");
 
@@ -163,7 +164,8 @@ impl Fleet {
         // With an even number of managers, one of them stands by.
         let votes = self.managers - (self.managers + 1) % 2;
         wait::until(&format!("{votes} managers vote"), SOON, async || {
-            // Each manager's own view counts: one that hasn't heard of its vote yet wouldn't campaign.
+            // Each manager's own view counts: one that hasn't heard of its vote yet wouldn't
+            // campaign.
             for node in &self.nodes[..self.managers] {
                 let info = node.json(&["cluster", "info"]).await?;
                 let all = info["managers"].as_array().context("managers")?;

@@ -1,5 +1,5 @@
-//! Checks a cluster after all faults are healed. Each machine must run exactly its assigned tasks, each DNS server must
-//! return exactly the ready tasks, and nothing may be left over.
+//! Checks a cluster after all faults are healed. Each machine must run exactly its assigned tasks,
+//! each DNS server must return exactly the ready tasks, and nothing may be left over.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -11,13 +11,13 @@ use super::{Fleet, SOON};
 use crate::api::Api;
 use crate::{dns, wait};
 
-/// The maximum number of queries needed to see every address. A response contains eight random addresses, and these
-/// clusters have about twelve.
+/// The maximum number of queries needed to see every address. A response contains eight random
+/// addresses, and these clusters have about twelve.
 const ANSWERS_MAX: usize = 32;
 
 impl Fleet {
-    /// Waits until the cluster has converged on these machines. Only their nodes may be up, and the first must be a
-    /// manager.
+    /// Waits until the cluster has converged on these machines. Only their nodes may be up, and the
+    /// first must be a manager.
     ///
     /// # Errors
     /// The message says what is not in order.
@@ -61,7 +61,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Checks that all of a service's tasks are ready, and that every DNS server returns each of them once.
+    /// Checks that all of a service's tasks are ready, and that every DNS server returns each of
+    /// them once.
     async fn names(&self, service: &Service, live: &[Task], alive: &[usize]) -> anyhow::Result<()> {
         let spec = service.spec.as_ref().context("a spec")?;
         let of = live.iter().filter(|task| task.service == spec.name);
@@ -83,7 +84,8 @@ impl Fleet {
     }
 }
 
-/// Collects all addresses that a DNS server returns, repeating the query if they don't fit in one response.
+/// Collects all addresses that a DNS server returns, repeating the query if they don't fit in one
+/// response.
 async fn named(server: SocketAddr, name: &str, count: usize) -> anyhow::Result<BTreeSet<IpAddr>> {
     let mut all = BTreeSet::new();
     for _ in 0..ANSWERS_MAX {

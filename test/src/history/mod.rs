@@ -1,12 +1,14 @@
-//! Histories of concurrent calls, and a linearizability checker. The responses must look as if a single copy of the
-//! data had executed the calls one at a time, each taking effect between its invocation and its response.
+//! Histories of concurrent calls, and a linearizability checker. The responses must look as if a
+//! single copy of the data had executed the calls one at a time, each taking effect between its
+//! invocation and its response.
 //!
-//! [`search`] looks for such an order, here with the model in [`register`], a compare-and-swap register. [`set`] checks
-//! a grow-only set, which is simpler. [`story`] records histories from real managers and checks them. [`watchers`]
-//! compares the events that watchers received with the committed changes.
+//! [`search`] looks for such an order, here with the model in [`register`], a compare-and-swap
+//! register. [`set`] checks a grow-only set, which is simpler. [`story`] records histories from
+//! real managers and checks them. [`watchers`] compares the events that watchers received with the
+//! committed changes.
 //!
-//! A history of several objects is linearizable if the history of each object is. Each object is therefore checked on
-//! its own.
+//! A history of several objects is linearizable if the history of each object is. Each object is
+//! therefore checked on its own.
 
 pub mod register;
 pub mod search;
@@ -25,8 +27,8 @@ pub struct Call<Q, A> {
     pub asked: Q,
     /// The invocation time.
     pub begun: u64,
-    /// The time and content of the response. `None` if the outcome is indeterminate: the call may have taken effect,
-    /// may do so at any later time, or never.
+    /// The time and content of the response. `None` if the outcome is indeterminate: the call may
+    /// have taken effect, may do so at any later time, or never.
     pub answered: Option<(u64, A)>,
 }
 

@@ -72,7 +72,8 @@ impl Model for Register {
     }
 }
 
-/// Finds a linearization of all calls. Returns the register's values in that order, beginning with `start`.
+/// Finds a linearization of all calls. Returns the register's values in that order, beginning with
+/// `start`.
 ///
 /// # Errors
 /// There is no such order.

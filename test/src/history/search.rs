@@ -1,5 +1,5 @@
-//! Searches for a linearization with Wing and Gong's algorithm, plus Lowe's memoization: the search never revisits a
-//! state with the same set of completed calls.
+//! Searches for a linearization with Wing and Gong's algorithm, plus Lowe's memoization: the search
+//! never revisits a state with the same set of completed calls.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -7,8 +7,8 @@ use std::hash::Hash;
 
 use super::Call;
 
-/// How many states the search memoizes before giving up. They take at most a gigabyte, and are a hundred times what a
-/// test's history needs.
+/// How many states the search memoizes before giving up. They take at most a gigabyte, and are a
+/// hundred times what a test's history needs.
 const PLACES_MAX: usize = 1_000_000;
 /// How many calls an error message shows.
 const SHOWN_MAX: usize = 12;
@@ -22,12 +22,14 @@ pub trait Model {
     /// The response to a call.
     type Answer: Clone + Debug;
 
-    /// The state after a call with this response, or `None` if the object wouldn't give that response.
+    /// The state after a call with this response, or `None` if the object wouldn't give that
+    /// response.
     fn answered(state: &Self::State, ask: &Self::Ask, answer: &Self::Answer)
     -> Option<Self::State>;
 
-    /// The state after an indeterminate call, if it takes effect now, or `None` if it changes nothing. Once the call
-    /// has taken effect, this must return `None` for it in every later state; the search relies on that.
+    /// The state after an indeterminate call, if it takes effect now, or `None` if it changes
+    /// nothing. Once the call has taken effect, this must return `None` for it in every later
+    /// state; the search relies on that.
     fn unanswered(state: &Self::State, ask: &Self::Ask) -> Option<Self::State>;
 }
 
@@ -55,8 +57,8 @@ pub enum Flaw {
     TooHard,
 }
 
-/// Finds an order in which every response is correct. It contains all calls that got a response, and any number of the
-/// others. Returns the calls' indexes in that order.
+/// Finds an order in which every response is correct. It contains all calls that got a response,
+/// and any number of the others. Returns the calls' indexes in that order.
 ///
 /// # Errors
 /// See [`Flaw`].
@@ -88,8 +90,8 @@ struct Search<'a, M: Model> {
     /// The calls, sorted by their start.
     calls: Vec<&'a Call<M::Ask, M::Answer>>,
     done: Vec<bool>,
-    /// A bit set of the linearized calls that have a response. The state shows which indeterminate calls have taken
-    /// effect.
+    /// A bit set of the linearized calls that have a response. The state shows which indeterminate
+    /// calls have taken effect.
     answered: Vec<u64>,
     of: usize,
     left: usize,

@@ -1,8 +1,9 @@
 //! A grow-only set. No two clients add the same element.
 //!
-//! That determines the ordering constraints. A call that completed before another started comes first, and an addition
-//! comes before each read that shows it and after each read that doesn't. Any order that satisfies these constraints
-//! explains every read, and one exists unless they form a cycle.
+//! That determines the ordering constraints. A call that completed before another started comes
+//! first, and an addition comes before each read that shows it and after each read that doesn't.
+//! Any order that satisfies these constraints explains every read, and one exists unless they form
+//! a cycle.
 
 use std::collections::BTreeSet;
 
@@ -94,7 +95,8 @@ fn added(call: &Call) -> Option<Element> {
     }
 }
 
-/// Repeatedly removes a call that no remaining call must precede. If any calls remain, they contain a cycle.
+/// Repeatedly removes a call that no remaining call must precede. If any calls remain, they contain
+/// a cycle.
 fn circle<'a>(calls: &[&'a Call]) -> Option<Vec<&'a Call>> {
     let count = calls.len();
     let mut after: Vec<Vec<usize>> = vec![Vec::new(); count];
@@ -118,7 +120,8 @@ fn circle<'a>(calls: &[&'a Call]) -> Option<Vec<&'a Call>> {
             }
         }
     }
-    // Every remaining call has a predecessor that remains too, so following them leads into a cycle.
+    // Every remaining call has a predecessor that remains too, so following them leads into a
+    // cycle.
     let mut at = *left.first()?;
     let mut path = Vec::new();
     while !path.contains(&at) {

@@ -1,6 +1,6 @@
-//! Clients and watchers of real managers. Each client cycles through the managers, replaces values that it has read,
-//! and creates and lists services, carrying on through any failure. At the end, the responses and the watchers' events
-//! are checked.
+//! Clients and watchers of real managers. Each client cycles through the managers, replaces values
+//! that it has read, and creates and lists services, carrying on through any failure. At the end,
+//! the responses and the watchers' events are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -37,8 +37,8 @@ const ELEMENT: &str = "e";
 const CLIENTS: usize = 5;
 /// The pause between a client's calls.
 const PACE: Duration = Duration::from_millis(100);
-/// How many calls a client makes at that pace. Then it slows down, for two reasons: the managers keep only 2,000
-/// events, and the check must finish within a second.
+/// How many calls a client makes at that pace. Then it slows down, for two reasons: the managers
+/// keep only 2,000 events, and the check must finish within a second.
 const BRISK: usize = 250;
 /// The pause between calls after that.
 const SLOW: Duration = Duration::from_secs(1);
@@ -180,8 +180,8 @@ impl Drop for Story {
     }
 }
 
-/// Checks that these values are the committed ones, with one change per version. Indeterminate calls can take effect
-/// after the last read.
+/// Checks that these values are the committed ones, with one change per version. Indeterminate
+/// calls can take effect after the last read.
 fn explains(
     name: &str,
     values: &[Versioned],
@@ -208,7 +208,8 @@ fn explains(
     Ok(())
 }
 
-/// Checks that the created services are those in the last list. Indeterminate calls can take effect after it.
+/// Checks that the created services are those in the last list. Indeterminate calls can take effect
+/// after it.
 fn made(elements: &[set::Call], committed: &Committed) -> anyhow::Result<()> {
     let last = elements.iter().rev().find_map(|call| match &call.answered {
         Some((_, set::Answer::Holds(seen))) => Some(seen),

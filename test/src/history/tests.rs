@@ -1,4 +1,5 @@
-//! Histories produced by a single copy of the data pass, whichever responses were lost. Other histories fail.
+//! Histories produced by a single copy of the data pass, whichever responses were lost. Other
+//! histories fail.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +51,8 @@ fn drafts() -> impl Strategy<Value = Vec<Draft>> {
     proptest::collection::vec(draft(), 0..60)
 }
 
-/// Each call's invocation, effect ([`LATE`] for never) and response times, and its kind, sorted by time of effect.
+/// Each call's invocation, effect ([`LATE`] for never) and response times, and its kind, sorted by
+/// time of effect.
 fn schedule(drafts: &[Draft]) -> Vec<(u64, u64, u64, &Draft)> {
     let mut free = [0; 5];
     let mut times = Vec::new();
@@ -218,8 +220,8 @@ proptest! {
     fn lost_acknowledged_write_is_rejected(drafts in drafts()) {
         let mut calls = of_a_register(&drafts);
         let values = register::values(START, &calls).unwrap();
-        // Indeterminate calls may or may not have taken effect, but one more write was acknowledged and a later read
-        // misses it.
+        // Indeterminate calls may or may not have taken effect, but one more write was acknowledged
+        // and a later read misses it.
         let last = values[values.len() - 1];
         let (begun, expect) = (LATE, last.version);
         calls.push(reading(begun, last));
@@ -300,7 +302,8 @@ fn contradictory_reads_are_rejected() {
 
 #[test]
 fn long_history_with_many_indeterminate_calls_is_fast() {
-    // Each version is written by one of twenty indeterminate calls, and only one in ten is ever read.
+    // Each version is written by one of twenty indeterminate calls, and only one in ten is ever
+    // read.
     let mut calls = Vec::new();
     for version in 1..=100 {
         for number in 0..20_u32 {

@@ -1,5 +1,5 @@
-//! One event watcher for each manager. The test checks that each received every committed change once, complete and in
-//! order, however often its stream broke.
+//! One event watcher for each manager. The test checks that each received every committed change
+//! once, complete and in order, however often its stream broke.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -62,8 +62,9 @@ impl Watchers {
     /// Waits until each watcher has received everything that is committed now, and compares.
     ///
     /// # Errors
-    /// A watcher missed an event, received one twice or a wrong one, or received nothing for a long time. It also fails
-    /// if the managers no longer keep all events, because the comparison is then impossible.
+    /// A watcher missed an event, received one twice or a wrong one, or received nothing for a long
+    /// time. It also fails if the managers no longer keep all events, because the comparison is
+    /// then impossible.
     pub async fn compared(&self, sockets: &[PathBuf]) -> anyhow::Result<Committed> {
         let first = sockets.first().context("a manager")?;
         let committed =
@@ -140,7 +141,8 @@ fn same(place: usize, seen: &Seen, committed: &[WatchEventsResponse]) -> anyhow:
 }
 
 impl Committed {
-    /// The changes to a service's spec, starting with its creation. The change at index `n` led to generation `n + 1`.
+    /// The changes to a service's spec, starting with its creation. The change at index `n` led to
+    /// generation `n + 1`.
     pub(super) fn changes_of(&self, service: &str) -> Vec<&Event> {
         let intent = ["created", "updated", "scaled"];
         let of = |event: &&Event| {

@@ -50,7 +50,8 @@ impl Cosign {
         self.upload("sign", image, format).await
     }
 
-    /// Attests a report in the format of `trivy image --format cosign-vuln`, with one finding of this severity.
+    /// Attests a report in the format of `trivy image --format cosign-vuln`, with one finding of
+    /// this severity.
     ///
     /// # Errors
     /// `cosign` fails.

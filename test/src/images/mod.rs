@@ -1,7 +1,8 @@
 //! Images of real software: PostgreSQL, Redis, nginx, a Django shop, Node and a musl client.
 //!
-//! Each has a recipe in `test/data/images`, whose `build` script unpacks Debian's packages into layers and caches them in
-//! the target directory. A test [loads](Image::load) an image into an engine, or pushes it to a [`Registry`].
+//! Each has a recipe in `test/data/images`, whose `build` script unpacks Debian's packages into
+//! layers and caches them in the target directory. A test [loads](Image::load) an image into an
+//! engine, or pushes it to a [`Registry`].
 
 mod cosign;
 mod registry;
@@ -32,9 +33,10 @@ pub struct Image {
 }
 
 impl Image {
-    /// Builds `RECIPE:TAG`, such as `shop:v1`, where `RECIPE` is a directory in `test/data/images`. The tag only sets the
-    /// environment variable `VERSION`, so all tags share their layers. The first build of a recipe takes a few seconds
-    /// and downloads packages, so call this before entering a testbed.
+    /// Builds `RECIPE:TAG`, such as `shop:v1`, where `RECIPE` is a directory in `test/data/images`.
+    /// The tag only sets the environment variable `VERSION`, so all tags share their layers. The
+    /// first build of a recipe takes a few seconds and downloads packages, so call this before
+    /// entering a testbed.
     ///
     /// # Errors
     /// [`NotHere`] without root or APT. Any other error contains the output of the build.
@@ -68,8 +70,8 @@ impl Image {
         Ok(Self { name: format!("acme/web:{tag}"), layers: vec![file], config })
     }
 
-    /// Loads the image into an engine, like `docker load`. Use the engine of a testbed, because nothing removes the
-    /// image again.
+    /// Loads the image into an engine, like `docker load`. Use the engine of a testbed, because
+    /// nothing removes the image again.
     ///
     /// # Errors
     /// The engine rejects the image.

@@ -17,7 +17,8 @@ use crate::{http, image, wait};
 
 pub(super) const USER: &str = "deploy";
 pub(super) const PASSWORD: &str = "correct-horse";
-/// The output of `htpasswd -nbB -C 4` for those two. The registry runs bcrypt on every request, hence the lowest cost.
+/// The output of `htpasswd -nbB -C 4` for those two. The registry runs bcrypt on every request,
+/// hence the lowest cost.
 const HTPASSWD: &str = "deploy:$2y$04$1Pl8tJwDJGLRThHLQKq4dOTJv1NuU0epg9f0SiND5y3szuLxSqPv6";
 const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(HUB), 5000);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,7 +41,8 @@ impl Registry {
     /// Starts a registry in the hub of a testbed, which the calling thread must have entered.
     ///
     /// # Errors
-    /// [`NotHere`](crate::testbed::NotHere) if `docker-registry` isn't installed, or another error if it doesn't start.
+    /// [`NotHere`](crate::testbed::NotHere) if `docker-registry` isn't installed, or another error
+    /// if it doesn't start.
     pub async fn start() -> anyhow::Result<Self> {
         Self::start_with(Access::Password).await
     }
@@ -81,8 +83,8 @@ impl Registry {
         Ok(Self { _server: server, directory })
     }
 
-    /// Pushes an image with the OCI distribution API, and returns the reference that pulls it. The layers stay
-    /// uncompressed, which saves most of the CPU time of a push and of each pull.
+    /// Pushes an image with the OCI distribution API, and returns the reference that pulls it. The
+    /// layers stay uncompressed, which saves most of the CPU time of a push and of each pull.
     ///
     /// # Errors
     /// The registry rejects the image.
@@ -114,7 +116,8 @@ impl Registry {
         curl(&["-XPUT", "--header", &kind, "--data-binary", &manifest, &url(to)]).map(drop)
     }
 
-    /// Points the tag `to` at an index that lists the manifest `from` for each of these Linux architectures.
+    /// Points the tag `to` at an index that lists the manifest `from` for each of these Linux
+    /// architectures.
     ///
     /// # Errors
     /// There is no such manifest.
@@ -181,7 +184,8 @@ impl Registry {
     }
 }
 
-/// Uploads a file that's named after its digest, unless the repository has it. Returns its descriptor.
+/// Uploads a file that's named after its digest, unless the repository has it. Returns its
+/// descriptor.
 fn push_blob(api: &str, file: &Path, media_type: &str) -> anyhow::Result<Value> {
     let digest = digest(file);
     if curl(&["--head", &format!("{api}/blobs/{digest}")]).is_err() {

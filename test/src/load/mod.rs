@@ -1,8 +1,8 @@
-//! Clients that send requests continuously. Each resolves a name, caches the answer for its TTL, and round-robins over
-//! the addresses. Failed requests are what a rollout costs its users.
+//! Clients that send requests continuously. Each resolves a name, caches the answer for its TTL,
+//! and round-robins over the addresses. Failed requests are what a rollout costs its users.
 //!
-//! [`PortLoad`] does the same for published ports, which need no DNS, and [`LongUpload`] is a single long-running
-//! request. [`Wrk`] runs a third-party client.
+//! [`PortLoad`] does the same for published ports, which need no DNS, and [`LongUpload`] is a
+//! single long-running request. [`Wrk`] runs a third-party client.
 
 mod ports;
 mod upload;
@@ -34,8 +34,9 @@ use crate::{http, lock, wait};
 const CLIENTS: usize = 3;
 /// The pause between a client's requests.
 const PACE: Duration = Duration::from_millis(40);
-/// The shortest time between two requests of all clients of a [`Load`] together. Each costs a connection and a thread
-/// of the workload, so a test of many services would otherwise saturate a core.
+/// The shortest time between two requests of all clients of a [`Load`] together. Each costs a
+/// connection and a thread of the workload, so a test of many services would otherwise saturate a
+/// core.
 const TOTAL_PACE: Duration = Duration::from_millis(10);
 /// How many failures are kept as text. The others are only counted.
 const WORDS_MAX: usize = 8;
@@ -51,9 +52,11 @@ pub struct Load {
 /// The DNS server that the clients use, and the network they run in.
 #[derive(Clone, Debug)]
 pub enum Resolver {
-    /// The DNS server of a node. Its port changes at each start, so this is the path of the file that names it.
+    /// The DNS server of a node. Its port changes at each start, so this is the path of the file
+    /// that names it.
     Node(PathBuf),
-    /// Docker's embedded DNS server, in the network of the process with this PID. Clients don't cache its answers.
+    /// Docker's embedded DNS server, in the network of the process with this PID. Clients don't
+    /// cache its answers.
     Container(u32),
 }
 
@@ -66,7 +69,8 @@ pub struct Tally {
     pub failed: u64,
     /// The first failures, as text.
     pub failures: Vec<String>,
-    /// Unanswered DNS queries, for example while the node is down. Clients then keep using the last answer.
+    /// Unanswered DNS queries, for example while the node is down. Clients then keep using the last
+    /// answer.
     pub unresolved: u64,
     /// The versions that responded: how often, and when last.
     pub versions: BTreeMap<String, (u64, Instant)>,
@@ -75,7 +79,8 @@ pub struct Tally {
 }
 
 impl Load {
-    /// Starts clients for each service in `names`, and waits until each client has received a response.
+    /// Starts clients for each service in `names`, and waits until each client has received a
+    /// response.
     ///
     /// # Errors
     /// A name gets no answer.
@@ -136,8 +141,8 @@ impl Load {
         Ok(std::mem::replace(&mut *tally, empty))
     }
 
-    /// Like [`Self::take`], but also discounts requests still in flight. A client that's waiting on a dead address only
-    /// notices the failure after its timeout.
+    /// Like [`Self::take`], but also discounts requests still in flight. A client that's waiting on
+    /// a dead address only notices the failure after its timeout.
     ///
     /// # Errors
     /// The same as for [`Self::seen`].
@@ -299,8 +304,8 @@ impl Resolver {
     }
 }
 
-/// Runs clients on their own thread, so that a busy test does not slow them down. The thread can be in another network.
-/// Dropping the returned value stops the clients.
+/// Runs clients on their own thread, so that a busy test does not slow them down. The thread can be
+/// in another network. Dropping the returned value stops the clients.
 pub(crate) fn run_apart(
     network: Option<File>,
     clients: Vec<impl Future<Output = ()> + Send + 'static>,

@@ -1,5 +1,5 @@
-//! Clients of a published port: keep-alive requests, slow uploads, events, WebSockets and gRPC calls. None of them may
-//! notice what happens to Warren.
+//! Clients of a published port: keep-alive requests, slow uploads, events, WebSockets and gRPC
+//! calls. None of them may notice what happens to Warren.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -83,9 +83,9 @@ struct Seen {
 }
 
 impl PortLoad {
-    /// Starts clients of the service `name`, which anybody reaches at each of `sites`, with this number of WebSockets.
-    /// Waits until all of them are connected. `drain` is how long a task of the service keeps its connections after it
-    /// has lost its traffic.
+    /// Starts clients of the service `name`, which anybody reaches at each of `sites`, with this
+    /// number of WebSockets. Waits until all of them are connected. `drain` is how long a task of
+    /// the service keeps its connections after it has lost its traffic.
     ///
     /// # Errors
     /// A request times out.
@@ -134,8 +134,8 @@ impl PortLoad {
         Ok(load)
     }
 
-    /// Starts a client for each path at each site, for a service that only serves plain requests. Each response must
-    /// be JSON with a `version`.
+    /// Starts a client for each path at each site, for a service that only serves plain requests.
+    /// Each response must be JSON with a `version`.
     ///
     /// # Errors
     /// The clients' runtime doesn't start.
@@ -152,8 +152,9 @@ impl PortLoad {
         Ok(Self { name: name.to_owned(), drain: Duration::ZERO, streams: 0, seen, _stop: stop })
     }
 
-    /// Returns the requests since the last check, whether or not they failed, and resets the counts. Requests still in
-    /// flight count for neither period, since a slow failure would be blamed on the wrong one.
+    /// Returns the requests since the last check, whether or not they failed, and resets the
+    /// counts. Requests still in flight count for neither period, since a slow failure would be
+    /// blamed on the wrong one.
     pub fn take(&self) -> Tally {
         let empty = Tally { since: Some(Instant::now()), ..Tally::default() };
         std::mem::replace(&mut lock(&self.seen).requests, empty)
@@ -173,7 +174,8 @@ impl PortLoad {
         .await
     }
 
-    /// Waits until this many requests have been served since the last call to [`Self::nothing_lost`].
+    /// Waits until this many requests have been served since the last call to
+    /// [`Self::nothing_lost`].
     ///
     /// # Errors
     /// They time out.
@@ -186,8 +188,8 @@ impl PortLoad {
         .await
     }
 
-    /// Checks that no request has failed since the last call, and that tasks have closed streams only at the end of
-    /// their drain. Returns the requests.
+    /// Checks that no request has failed since the last call, and that tasks have closed streams
+    /// only at the end of their drain. Returns the requests.
     ///
     /// # Errors
     /// The message contains the first failures.
@@ -211,14 +213,15 @@ impl PortLoad {
         Ok(requests)
     }
 
-    /// Allows the tasks that have served so far to close their streams at once, because they'll stop before their
-    /// successors start.
+    /// Allows the tasks that have served so far to close their streams at once, because they'll
+    /// stop before their successors start.
     pub fn expect_hold(&self) {
         let mut seen = lock(&self.seen);
         seen.stopping_first = seen.served.keys().cloned().collect();
     }
 
-    /// Allows the task with this ID to close its streams at once, because its node may count as down.
+    /// Allows the task with this ID to close its streams at once, because its node may count as
+    /// down.
     pub fn expect_loss(&self, task: &str) {
         lock(&self.seen).stopping_first.insert(task.to_owned());
     }
@@ -279,7 +282,8 @@ async fn upload(site: Site, seen: Arc<Mutex<Seen>>) {
 
 /// Uploads a body in chunks, which the task echoes. Returns the task's version.
 async fn send_in_parts(client: &mut Client) -> anyhow::Result<String> {
-    // A fixed schedule lets a late client catch up. With a pause after each part, its delays would add up.
+    // A fixed schedule lets a late client catch up. With a pause after each part, its delays would
+    // add up.
     let mut due = tokio::time::Instant::now();
     let schedule = stream::iter(0..PARTS).map(move |_| {
         due += PART_PACE;
@@ -325,7 +329,8 @@ impl Stream {
     }
 }
 
-/// Keeps a stream open. The task closes it at the end of its drain, and the client opens another one.
+/// Keeps a stream open. The task closes it at the end of its drain, and the client opens another
+/// one.
 async fn follow(stream: Stream, seen: Arc<Mutex<Seen>>) {
     loop {
         let began = Instant::now();

@@ -23,7 +23,8 @@ use crate::wait;
 const PART: usize = 1 << 20;
 /// The pause between chunks, which makes the rate 20 MiB per second.
 const PACE: Duration = Duration::from_millis(50);
-/// The bytes held back for the end. They're sent one per second until the test lets the upload finish.
+/// The bytes held back for the end. They're sent one per second until the test lets the upload
+/// finish.
 const LAST: u64 = PART as u64;
 const LAST_PACE: Duration = Duration::from_secs(1);
 /// More than all buffers between the client and the task can hold.
@@ -63,7 +64,8 @@ impl LongUpload {
         Ok(Self { length, may_end, response, _stop: stop })
     }
 
-    /// Sends the rest without a pause. Returns the version of the task that has received everything.
+    /// Sends the rest without a pause. Returns the version of the task that has received
+    /// everything.
     ///
     /// # Errors
     /// The upload has failed, or a part of it was lost.

@@ -10,13 +10,13 @@ use nix::sys::signal::Signal;
 
 use crate::program::Program;
 
-/// Makes each connection wait 100ms before a request. At full speed, `wrk` would take a whole core from Warren on a
-/// small machine.
+/// Makes each connection wait 100ms before a request. At full speed, `wrk` would take a whole core
+/// from Warren on a small machine.
 const SCRIPT: &str = "function delay() return 100 end\n";
 /// The request timeout matches the other clients'. The load runs until the test stops it.
 const OPTIONS: [&str; 4] = ["--threads=1", "--connections=16", "--timeout=10s", "--duration=1h"];
-/// The minimum number of responses per second; about 150 is normal. `wrk` doesn't report requests that never get a
-/// response, so this is the only sign of stuck connections.
+/// The minimum number of responses per second; about 150 is normal. `wrk` doesn't report requests
+/// that never get a response, so this is the only sign of stuck connections.
 const RATE_MIN: u64 = 16;
 /// The timeout for the result. It takes a tenth of a second.
 const RESULT_TIME_MAX: Duration = Duration::from_secs(10);

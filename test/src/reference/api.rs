@@ -1,4 +1,5 @@
-//! Generates the API page: every service, message and enum of the public proto files, with their comments.
+//! Generates the API page: every service, message and enum of the public proto files, with their
+//! comments.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,5 @@
-//! Generates the manifest reference and the JSON Schema, from the doc comments and serde attributes of the spec.
+//! Generates the manifest reference and the JSON Schema, from the doc comments and serde attributes
+//! of the spec.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -54,7 +55,8 @@ server, copy it next to the manifest, and start that with `# yaml-language-serve
 A file can contain up to 1,024 services, separated by `---`, and up to 1 MiB. Warren refuses unknown keys.
 "#;
 
-/// The heading, the introduction and the top-level keys of each section. The first one gets all other keys.
+/// The heading, the introduction and the top-level keys of each section. The first one gets all
+/// other keys.
 const SECTIONS: [(&str, &str, &[&str]); 12] = [
     ("Image and tasks", "", &[]),
     (

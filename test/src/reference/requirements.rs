@@ -1,7 +1,8 @@
 //! Shows which test or document proves each requirement.
 //!
-//! A test, a scenario or a section of a document proves a requirement with a tag. The tag is the word `req`, a colon
-//! and one or more ids, in a comment above the test, at the top of the scenario or below the heading.
+//! A test, a scenario or a section of a document proves a requirement with a tag. The tag is the
+//! word `req`, a colon and one or more ids, in a comment above the test, at the top of the scenario
+//! or below the heading.
 
 use std::collections::BTreeMap;
 
@@ -184,7 +185,8 @@ fn is_id(word: &str) -> bool {
     (1..=2).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether tags in this file can prove something. The files with the rules about tags contain only examples.
+/// Whether tags in this file can prove something. The files with the rules about tags contain only
+/// examples.
 fn may_carry_tags(file: &File) -> bool {
     file.path != IDS
         && file.path != PAGE
@@ -226,7 +228,8 @@ fn tagged(line: &str) -> Vec<&str> {
     after.split([' ', ',']).filter(|word| !word.is_empty()).take_while(|word| is_id(word)).collect()
 }
 
-/// The function below a tag in code. In a scenario, its first line. In a document, the heading above the tag.
+/// The function below a tag in code. In a scenario, its first line. In a document, the heading
+/// above the tag.
 fn name_at(file: &File, lines: &[&str], index: usize) -> String {
     if file.path.ends_with(".rs") {
         let head = lines[index..].iter().find_map(|line| line.split_once("fn "));

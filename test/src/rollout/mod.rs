@@ -22,7 +22,8 @@ use crate::cluster::{Node, PORT, Runtime};
 use crate::watch::Watch;
 use crate::{dns, wait};
 
-/// The rollout timeout. Steps last seconds, but at standard timings the probation takes five minutes.
+/// The rollout timeout. Steps last seconds, but at standard timings the probation takes five
+/// minutes.
 const ROLLOUT_TIME_MAX: Duration = Duration::from_secs(480);
 /// The interval of the health checks. Warren probes a starting task more often anyway.
 const PROBE_INTERVAL: &str = "1s";
@@ -56,8 +57,8 @@ pub struct Change {
     pub config: Settings,
 }
 
-/// Makes an API call, retrying like the CLI on `UNAVAILABLE`, which promises that nothing was changed. On a busy
-/// machine, a late heartbeat can cause an election at any time.
+/// Makes an API call, retrying like the CLI on `UNAVAILABLE`, which promises that nothing was
+/// changed. On a busy machine, a late heartbeat can cause an election at any time.
 async fn call<T>(rpc: impl AsyncFn() -> Result<Response<T>, Status>) -> anyhow::Result<T> {
     let result =
         wait::until("there is a leader", ELECTION_TIME_MAX, async || match Box::pin(rpc()).await {
@@ -259,7 +260,8 @@ impl Web {
         response.rollout.context("a rollout")
     }
 
-    /// Waits until the rollout asks for approval at the step with this traffic weight, in thousandths.
+    /// Waits until the rollout asks for approval at the step with this traffic weight, in
+    /// thousandths.
     ///
     /// # Errors
     /// The same as for [`Self::reach`].
@@ -372,7 +374,8 @@ impl Web {
         Ok(Watch::start(node.dns_address()?, &name, &self.addresses(revision).await?))
     }
 
-    /// Sends this many DNS queries for the service, and counts the first address of each answer by its task's revision.
+    /// Sends this many DNS queries for the service, and counts the first address of each answer by
+    /// its task's revision.
     ///
     /// # Errors
     /// A query gets no answer, or an address that belongs to no task.
@@ -390,7 +393,8 @@ impl Web {
         Ok(split)
     }
 
-    /// Checks that the service has the expected number of tasks, and that all are ready and of this revision.
+    /// Checks that the service has the expected number of tasks, and that all are ready and of this
+    /// revision.
     ///
     /// # Errors
     /// The message contains the tasks.

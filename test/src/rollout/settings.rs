@@ -5,8 +5,8 @@ use warren_wire::v1::{
     ServiceSpec, Step, UpdateSettings,
 };
 
-/// Settings with which a rollout of a few tasks takes seconds, unless a field says otherwise. The deadlines are
-/// Warren's defaults, because a slow engine must not make a version fail.
+/// Settings with which a rollout of a few tasks takes seconds, unless a field says otherwise. The
+/// deadlines are Warren's defaults, because a slow engine must not make a version fail.
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs, reason = "the keys of a manifest, with durations in milliseconds")]
 pub struct Settings {

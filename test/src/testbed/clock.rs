@@ -1,5 +1,6 @@
-//! A separate wall clock for a node, which a test can change. The kernel has only one wall clock for all namespaces.
-//! `libfaketime`, if installed, therefore replaces the C library's functions in the node's process.
+//! A separate wall clock for a node, which a test can change. The kernel has only one wall clock
+//! for all namespaces. `libfaketime`, if installed, therefore replaces the C library's functions in
+//! the node's process.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -36,7 +37,8 @@ impl Clock {
         Ok(clock)
     }
 
-    /// Sets the clock ahead of this machine's by this number of seconds. A negative number sets it back.
+    /// Sets the clock ahead of this machine's by this number of seconds. A negative number sets it
+    /// back.
     ///
     /// # Errors
     /// The clock's file cannot be written.

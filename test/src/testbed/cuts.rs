@@ -1,6 +1,6 @@
-//! Blocks traffic between machines. Each frame gets a mark that names the sending machine, and is dropped before it
-//! reaches a machine that must not receive it. This works on one link and across links, for machines and for their
-//! containers.
+//! Blocks traffic between machines. Each frame gets a mark that names the sending machine, and is
+//! dropped before it reaches a machine that must not receive it. This works on one link and across
+//! links, for machines and for their containers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

@@ -1,5 +1,5 @@
-//! A Docker engine for one testbed machine. It has its own network, files, socket and cgroup, so a test can stop or
-//! kill it without affecting other containers.
+//! A Docker engine for one testbed machine. It has its own network, files, socket and cgroup, so a
+//! test can stop or kill it without affecting other containers.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -16,7 +16,8 @@ use crate::wait;
 
 /// The script that `test/helpers/setup` writes to start a current engine.
 const CURRENT: &str = "dockerd-current";
-/// An engine's startup timeout. One takes a second, but three at once on a busy machine take longer.
+/// An engine's startup timeout. One takes a second, but three at once on a busy machine take
+/// longer.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 /// An engine's shutdown timeout. The engine gives its containers 15s to stop.
 const STOP_TIME_MAX: Duration = Duration::from_secs(60);
@@ -34,7 +35,8 @@ pub(super) enum Kind {
     Containerd,
 }
 
-/// A Docker engine, running or not. Its containers outlive this value, and the testbed removes them.
+/// A Docker engine, running or not. Its containers outlive this value, and the testbed removes
+/// them.
 pub struct Engine {
     namespace: Arc<Namespace>,
     dir: PathBuf,
@@ -59,7 +61,8 @@ impl Engine {
             tool::find(CURRENT)?;
         }
         std::fs::create_dir_all(&dir)?;
-        // With this machine's configuration, the engine would share its files with the machine's own engine.
+        // With this machine's configuration, the engine would share its files with the machine's
+        // own engine.
         let mut config = serde_json::json!({ "insecure-registries": [format!("{HUB}/32")] });
         if matches!(kind, Kind::Classic | Kind::Containerd) {
             config["features"]["containerd-snapshotter"] = (kind == Kind::Containerd).into();
@@ -73,7 +76,8 @@ impl Engine {
     /// Restarts the engine after a stop or a kill, and waits until it responds.
     ///
     /// # Errors
-    /// The engine is already running, or does not respond in time. The message contains the end of its log.
+    /// The engine is already running, or does not respond in time. The message contains the end of
+    /// its log.
     pub async fn resume(&mut self) -> anyhow::Result<()> {
         ensure!(self.child.is_none(), "it runs already");
         let mut dockerd = match self.kind {
@@ -147,8 +151,9 @@ impl Engine {
     /// The engine is not running, or its containerd does not end.
     pub async fn crash(&mut self) -> anyhow::Result<()> {
         drop(self.child.take().context("it does not run")?);
-        // The kernel kills containerd along with the engine. If the host's init is slow to reap the zombie, its PID
-        // stays in use, and the next engine would assume that containerd is running and wait for it.
+        // The kernel kills containerd along with the engine. If the host's init is slow to reap the
+        // zombie, its PID stays in use, and the next engine would assume that containerd is running
+        // and wait for it.
         let note = self.dir.join("exec/containerd/containerd.pid");
         let containerd: u32 = std::fs::read_to_string(&note)?.trim().parse()?;
         wait::until("containerd ends with its engine", STOP_TIME_MAX, async || {
@@ -182,7 +187,8 @@ impl Engine {
         let socket = self.socket();
         let socket = socket.to_str().context("a path of plain letters")?;
 
-        // The engine may not be up yet, so there's no negotiating. Every engine of the tests has Docker 20.10's API.
+        // The engine may not be up yet, so there's no negotiating. Every engine of the tests has
+        // Docker 20.10's API.
         let version = ClientVersion { major_version: 1, minor_version: 41 };
         Ok(Docker::connect_with_unix(socket, REQUEST_S_MAX, &version)?)
     }

@@ -18,7 +18,8 @@ impl Machine {
         self.namespace.run(WITH_FIREWALLS, &[&directory, &command.replace("sudo ", "")], "")
     }
 
-    /// Starts firewalld, which runs until the testbed is removed. Docker only notices it at its next start.
+    /// Starts firewalld, which runs until the testbed is removed. Docker only notices it at its
+    /// next start.
     ///
     /// # Errors
     /// It doesn't start within a minute.

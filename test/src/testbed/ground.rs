@@ -15,7 +15,8 @@ pub const HAND: &str = "hand";
 /// The prefix of all names of a testbed.
 const PREFIX: &str = "warren-bed-";
 
-/// How long killed processes may take to exit. That's milliseconds, but longer for an engine with many containers.
+/// How long killed processes may take to exit. That's milliseconds, but longer for an engine with
+/// many containers.
 const GONE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// A testbed's ID and directory.
@@ -41,8 +42,8 @@ impl Ground {
 
     fn make(id: String, owner: &str) -> anyhow::Result<Self> {
         let dir = directory(&id);
-        // Create the directory under a name that the sweep ignores. It has no owner yet, so a test starting now would
-        // otherwise remove it.
+        // Create the directory under a name that the sweep ignores. It has no owner yet, so a test
+        // starting now would otherwise remove it.
         let beside = std::env::temp_dir().join(format!("new-{PREFIX}{id}"));
         fs::create_dir_all(&beside)?;
         fs::write(beside.join("owner"), owner)?;
@@ -86,8 +87,8 @@ pub(super) fn directory(id: &str) -> PathBuf {
 /// # Errors
 /// Something cannot be removed.
 pub fn sweep() -> anyhow::Result<()> {
-    // Only one test sweeps at a time. Otherwise, tests that start together would fail on files that another one has
-    // just removed.
+    // Only one test sweeps at a time. Otherwise, tests that start together would fail on files that
+    // another one has just removed.
     let lock = fs::File::create(std::env::temp_dir().join(format!("{PREFIX}lock")))?;
     lock.lock()?;
     for entry in fs::read_dir(std::env::temp_dir())?.flatten() {

@@ -1,9 +1,10 @@
-//! Several simulated machines on this one: network namespaces on a common switch, each with its own Docker engine if a
-//! test needs one.
+//! Several simulated machines on this one: network namespaces on a common switch, each with its own
+//! Docker engine if a test needs one.
 //!
-//! The switch is in a separate namespace, the *hub*. The testbed therefore does not change this machine's network, and
-//! the local firewall does not apply. A test works in the hub, like an operator in the same network. After it
-//! [enters](Testbed::enter) the hub, its thread reaches the machines at their addresses.
+//! The switch is in a separate namespace, the *hub*. The testbed therefore does not change this
+//! machine's network, and the local firewall does not apply. A test works in the hub, like an
+//! operator in the same network. After it [enters](Testbed::enter) the hub, its thread reaches the
+//! machines at their addresses.
 //!
 //! ```text
 //!                       hub: the test, 198.18.0.1 and 198.18.1.1, routes between the links
@@ -11,8 +12,8 @@
 //!        m1, 198.18.0.11   m2, 198.18.0.12      m3, 198.18.1.11
 //! ```
 //!
-//! All names of a testbed contain its id. Dropping the value removes the testbed. Each new testbed starts with
-//! [`sweep`], which removes what killed tests have left.
+//! All names of a testbed contain its id. Dropping the value removes the testbed. Each new testbed
+//! starts with [`sweep`], which removes what killed tests have left.
 
 pub mod clock;
 mod cuts;
@@ -49,9 +50,11 @@ use self::ground::Ground;
 use crate::cluster::{Node, Runtime, Seat};
 use crate::image;
 
-/// The maximum number of machines. A link has addresses for that many, and two cores can run far fewer.
+/// The maximum number of machines. A link has addresses for that many, and two cores can run far
+/// fewer.
 const MACHINES_MAX: usize = 64;
-/// The last octet of the first machine's address on a link. Lower ones are for the hub and whatever a test adds.
+/// The last octet of the first machine's address on a link. Lower ones are for the hub and whatever
+/// a test adds.
 const FIRST: usize = 11;
 
 /// The address of the test on the first link.
@@ -65,9 +68,11 @@ pub const GUESTS: &str = "guests";
 pub struct Plan {
     /// The number of machines.
     pub machines: usize,
-    /// The number of links. Machines are assigned to them round-robin, and the hub routes between them.
+    /// The number of links. Machines are assigned to them round-robin, and the hub routes between
+    /// them.
     pub links: usize,
-    /// Whether each machine has a Docker engine, and what happens to containers while it is stopped.
+    /// Whether each machine has a Docker engine, and what happens to containers while it is
+    /// stopped.
     pub engines: Engines,
 }
 
@@ -82,8 +87,8 @@ pub enum Engines {
     Plain,
     /// The same, but containers keep running without their engine (`--live-restore`).
     LiveRestore,
-    /// In turn: a current engine with the containerd image store, the installed one, and a current one with the
-    /// classic store.
+    /// In turn: a current engine with the containerd image store, the installed one, and a current
+    /// one with the classic store.
     Mixed,
 }
 
@@ -107,7 +112,8 @@ impl fmt::Display for NotHere {
 
 impl std::error::Error for NotHere {}
 
-/// The machines of a testbed. Dropping it kills all their processes and removes all their resources.
+/// The machines of a testbed. Dropping it kills all their processes and removes all their
+/// resources.
 pub struct Testbed {
     // Dropped first: a running engine could restart containers while the testbed is being removed.
     machines: Vec<Machine>,
@@ -129,8 +135,8 @@ pub struct Machine {
     dir: PathBuf,
 }
 
-/// Returns the value. If this machine does not support what the test needs, reports the skipped test and returns
-/// `None`.
+/// Returns the value. If this machine does not support what the test needs, reports the skipped
+/// test and returns `None`.
 ///
 /// # Panics
 /// Any other error.
@@ -163,7 +169,8 @@ impl Testbed {
     /// Creates the machines, after removing what killed tests have left.
     ///
     /// # Errors
-    /// [`NotHere`] if this machine does not support the plan. Any other error means that the setup failed.
+    /// [`NotHere`] if this machine does not support the plan. Any other error means that the setup
+    /// failed.
     pub async fn build(plan: Plan) -> anyhow::Result<Self> {
         possible()?;
         sweep()?;
@@ -200,7 +207,8 @@ impl Testbed {
             hub.ip(&["link", "set", &bridge(link), "up"])?;
         }
         hub.sysctl("net.ipv4.ip_forward", "1")?;
-        // A switch has no firewall. If the kernel's bridge filter is not loaded, there is nothing to turn off.
+        // A switch has no firewall. If the kernel's bridge filter is not loaded, there is nothing
+        // to turn off.
         let _ = hub.sysctl("net.bridge.bridge-nf-call-iptables", "0");
         let cuts = Cuts::prepare(hub.clone(), plan.machines)?;
         let mut bed = Self { machines: Vec::new(), cuts, hub, ground };
@@ -228,8 +236,8 @@ impl Testbed {
         let own = format!("{address}/24");
         let into = (&*self.hub, &*bridge(link), &*name);
         plug(&namespace, &own, on_link(link, 1), into)?;
-        // The default of a new machine. An engine that finds forwarding off turns it on, and then blocks all traffic
-        // except its own.
+        // The default of a new machine. An engine that finds forwarding off turns it on, and then
+        // blocks all traffic except its own.
         namespace.sysctl("net.ipv4.ip_forward", "0")?;
         let dir = self.ground.directory().join(&name);
         std::fs::create_dir_all(&dir)?;
@@ -267,7 +275,8 @@ impl Testbed {
         self.machines[index].engine.as_mut().expect("the plan has engines")
     }
 
-    /// Blocks traffic from one machine to another, including its containers' traffic. The other direction stays open.
+    /// Blocks traffic from one machine to another, including its containers' traffic. The other
+    /// direction stays open.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -275,7 +284,8 @@ impl Testbed {
         self.cuts.cut(&[(from, to)])
     }
 
-    /// Partitions these machines from all others, in both directions. The test still reaches all of them.
+    /// Partitions these machines from all others, in both directions. The test still reaches all of
+    /// them.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -295,8 +305,9 @@ impl Testbed {
         self.cuts.heal()
     }
 
-    /// Creates a guest: something behind a machine with its own address, like a container. It is on a bridge of that
-    /// machine, which has the first address of the subnet and forwards the guest's traffic.
+    /// Creates a guest: something behind a machine with its own address, like a container. It is on
+    /// a bridge of that machine, which has the first address of the subnet and forwards the guest's
+    /// traffic.
     ///
     /// # Errors
     /// The kernel refuses it, or the subnet has no such address.
@@ -383,7 +394,8 @@ impl Machine {
     /// Kills the processes in this machine's network or directory, and those in `besides`.
     pub(crate) fn kill_all(&self, besides: &[u32]) {
         let namespaces = [self.namespace.name().to_owned()];
-        // Repeat until nothing is left. A supervisor that's killed after its task could still react to the task's exit.
+        // Repeat until nothing is left. A supervisor that's killed after its task could still react
+        // to the task's exit.
         while processes::kill_all(&self.dir, &namespaces) > 0 {
             std::thread::yield_now();
         }
@@ -420,8 +432,8 @@ pub fn by_hand(machine: &str) -> (String, PathBuf) {
     (ground::name(HAND, machine), ground::directory(HAND).join(machine))
 }
 
-/// Gives `guest` an interface with this address and a default route. The interface is connected to a port of a bridge
-/// in another namespace.
+/// Gives `guest` an interface with this address and a default route. The interface is connected to
+/// a port of a bridge in another namespace.
 fn plug(
     guest: &Namespace,
     own: &str,
@@ -441,8 +453,8 @@ fn bridge(link: usize) -> String {
     format!("link{link}")
 }
 
-/// An address that exists in no real network. 198.18.0.0/15 is reserved for network tests, and only the testbed uses it
-/// here.
+/// An address that exists in no real network. 198.18.0.0/15 is reserved for network tests, and only
+/// the testbed uses it here.
 fn on_link(link: usize, place: usize) -> Ipv4Addr {
     let byte = |number: usize| u8::try_from(number).unwrap_or(u8::MAX);
     Ipv4Addr::new(198, 18, byte(link), byte(place))

@@ -20,7 +20,8 @@ pub struct Namespace {
     file: File,
 }
 
-/// Keeps a thread in a namespace until dropped. Sockets and processes that the thread creates stay there.
+/// Keeps a thread in a namespace until dropped. Sockets and processes that the thread creates stay
+/// there.
 pub struct Inside {
     back: File,
     // The kernel moved only this thread, so the value must not move to another one.

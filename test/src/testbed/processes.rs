@@ -1,4 +1,5 @@
-//! Finds and kills a testbed's processes, by their namespace, their arguments or its engines' cgroup.
+//! Finds and kills a testbed's processes, by their namespace, their arguments or its engines'
+//! cgroup.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,8 +17,8 @@ use crate::sweep;
 /// The host's cgroup directory, for both v1 and v2.
 const GROUPS: &str = "/sys/fs/cgroup";
 
-/// The timeout for suspending a thread. It stops when the kernel next schedules it, or after it has finished writing to
-/// a slow disk.
+/// The timeout for suspending a thread. It stops when the kernel next schedules it, or after it has
+/// finished writing to a slow disk.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Identifies a process by its PID and start time, to guard against PID reuse.
@@ -102,14 +103,16 @@ pub(crate) fn hang(pid: u32, hangs: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The state of a process or thread, and the fields after it. If it no longer exists, the state is dead.
+/// The state of a process or thread, and the fields after it. If it no longer exists, the state is
+/// dead.
 fn stat(process: &Path) -> String {
     let stat = fs::read_to_string(process.join("stat")).unwrap_or_else(|_| ") X".into());
     // The name can contain anything, including spaces. It ends at the last parenthesis.
     stat.rsplit(')').next().unwrap_or_default().trim_start().to_owned()
 }
 
-/// The processes of the demo workload in a machine's network, including those that Warren no longer knows.
+/// The processes of the demo workload in a machine's network, including those that Warren no longer
+/// knows.
 pub(crate) fn serving_in(machine: &namespace::Namespace) -> anyhow::Result<Vec<u32>> {
     let network = machine.inode()?;
     let serves = |process: &Path| {

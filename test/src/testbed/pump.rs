@@ -1,4 +1,5 @@
-//! Measures the speed of a network path: the throughput of a TCP connection, and the round-trip time of one byte.
+//! Measures the speed of a network path: the throughput of a TCP connection, and the round-trip
+//! time of one byte.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, SocketAddrV4, TcpListener, TcpStream};
@@ -9,7 +10,8 @@ use anyhow::Context as _;
 
 use super::Namespace;
 
-/// The size of a single read or write. It is large enough to make the cost of the system calls small.
+/// The size of a single read or write. It is large enough to make the cost of the system calls
+/// small.
 const CHUNK: usize = 128 * 1024;
 /// The timeout of any operation. On one machine, nothing takes that long.
 const TIME_MAX: Duration = Duration::from_secs(10);
@@ -50,7 +52,8 @@ impl Sink {
         Ok(Self { address, thread: Some(thread) })
     }
 
-    /// Waits until the last connection has ended. Returns the apparent source address of each connection.
+    /// Waits until the last connection has ended. Returns the apparent source address of each
+    /// connection.
     ///
     /// # Errors
     /// A connection broke.
@@ -72,8 +75,8 @@ fn serve(listener: &TcpListener, connections: usize) -> anyhow::Result<Vec<Socke
         stream.read_exact(&mut kind)?;
         loop {
             let length = match stream.read(&mut chunk) {
-                // A signal interrupted the read because one of the test's children exited. Reads with a timeout aren't
-                // restarted automatically.
+                // A signal interrupted the read because one of the test's children exited. Reads
+                // with a timeout aren't restarted automatically.
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 read => read?,
             };
@@ -84,14 +87,15 @@ fn serve(listener: &TcpListener, connections: usize) -> anyhow::Result<Vec<Socke
                 stream.write_all(&chunk[..length])?;
             }
         }
-        // The last byte confirms that everything has arrived. A client that has disconnected does not need it.
+        // The last byte confirms that everything has arrived. A client that has disconnected does
+        // not need it.
         let _ = stream.write_all(&[0]);
     }
     Ok(seen)
 }
 
-/// Checks that one byte travels from a namespace to a [`Sink`] and back within `patience`. This uses one of its
-/// connections.
+/// Checks that one byte travels from a namespace to a [`Sink`] and back within `patience`. This
+/// uses one of its connections.
 ///
 /// # Errors
 /// The byte does not return in time.

@@ -33,8 +33,8 @@ impl Machine {
         self.dir.join("run/wireguard")
     }
 
-    /// Starts `wireguard-go`, which creates the network device `device`, and waits until it's listening. The device
-    /// disappears when the process exits.
+    /// Starts `wireguard-go`, which creates the network device `device`, and waits until it's
+    /// listening. The device disappears when the process exits.
     ///
     /// # Errors
     /// [`NotHere`] if it is not installed, or if this machine does not support such devices.
@@ -48,8 +48,8 @@ impl Machine {
         let run = self.dir.join("run");
         let log = self.dir.join("wireguard.log");
         let mut command = Command::new("unshare");
-        // All of these processes put their sockets in the same directory, named after their devices. Machines use the
-        // same device names, so each gets a private directory.
+        // All of these processes put their sockets in the same directory, named after their
+        // devices. Machines use the same device names, so each gets a private directory.
         command
             .args(["--mount", "--propagation", "private", "sh", "-c"])
             .arg("mount --bind \"$0\" /var/run && exec wireguard-go --foreground \"$1\"")

@@ -1,6 +1,6 @@
-# Adds up the lines that tests have run, from a report of llvm-cov in the format of lcov. `crates` lists the crates'
-# directories, relative to `root`. The tests at the end of a file don't count. Fails if a crate is missing from the
-# report, or if at most four fifths of the lines were run.
+# Adds up the lines that tests have run, from a report of llvm-cov in the format of lcov. `crates`
+# lists the crates' directories, relative to `root`. The tests at the end of a file don't count.
+# Fails if a crate is missing from the report, or if at most four fifths of the lines were run.
 
 # The number of the first line of a file's tests.
 function tests_begin(file,    line, before, number, found) {

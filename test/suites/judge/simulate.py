@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""The measurements in docs/reference/statistics.md: simulated traffic, the judge, and its peers on the same traffic.
+"""The measurements in docs/reference/statistics.md: simulated traffic, the judge, and its peers on
+the same traffic.
 
   python3 test/suites/judge/simulate.py verify | type1 | compare errors|latency|null|nulllat [N [cells to skip]]
       | cand [N] | latcand [N] | extras [tol late bursty blocks peek weight host]
 
-Needs numpy and scipy. This is the reference implementation, written for many rollouts at once. It decided how the judge works,
+Needs numpy and scipy. This is the reference implementation, written for many rollouts at once. It
+decided how the judge works,
 before there was any Rust code. vectors.py has the same formulas in a form that is easier to read."""
 
 import json
@@ -44,7 +46,9 @@ MIN_REQ = 2.0  # a block lasts until a canary task expects so many requests
 
 
 def plan(L, w, rps, base=1):
-    """block starts (indices of base-second samples): at least L seconds, at least MIN_REQ expected requests per canary task, a new one at each change of the split"""
+    """block starts (indices of base-second samples): at least L seconds, at least MIN_REQ expected
+    requests per canary task, a new one at each change of the split
+    """
     m = ntasks(w)
     st = []
     t = 0
@@ -146,7 +150,9 @@ def logou(rng, N, T, sd, tau):
 
 
 def retry(rng, lam, stay, emit):
-    """sticky retry loops: lam = expected errors; a loop lives a geometric number of seconds and gives 1+Poisson(emit) errors in each"""
+    """sticky retry loops: lam = expected errors; a loop lives a geometric number of seconds and
+    gives 1+Poisson(emit) errors in each
+    """
     new = rng.poisson(lam * (1 - stay) / (1 + emit))
     x = np.zeros(lam.shape, np.float32)
     a = np.zeros(lam[:, 0].shape, int)
@@ -172,7 +178,8 @@ def sim(
     T=T,
     stable_only=False,
 ):
-    """scen: plain | drift (common, log-OU sd .8, gusts) | outage (3 common outages, 5..50 % errors) | cluster (retry loops, mean 5 errors in 2.5 s)
+    """scen: plain | drift (common, log-OU sd .8, gusts) | outage (3 common outages, 5..50 %
+    errors) | cluster (retry loops, mean 5 errors in 2.5 s)
     | hiccup (every task once per 30 min: 30 % errors for ~5 s) | mix (drift+outage+cluster) | badhost (5 % errors for all on host 0) | zero"""
     w = np.zeros(T) if stable_only else wfun(T)
     m = ntasks(w)
@@ -224,7 +231,9 @@ def sim(
 
 
 def groups(d):
-    """one group per canary task: (a) with its host's stable task and an equal part of the others, (b) with its own host's stable task only"""
+    """one group per canary task: (a) with its host's stable task and an equal part of the others,
+    (b) with its own host's stable task only
+    """
     xc, nc, xs, ns, m = (d[k] for k in ("xc", "nc", "xs", "ns", "m"))
     mm = xc.shape[2]
     sh = xs.shape[:2] + (mm,) + xs.shape[3:]
@@ -241,7 +250,8 @@ def groups(d):
 
 
 def ladder(h, base, ev, bar):
-    """Smallest block length at which no stable task, taken as the canary against the others, would have been accused in the history h.
+    """Smallest block length at which no stable task, taken as the canary against the others, would
+    have been accused in the history h.
     ev(h, j, D) -> e-values of task j. One task that is accused even at the longest length is an outlier, not bursty: set aside."""
     rps = h["rps"]
     h = {k: h[k] for k in ("xs", "ns", "xp") if k in h}
@@ -330,7 +340,9 @@ STALL = np.diff(np.r_[0, _c, 1])
 
 
 def simlat(rng, N, rps, wfun, shape="logn", fac=1.0, scen="plain", stable_only=False):
-    """scen plain | bursty (common drift sd .15, gusts, a 0.2-1 s pause per task and minute, one 5 s stall per task and 30 min) | badhost (host 0: all x1.5)"""
+    """scen plain | bursty (common drift sd .15, gusts, a 0.2-1 s pause per task and minute, one 5 s
+    stall per task and 30 min) | badhost (host 0: all x1.5)
+    """
     B = T // BASE
     w = np.zeros(B) if stable_only else wfun(B)
     m = ntasks(w)
@@ -362,7 +374,9 @@ def simlat(rng, N, rps, wfun, shape="logn", fac=1.0, scen="plain", stable_only=F
 
 
 def edges_from(hs, seed):
-    """predictable bucket index of each quantile: stable histogram so far, half-life 300 s. hs (N,B,tasks,NB) -> (N,B,Q)"""
+    """predictable bucket index of each quantile: stable histogram so far, half-life 300 s. hs
+    (N,B,tasks,NB) -> (N,B,Q)
+    """
     A = hs.sum(2)
     out = np.empty(A.shape[:2] + (len(QS),), int)
     acc = seed.copy()
@@ -428,14 +442,18 @@ def seed_hist(rng, N, rps, shape):
 
 # ============================================================ 5. peers, on the same traffic (per-minute values; nan = no request)
 def flagger(v, limit, threshold=5):
-    """a check a minute; no value counts as failed (ErrNoValuesFound -> runAnalysis false); FailedChecks is never reset; the rollback happens on the next tick"""
+    """a check a minute; no value counts as failed (ErrNoValuesFound -> runAnalysis false);
+    FailedChecks is never reset; the rollback happens on the next tick
+    """
     f = np.cumsum(~(v <= limit), 1) >= threshold
     f = np.concatenate([np.zeros((len(f), 1), bool), f[:, :-1]], 1)
     return first_hit(f, 60.0)
 
 
 def argo(v, limit, failure_limit=1, err_limit=4):
-    """a measurement a minute; Failed > failureLimit (total, not consecutive); no data = Error, more than 4 in a row ends the run"""
+    """a measurement a minute; Failed > failureLimit (total, not consecutive); no data = Error, more
+    than 4 in a row ends the run
+    """
     f = np.cumsum(v > limit, 1) > failure_limit
     e = np.zeros(len(v))
     g = np.zeros_like(f)
@@ -446,7 +464,9 @@ def argo(v, limit, failure_limit=1, err_limit=4):
 
 
 def mw_high(x, y, conf=0.98, tol=0.25):
-    """NetflixACAJudge: High iff lower bound of the Hodges-Lehmann interval > tol*|estimate| and mean ratio >= 1"""
+    """NetflixACAJudge: High iff lower bound of the Hodges-Lehmann interval > tol*|estimate| and
+    mean ratio >= 1
+    """
     from scipy.stats import rankdata, norm
 
     x, y = x[~np.isnan(x)], y[~np.isnan(y)]
@@ -537,7 +557,9 @@ _hist = {}
 
 
 def history_lat(rps, shape, scen, N, chunk=20):
-    """block lengths chosen from N independent 30 min histories of the stable revision (they depend on neither weight nor fault, so they are shared by the cells)"""
+    """block lengths chosen from N independent 30 min histories of the stable revision (they depend
+    on neither weight nor fault, so they are shared by the cells)
+    """
     k = (rps, shape, scen, N)
     if k not in _hist:
         r = np.random.default_rng(99 + int(rps))
@@ -660,7 +682,9 @@ def pooled(d):
 
 
 def lr(d, ratio=1.0, delta=0.0):
-    """likelihood ratio of the canary's share of errors with known exposure (time-varying Bernoulli/Poisson, Lindon & Malek), mixture over PSI"""
+    """likelihood ratio of the canary's share of errors with known exposure (time-varying
+    Bernoulli/Poisson, Lindon & Malek), mixture over PSI
+    """
     xc, nc, xs, ns = pooled(d)
     s = (ratio * nc / np.maximum(ratio * nc + ns, 1e-9))[..., None]
     c = P - 1
@@ -676,7 +700,9 @@ def lr(d, ratio=1.0, delta=0.0):
 
 
 def beta_share(d):
-    """Beta-mixture SPRT for the canary's share, null share = configured weight, evidence multiplied over the steps"""
+    """Beta-mixture SPRT for the canary's share, null share = configured weight, evidence multiplied
+    over the steps
+    """
     from scipy.special import betaln
 
     xc, nc, xs, ns = pooled(d)
@@ -700,7 +726,9 @@ def beta_share(d):
 
 
 def streams(d):
-    """two Bernoulli streams pooled since the start, each a Beta(1/2,1/2) mixture martingale; alarm when no common p is compatible with both"""
+    """two Bernoulli streams pooled since the start, each a Beta(1/2,1/2) mixture martingale; alarm
+    when no common p is compatible with both
+    """
     from scipy.special import betaln, xlogy
 
     xc, nc, xs, ns = [a.cumsum(1) for a in pooled(d)]
@@ -716,7 +744,9 @@ def streams(d):
 
 
 def betting(d):
-    """Waudby-Smith & Ramdas style: 1 + lambda*(canary's error fraction - stable's) per second, mixture over lambda"""
+    """Waudby-Smith & Ramdas style: 1 + lambda*(canary's error fraction - stable's) per second,
+    mixture over lambda
+    """
     xc, nc, xs, ns = pooled(d)
     ok = (nc > 0) & (ns > 0)
     g = np.where(ok, xc / np.maximum(nc, 1) - xs / np.maximum(ns, 1), 0)
@@ -754,7 +784,10 @@ def collect(rng, N, chunk=125, **kw):
 
 
 def band(d, thr=100.0, tol=TOL):
-    """KDD 2022 style: two time-uniform CDF bands (Howard & Ramdas radius), each at alpha/2; alarm when at some bucket edge the canary's CDF (edge shifted by the tolerance) lies below the stable one's"""
+    """KDD 2022 style: two time-uniform CDF bands (Howard & Ramdas radius), each at alpha/2; alarm
+    when at some bucket edge the canary's CDF (edge shifted by the tolerance) lies below the stable
+    one's
+    """
     al = 0.5 / thr
     C = d["hc"].sum(2).cumsum(1).cumsum(-1)
     S = d["hs"].sum(2).cumsum(1).cumsum(-1)
@@ -1123,7 +1156,9 @@ def c_extras(which):
 
 
 def c_verify():
-    """exact expectation of one vote at the edge of the null: independent errors, bursts (geometric, mean 5), binomial with odds ratio"""
+    """exact expectation of one vote at the edge of the null: independent errors, bursts (geometric,
+    mean 5), binomial with odds ratio
+    """
     from scipy.stats import poisson, binom
 
     def pmf(mean, batch):

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Simulated traffic for `bench judge-tables`, which starts this program and lets the judge that ships read its output.
+"""Simulated traffic for `bench judge-tables`, which starts this program and lets the judge that
+ships read its output.
 
     python3 test/suites/judge/traffic.py TABLE ROLLOUTS HISTORY PART PARTS
 
-Writes the rows of a table in tables.txt: the row PART, counted from 0, and then every PARTS-th one. HISTORY is the time
-before each rollout in seconds. Needs numpy and scipy.
+Writes the rows of a table in tables.txt: the row PART, counted from 0, and then every PARTS-th one.
+HISTORY is the time before each rollout in seconds. Needs numpy and scipy.
 
 A row starts with a line of JSON. Then follow ROLLOUTS records of 16-bit numbers, little-endian:
 
@@ -12,14 +13,17 @@ A row starts with a line of JSON. Then follow ROLLOUTS records of 16-bit numbers
 - the requests before the rollout, for each cell of 2 s and each stable task
 - the requests during the rollout, for each cell and each task. The new tasks come first.
 
-For errors, the requests to a task are two numbers: the failed ones, and all. For latency, they are 60 numbers: the
-requests in each bucket.
+For errors, the requests to a task are two numbers: the failed ones, and all. For latency, they are
+60 numbers: the requests in each bucket.
 
-simulate.py has the traffic of the design and the rules of the other tools. The design did not know these two models:
+simulate.py has the traffic of the design and the rules of the other tools. The design did not know
+these two models:
 
-- campaign: the load follows the time of day, and twice in 30 minutes, a campaign multiplies it within a second. All
-  tasks use the same database. It becomes slower under load, and when it is full, requests fail.
-- retries: requests fail because of the data of single users, whichever version they reach. Their clients try again
+- campaign: the load follows the time of day, and twice in 30 minutes, a campaign multiplies it
+  within a second. All tasks use the same database. It becomes slower under load, and when it is
+  full, requests fail.
+- retries: requests fail because of the data of single users, whichever version they reach. Their
+  clients try again
   after 1, 2, 4, 8 and 16 s, and each request can reach another task. Nothing else fails."""
 
 import json
@@ -107,7 +111,9 @@ OWN = {"campaign": errors_of_campaign, "retries": errors_of_retries}
 
 
 def errors(rng, runs, traffic, fault, share, rate):
-    """The failed requests and all requests: runs x seconds x tasks x 2. Without a share, there are no new tasks."""
+    """The failed requests and all requests: runs x seconds x tasks x 2. Without a share, there are
+    no new tasks.
+    """
     if traffic in OWN:
         bad, every = OWN[traffic](rng, runs, share, rate)
         new = np.s_[..., : new_tasks(share)]

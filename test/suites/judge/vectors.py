@@ -3,7 +3,8 @@
 
     python3 test/suites/judge/vectors.py > crates/warren-core/src/analysis/judge/vectors.json
 
-This is a second implementation of what docs/reference/statistics.md describes, in plain Python without libraries. The tests
+This is a second implementation of what docs/reference/statistics.md describes, in plain Python
+without libraries. The tests
 of crates/warren-core/src/judge compare the Rust code with it. It takes a few seconds."""
 
 import json
@@ -28,7 +29,8 @@ def bets(y, mu):
 
 
 def vote(proxies, ratio, delta):
-    """The vote of one group in one block. Each proxy: (xc, nc, xs, ns), with x bad ones of n requests, c for the new tasks
+    """The vote of one group in one block. Each proxy: (xc, nc, xs, ns), with x bad ones of n
+    requests, c for the new tasks
     and s for the stable ones."""
     x = k = m = 0.0
     for xc, nc, xs, ns in proxies:
@@ -40,7 +42,9 @@ def vote(proxies, ratio, delta):
 
 
 def past_vote(x, n, limit):
-    """The vote when no stable task is left: x bad ones of n requests, against a limit from the past."""
+    """The vote when no stable task is left: x bad ones of n requests, against a limit from the
+    past.
+    """
     if n <= 0:
         return [1.0] * len(PSI)
     cap = min(1.0, KAPPA * limit)
@@ -81,7 +85,8 @@ def sums(counts, tasks):
 
 
 def groups_of(new, stable):
-    """New task i and stable task i run on node i. Each new task against the stable one of its node and an equal part of
+    """New task i and stable task i run on node i. Each new task against the stable one of its node
+    and an equal part of
     the others, and against the one of its node only."""
     k = len(new)
     everywhere = [new[i] + sums(stable, range(i, len(stable), k)) for i in range(k)]
@@ -107,7 +112,9 @@ def block_seconds(at_least, weight, new_tasks, requests_per_second):
 
 
 def worst(cells, at_least, tolerance):
-    """The most evidence that there ever was against each stable task, taken for a new one among the others."""
+    """The most evidence that there ever was against each stable task, taken for a new one among the
+    others.
+    """
     tasks = len(cells[0])
     requests = sum(n for cell in cells for _, n in cell)
     seconds = block_seconds(at_least, 1 / tasks, 1, requests / (len(cells) * CELL))

@@ -1,4 +1,6 @@
-"""What the server finds in /mnt: the package, the images that it would otherwise pull, and the cluster tests."""
+"""What the server finds in /mnt: the package, the images that it would otherwise pull, and the
+cluster tests.
+"""
 
 import io
 import json
@@ -14,7 +16,9 @@ IMAGES = ("nginx:1.27", "postgres:17", "redis:7", "shop:base")
 
 
 def build_disk(target, binaries, disk):
-    """Writes an ext4 filesystem to `disk`. `binaries` maps `warren`, `web` and `e2e` to their paths."""
+    """Writes an ext4 filesystem to `disk`. `binaries` maps `warren`, `web` and `e2e` to their
+    paths.
+    """
     files = disk.with_suffix("")
     files.mkdir()
 

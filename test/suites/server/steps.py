@@ -174,7 +174,9 @@ def create_config(server):
 
 
 def wait_for_the_apps(server):
-    """An order needs nginx, Django, PostgreSQL and Redis, and shipping it needs the worker. Returns its number."""
+    """An order needs nginx, Django, PostgreSQL and Redis, and shipping it needs the worker. Returns
+    its number.
+    """
     wait_until("hello responds", lambda: require("v2" in server.get(8000, "/"), "it isn't v2"))
     order = wait_until("the shop takes an order", lambda: place_order(server))
 
@@ -188,7 +190,9 @@ def wait_for_the_apps(server):
 
 @contextmanager
 def writes_survive(server):
-    """Writes to PostgreSQL and to Warren throughout the block. Then the apps must return, with all of those writes."""
+    """Writes to PostgreSQL and to Warren throughout the block. Then the apps must return, with all
+    of those writes.
+    """
     stop = threading.Event()
     orders = []
     configs = []

@@ -43,7 +43,9 @@ def free_port():
 
 
 class Server:
-    """`base` is the output of build-disk. `work` has the server's own `disk.img`, and `files.img` for /mnt."""
+    """`base` is the output of build-disk. `work` has the server's own `disk.img`, and `files.img`
+    for /mnt.
+    """
 
     def __init__(self, base, work):
         self.base = base
@@ -142,7 +144,9 @@ class Server:
         return result.stdout
 
     def type(self, command, status=0):
-        """Runs a command that a user would type, checks its exit status, and shows and returns its output."""
+        """Runs a command that a user would type, checks its exit status, and shows and returns its
+        output.
+        """
         print(f"$ {command}", flush=True)
         result = self.attempt(command)
         print(result.stdout + result.stderr, flush=True)

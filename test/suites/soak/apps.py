@@ -1,4 +1,6 @@
-"""The trial's apps, with their project directories, their visitors and the writes that they've acknowledged."""
+"""The trial's apps, with their project directories, their visitors and the writes that they've
+acknowledged.
+"""
 
 import http.client
 import random
@@ -24,7 +26,9 @@ CONNECT_SECONDS = 2
 
 
 class Browser(urllib.request.HTTPHandler, urllib.request.HTTPSHandler):
-    """Connects to any of a site's addresses, and tries the next if one doesn't accept, as browsers do."""
+    """Connects to any of a site's addresses, and tries the next if one doesn't accept, as browsers
+    do.
+    """
 
     def __init__(self, machines, tls):
         super().__init__()
@@ -62,7 +66,9 @@ class Browser(urllib.request.HTTPHandler, urllib.request.HTTPSHandler):
 
 
 class App:
-    """One compose project. `machines` is the list of servers in DNS, which the caller keeps current."""
+    """One compose project. `machines` is the list of servers in DNS, which the caller keeps
+    current.
+    """
 
     def __init__(self, name, directory, machines, tls, log):
         self.name = name
@@ -108,7 +114,9 @@ class App:
             (self.directory / name).write_text(text)
 
     def description(self):
-        """A text in which a release's sign shows while it's in place. It comes from Docker and the site, not Warren."""
+        """A text in which a release's sign shows while it's in place. It comes from Docker and the
+        site, not Warren.
+        """
         script = DESCRIBE.replace("docker ps -q", f"docker ps -q --filter name={self.name}-")
         return (
             "".join(machine.attempt(script).stdout for machine in self.machines)

@@ -107,7 +107,9 @@ class Cluster:
         return json.loads(self.attempt("volume", "ls", "--output=json", is_logged=False).stdout)
 
     def redis_has_marker(self):
-        """The shop keeps its orders in SQLite, so they wouldn't show that Redis has come back empty."""
+        """The shop keeps its orders in SQLite, so they wouldn't show that Redis has come back
+        empty.
+        """
         return self.warren(*REDIS, "get", "marker").strip() == "kept"
 
     def last_election(self):
@@ -117,7 +119,9 @@ class Cluster:
         return datetime.datetime.fromisoformat(latest).timestamp()
 
     def add_server(self, how=("--role=manager",)):
-        """Rents a server, sets it up with these options of `node add`, sends visitors there, and returns it."""
+        """Rents a server, sets it up with these options of `node add`, sends visitors there, and
+        returns it.
+        """
         machine = Machine(next(self.numbers), self.servers, self.template, self.group)
         machine.boot()
         machine.run(f"ufw allow {PORTS}/tcp")

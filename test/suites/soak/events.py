@@ -15,7 +15,8 @@ from machines import isolated
 from observer import FULL_DISK, MESSAGE_SECONDS_MAX
 from server import wait_until
 
-# The trial's releases that can follow each other in any order, and its bad ones that Warren is known to stop.
+# The trial's releases that can follow each other in any order, and its bad ones that Warren is
+# known to stop.
 HEALTHY = "h01 h02 h03 h04 h05 h08 h10 h13 h16 h19 h20".split()
 BAD = "b01 b02 b03 b04 b05 b06 b07 b08 b09 b10 b14 b16 b18".split()
 # Those that are refused before anything changes, with words of the refusal.
@@ -23,7 +24,8 @@ REFUSED = {"b08": "gitea/gitea", "b09": "listen", "b10": "--accept leaves-data"}
 EXIT_ROLLED_BACK = 6
 NODE_DOWN = "The node is down"
 PROBATION_SECONDS = 300
-# How long a fault goes on after Warren has told of it, so that the apps' own outages are long enough to be checked.
+# How long a fault goes on after Warren has told of it, so that the apps' own outages are long
+# enough to be checked.
 LINGER_SECONDS = (0, 45)
 
 
@@ -187,7 +189,9 @@ def reload_ufw(soak, _):
 
 @event(Impact.OUTAGE)
 def flush_nftables(soak, random):
-    """Debian's nftables.service does this. Warren repairs its own rules, but can only ask for Docker's."""
+    """Debian's nftables.service does this. Warren repairs its own rules, but can only ask for
+    Docker's.
+    """
     machine = choose_machine(soak, random, spare_veteran=False)
     machine.run("nft flush ruleset && ufw disable && ufw --force enable")
     soak.observer.expect_alarm(machine.name, "firewall rules are gone")
@@ -280,7 +284,9 @@ def lose_server(soak, random):
 
 
 def lose_cluster(soak):
-    """Follows the guide to disaster recovery for the loss of all servers, and so can only come last."""
+    """Follows the guide to disaster recovery for the loss of all servers, and so can only come
+    last.
+    """
     cluster = soak.cluster
     saved = {app: len(app.visitors.acknowledged) for app in cluster.apps.values()}
     cluster.warren("backup", "run")
@@ -302,7 +308,9 @@ def lose_cluster(soak):
 
 
 def schedule(random):
-    """Yields names of events for ever. Each round has all of them, and more releases than anything else."""
+    """Yields names of events for ever. Each round has all of them, and more releases than anything
+    else.
+    """
     while True:
         names = [*EVENTS, *["good_deploy"] * 3, "bad_deploy"]
         random.shuffle(names)

@@ -3,15 +3,15 @@
 import collections
 import statistics
 
-# `script` prints the value on a server. It may grow by `slack` between the second and the last third of a soak, as it
-# does when tasks or the leadership move there.
+# `script` prints the value on a server. It may grow by `slack` between the second and the last
+# third of a soak, as it does when tasks or the leadership move there.
 Gauge = collections.namedtuple("Gauge", "script slack")
 
 # The node and its data plane. The node's other children, such as nft, may exit before they're read.
 PROCESSES = "for pid in $(systemctl show --value --property MainPID warren) $(pgrep --full '^warren __data-plane')"
 
-# A slot has a task and its predecessor, and a job (slot 0) up to 12 runs. Counting those would mistake a release with
-# more replicas for a leak.
+# A slot has a task and its predecessor, and a job (slot 0) up to 12 runs. Counting those would
+# mistake a release with more replicas for a leak.
 SURPLUS_CONTAINERS = """docker ps --all --format '{{.Names}}' | sed -E 's/-t[0-9]+$/ task/' | sort | uniq --count | awk '
     { kept = 0 }
     / task$/ { kept = 2 }
@@ -79,7 +79,9 @@ class Gauges:
         return medians
 
     def growing(self):
-        """The gauges that haven't levelled off. The first third is left for caches and histories to fill."""
+        """The gauges that haven't levelled off. The first third is left for caches and histories to
+        fill.
+        """
         gauges = OF_VETERAN | OF_CLUSTER
         return [
             name

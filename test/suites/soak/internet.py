@@ -187,7 +187,9 @@ class Inbox:
         ]
 
     def open_problems(self, at=float("inf")):
-        """What someone who reads all messages takes to be broken at that time, as (subject, text)."""
+        """What someone who reads all messages takes to be broken at that time, as (subject,
+        text).
+        """
         problems = []
         for message in self.since(0, "problem", "cleared"):
             if message["received"] > at:

@@ -11,8 +11,8 @@ from server import BOOT_SERVER, GATEWAY, remove_cgroups, run, wait_until
 
 DISK_SIZE = "12G"
 BOOT_SECONDS_MAX = 180
-# From linux/ext4.h. The file system writes nothing more. A last journal commit would record the size of files whose
-# data is dropped, and Redis refuses a log that ends in zeros.
+# From linux/ext4.h. The file system writes nothing more. A last journal commit would record the
+# size of files whose data is dropped, and Redis refuses a log that ends in zeros.
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
@@ -140,7 +140,9 @@ class Machine:
         remove_cgroups(f"{self.group}/{self.name}.server")
 
     def attempt(self, script, seconds=180):
-        """Runs a shell script on its console, as root. Unlike ssh, that works whatever the network does."""
+        """Runs a shell script on its console, as root. Unlike ssh, that works whatever the network
+        does.
+        """
         command = [
             "nsenter",
             "--target",

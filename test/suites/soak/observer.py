@@ -1,4 +1,6 @@
-"""Compares what Warren says with what visitors see. It only knows what a user could: commands, messages and pages."""
+"""Compares what Warren says with what visitors see. It only knows what a user could: commands,
+messages and pages.
+"""
 
 import collections
 import json
@@ -9,23 +11,26 @@ from case import RELEASES
 
 POLL_SECONDS = 5
 RECOVERY_SECONDS_MAX = 300
-# For how long an app may fail every request before `status --check` has to name it, and before a message has to. The
-# latter waits two minutes for a service that's down during its update.
+# For how long an app may fail every request before `status --check` has to name it, and before a
+# message has to. The latter waits two minutes for a service that's down during its update.
 STATUS_SECONDS_MAX = 60
 MESSAGE_SECONDS_MAX = 180
-# After its first, second, third and any later message, a problem must be gone for this long to clear. See
-# docs/guides/notifications.md.
+# After its first, second, third and any later message, a problem must be gone for this long to
+# clear. See docs/guides/notifications.md.
 CLEAR_SECONDS = (60, 300, 1500, 3600)
 CLEAR_SLACK_SECONDS = 60
 HEARTBEAT_SECONDS_MAX = 180
 FULL_DISK = "is nearly full"
 
-# One run of `status --check`. `problems` has a (subject, text) for each, and is None if the command gave no list.
+# One run of `status --check`. `problems` has a (subject, text) for each, and is None if the command
+# gave no list.
 Status = collections.namedtuple("Status", "time problems")
 
 
 def outages(requests):
-    """The periods in which every request failed, as (start, end). `requests` has a (time, is_right) for each."""
+    """The periods in which every request failed, as (start, end). `requests` has a (time, is_right)
+    for each.
+    """
     periods = []
     failures = []
     for when, is_right in sorted(requests) + [(None, True)]:
@@ -76,7 +81,9 @@ class Observer:
             time.sleep(POLL_SECONDS)
 
     def current_problems(self, listed):
-        """Leaves out the problems of past releases. Only healthy ones stay, so doubting one is a false alarm."""
+        """Leaves out the problems of past releases. Only healthy ones stay, so doubting one is a
+        false alarm.
+        """
         problems = []
         for item in listed:
             problem = (item["subject"], item["text"])
@@ -100,7 +107,9 @@ class Observer:
         return [status for status in self.statuses if start <= status.time <= end]
 
     def expect_alarm(self, subject, words):
-        """Waits until both `status --check` and a message name something that's broken now, with these words."""
+        """Waits until both `status --check` and a message name something that's broken now, with
+        these words.
+        """
         start = time.time()
         while True:
             is_listed = mentions(self.listed_between(start), subject, words)
@@ -114,9 +123,11 @@ class Observer:
             time.sleep(1)
 
     def continues_trouble(self, message, start):
-        """Whether an alarm only names what was also failing just before `start`, and has failed for long in all.
+        """Whether an alarm only names what was also failing just before `start`, and has failed for
+        long in all.
 
-        Warren adds up interruptions that are less than a minute apart, and the soak's events can be that close.
+        Warren adds up interruptions that are less than a minute apart, and the soak's events can be
+        that close.
         """
         if message["kind"] != "problem":
             return False
@@ -206,7 +217,8 @@ class Observer:
     def check_messages(self):
         """Whatever works again must have been cleared in time, and the heartbeat must go on."""
         for subject, text in set(self.inbox.open_problems()) - self.overdue:
-            # Each of a node's problems has its own history. The wording of a service's changes from time to time.
+            # Each of a node's problems has its own history. The wording of a service's changes from
+            # time to time.
             words = text if text.startswith("The node") else ""
             relapses = self.inbox.times_announced(subject, words) - 1
             due = CLEAR_SECONDS[min(relapses, len(CLEAR_SECONDS) - 1)] + CLEAR_SLACK_SECONDS

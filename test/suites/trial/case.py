@@ -19,14 +19,16 @@ from sites import SITES
 from visitor import CALM_SECONDS, SteadyVisitor
 
 RELEASES = yaml.safe_load((HERE / "releases.yaml").read_text())
-# Warren sees some of the old release's traffic, as it would on a real site. Compose has no use for that.
+# Warren sees some of the old release's traffic, as it would on a real site. Compose has no use for
+# that.
 LEAD_SECONDS = {"warren": 45, "compose": 3}
 # How long a site may take to come up after a deploy, unless the release's `start` says otherwise.
 START_SECONDS = 30
 POLL_SECONDS = 2
 DEPLOY_SECONDS_MAX = 720
 RECOVERY_SECONDS_MAX = 100
-# How `warren status` and `warren app ls` say that a release went wrong. In the former, "failed" may be about a task.
+# How `warren status` and `warren app ls` say that a release went wrong. In the former, "failed" may
+# be about a task.
 HALTED = re.compile(r"roll(ed|ing).back|\bpaused\b", re.IGNORECASE)
 ROLLING_BACK = re.compile(r"rolling.back", re.IGNORECASE)
 # Prints the settings of the running containers, and the files in them that releases change.
@@ -42,7 +44,9 @@ def tool_name(binary):
 
 
 def announced_watch(output):
-    """For how many seconds `warren deploy` said that it would keep watching. Five minutes if it didn't say."""
+    """For how many seconds `warren deploy` said that it would keep watching. Five minutes if it
+    didn't say.
+    """
     for line in reversed(output.splitlines()):
         spans = re.findall(r"(\d+)([ms])", line.partition("fails within")[2])
         if spans:
@@ -96,13 +100,16 @@ class Case:
         if code != 0:
             return code, output
 
-        # Compose doesn't notice that a mounted file has changed, so its user restarts the services that read it.
+        # Compose doesn't notice that a mounted file has changed, so its user restarts the services
+        # that read it.
         if services := self.stale_services(earlier):
             return self.run_tool(log, "restart", *services)
         return code, output
 
     def stale_services(self, earlier):
-        """The services that mount an edited file, and still run in one of the `earlier` containers."""
+        """The services that mount an edited file, and still run in one of the `earlier`
+        containers.
+        """
         kept = set(earlier) & set(self.server.run("docker", "ps", "--quiet").split())
         if not kept:
             return []
@@ -115,7 +122,9 @@ class Case:
         return sorted(services)
 
     def run_tool(self, log, *arguments):
-        """Runs a long command of Warren or Compose, and logs it line by line. Returns the exit code and the output."""
+        """Runs a long command of Warren or Compose, and logs it line by line. Returns the exit code
+        and the output.
+        """
         self.log(log, f"({self.tool} {' '.join(arguments)})")
         variables = ["DOCKER_BUILDKIT=0"] if self.control else []
         command = self.server.command(
@@ -142,7 +151,9 @@ class Case:
         return process.returncode, output
 
     def edit(self):
-        """Turns the project into the release. Like `git pull`, it replaces files instead of writing into them."""
+        """Turns the project into the release. Like `git pull`, it replaces files instead of writing
+        into them.
+        """
         for name, old, new in self.release["edits"]:
             path = self.project / name
             text = path.read_text() if path.exists() else ""
@@ -176,14 +187,17 @@ class Case:
         if self.control:
             return minimum, maximum
 
-        # A bad release is always watched in full, because it isn't missed until Warren has stopped watching it.
+        # A bad release is always watched in full, because it isn't missed until Warren has stopped
+        # watching it.
         maximum = max(maximum, announced_watch(output) + CALM_SECONDS)
         if self.watch_seconds is None or self.name.startswith("b"):
             return maximum, maximum
         return max(minimum, self.watch_seconds), maximum
 
     def watch(self, visitor, output):
-        """Waits until the watch is over, or until Warren reports a failure. Returns whether it did."""
+        """Waits until the watch is over, or until Warren reports a failure. Returns whether it
+        did.
+        """
         minimum, maximum = self.watch_limits(output)
         start = time.time()
         while time.time() < start + maximum:
@@ -196,7 +210,9 @@ class Case:
         return False
 
     def await_recovery(self, visitor):
-        """After a reported failure, gives Warren's rollback or Docker's restart policy time to repair the site."""
+        """After a reported failure, gives Warren's rollback or Docker's restart policy time to
+        repair the site.
+        """
         time.sleep(CALM_SECONDS)
         deadline = time.time() + (START_SECONDS if self.control else RECOVERY_SECONDS_MAX)
         while time.time() < deadline and not self.has_recovered(visitor):
@@ -241,7 +257,9 @@ class Case:
         return "blocked" if reported else "accepted, but not applied"
 
     def trial(self):
-        """Ships the release while visitors come. The closing checks wait, since Warren would see their requests."""
+        """Ships the release while visitors come. The closing checks wait, since Warren would see
+        their requests.
+        """
         with SteadyVisitor(self.site, self.name, self.log) as visitor:
             time.sleep(LEAD_SECONDS[self.tool])
             self.edit()

@@ -32,7 +32,8 @@ USERS = {
 WHEELS = "rq==2.3.2 rq-dashboard==0.8.2.2 redis==5.2.1 flask==3.0.3 gunicorn==23.0.0 click<8.2 async-timeout six"
 RESTIC_IMAGE = "restic/restic:0.18.1"
 
-# Tags, and the stages of images/Dockerfile that they name. A stage comes after those that it builds on.
+# Tags, and the stages of images/Dockerfile that they name. A stage comes after those that it builds
+# on.
 TAGS = {
     "nginx:1.22": "nginx",
     "mariadb:10.11": "mariadb",
@@ -156,7 +157,9 @@ def install_conda(directory, prefix, *arguments):
 
 
 def prepare(work):
-    """Builds all images in the server that the others are cloned from, unless they are up to date."""
+    """Builds all images in the server that the others are cloned from, unless they are up to
+    date.
+    """
     recipes = sorted(path for path in (HERE / "images").iterdir())
     stamp = (
         work

@@ -1,4 +1,5 @@
-# The releases: those with b are bad, those with h are healthy. They were chosen before any was given to Warren.
+# The releases: those with b are bad, those with h are healthy. They were chosen before any was
+# given to Warren.
 #
 #   edits   [file, old text, new text] in the app's directory; every occurrence is replaced, and "" appends
 #   sign    text that the running containers or the front page show only while this release is in place
@@ -276,8 +277,8 @@ h22:
     - [web.py, "(name) VALUES (?)", "(name, booked_at) VALUES (?, datetime())"]
   sign: booked_at
 
-# Ten more, one bad and one healthy for each app. They too were chosen before any was given to Warren, by someone who
-# had read the results of the first 40, but not how Warren judges a release.
+# Ten more, one bad and one healthy for each app. They too were chosen before any was given to
+# Warren, by someone who had read the results of the first 40, but not how Warren judges a release.
 
 b22:
   app: wordpress

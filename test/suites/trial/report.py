@@ -45,7 +45,9 @@ def read_runs(work, prefix):
 
 
 def summary_table(runs):
-    """A column for each tool. Harm is only added up over cases that all tools finished, so that it's comparable."""
+    """A column for each tool. Harm is only added up over cases that all tools finished, so that
+    it's comparable.
+    """
     finished = [
         {name for name, result in run.items() if "requests" in result} for run in runs.values()
     ]

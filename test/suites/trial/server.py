@@ -47,14 +47,17 @@ def remove_cgroups(name):
 
 
 def serve_nxdomain(listener):
-    """A name server that knows no names. It returns each query with the flags of an NXDOMAIN response (RFC 1035)."""
+    """A name server that knows no names. It returns each query with the flags of an NXDOMAIN
+    response (RFC 1035).
+    """
     while True:
         query, client = listener.recvfrom(4096)
         listener.sendto(query[:2] + NXDOMAIN_FLAGS + query[4:], client)
 
 
 class Server:
-    """A context manager for a server that shares `directory` with this machine, and keeps its data there.
+    """A context manager for a server that shares `directory` with this machine, and keeps its data
+    there.
 
     It starts with the images of `template`, and can read the directories in `visible`.
     """
@@ -66,7 +69,8 @@ class Server:
         for name in ("docker", "user"):
             (directory / name).mkdir(parents=True, exist_ok=True)
         if template:
-            # The engine never writes to the layers of an image, so all servers can share their files.
+            # The engine never writes to the layers of an image, so all servers can share their
+            # files.
             run("cp", "-al", template / "docker/overlay2", directory / "docker")
             run("cp", "-a", template / "docker/image", directory / "docker")
 
@@ -151,7 +155,8 @@ class Server:
             input=f"addr add {ADDRESS}/24 dev eth0\nlink set eth0 up\nroute add default via {GATEWAY}\n",
         )
 
-        # Docker forwards look-ups of a stopped service's name. Without a response, they'd stall requests for 10s.
+        # Docker forwards look-ups of a stopped service's name. Without a response, they'd stall
+        # requests for 10s.
         listener = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         listener.bind((GATEWAY, 53))
         threading.Thread(target=serve_nxdomain, args=(listener,), daemon=True).start()

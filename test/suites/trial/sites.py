@@ -21,7 +21,9 @@ LOGIN = {"Authorization": "Basic " + base64.b64encode(f"owner:{PASSWORD}".encode
 
 
 class Site:
-    """An app. `pages` maps paths to text that they must contain. Bots ask for `noise`, whose answers don't count."""
+    """An app. `pages` maps paths to text that they must contain. Bots ask for `noise`, whose
+    answers don't count.
+    """
 
     timeout_seconds = 15
 
@@ -31,7 +33,9 @@ class Site:
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), *handlers)
 
     def fetch(self, path, body=None, headers=None, timeout=None):
-        """Follows redirects. Returns the status, or 0 if there was no answer, and the headers and body as text."""
+        """Follows redirects. Returns the status, or 0 if there was no answer, and the headers and
+        body as text.
+        """
         if isinstance(body, dict):
             body = urllib.parse.urlencode(body)
         request = urllib.request.Request(
@@ -50,7 +54,9 @@ class Site:
             return 0, repr(error)
 
     def read(self, path):
-        """Returns whether the page is right, and its status. A subclass's `write` answers in the same way."""
+        """Returns whether the page is right, and its status. A subclass's `write` answers in the
+        same way.
+        """
         status, text = self.fetch(path)
         return status == 200 and self.pages[path] in text and self.is_complete(text), status or text
 
@@ -75,7 +81,8 @@ class Site:
             if "{" not in self.listing:
                 return text
 
-            # A broken site may send its installer instead of a JSON array, for every page without end.
+            # A broken site may send its installer instead of a JSON array, for every page without
+            # end.
             if not text.rstrip().endswith("]"):
                 return None
 
@@ -189,7 +196,9 @@ class Queue(Site):
 
 
 class Miniflux(Site):
-    """A feed reader, whose owner adds categories from an app. There are no feeds, since there's no internet."""
+    """A feed reader, whose owner adds categories from an app. There are no feeds, since there's no
+    internet.
+    """
 
     port = 8080
     pages = {

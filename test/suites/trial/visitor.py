@@ -9,11 +9,13 @@ from dataclasses import dataclass
 
 from sites import Visitors
 
-# Long enough to outlast a proxy that holds a request for 30s, so that holding counts as a wait instead of a failure.
+# Long enough to outlast a proxy that holds a request for 30s, so that holding counts as a wait
+# instead of a failure.
 TIMEOUT_SECONDS = 35
 # The site has settled once no request has failed or stalled for this long.
 CALM_SECONDS = 10
-# A request that takes longer has stalled. The apps respond in well under a second, even on a busy machine.
+# A request that takes longer has stalled. The apps respond in well under a second, even on a busy
+# machine.
 STALL_SECONDS = 3
 WRITE_FRACTION = 0.15
 NOISE_FRACTION = 0.15
@@ -34,7 +36,9 @@ class Visit:
 
 
 class SteadyVisitor(Visitors):
-    """While entered, starts a request every second, even while earlier ones wait. Bots come on top, and don't count."""
+    """While entered, starts a request every second, even while earlier ones wait. Bots come on top,
+    and don't count.
+    """
 
     def __init__(self, site, seed, log):
         super().__init__(site, 1, seed, log)
@@ -53,7 +57,9 @@ class SteadyVisitor(Visitors):
         return not any(visit.failed or visit.seconds() > STALL_SECONDS for visit in recent)
 
     def harm(self, since):
-        """The figures for result.json. Call it after leaving the context, when no request is waiting."""
+        """The figures for result.json. Call it after leaving the context, when no request is
+        waiting.
+        """
         visits = [visit for visit in self.visits if visit.start >= since]
         return {
             "requests": len(visits),
@@ -67,7 +73,9 @@ class SteadyVisitor(Visitors):
         }
 
     def arrive(self):
-        """Keeps to a fixed schedule, so that a slow site doesn't get fewer requests (coordinated omission)."""
+        """Keeps to a fixed schedule, so that a slow site doesn't get fewer requests (coordinated
+        omission).
+        """
         first = time.monotonic()
         for number in itertools.count():
             if self.over.wait(first + number - time.monotonic()):
@@ -92,6 +100,7 @@ class SteadyVisitor(Visitors):
         self.visits.append(visit)
         is_right = self.visit(kind, target)
 
-        # urllib's timeout is per socket operation, so a request with redirects can succeed after it.
+        # urllib's timeout is per socket operation, so a request with redirects can succeed after
+        # it.
         visit.failed = not is_right or visit.seconds() > TIMEOUT_SECONDS
         visit.end = time.time()

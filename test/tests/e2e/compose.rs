@@ -1,7 +1,8 @@
-//! Compares the compose loader with `docker-compose config`, on our own cases and on a corpus of public projects.
+//! Compares the compose loader with `docker-compose config`, on our own cases and on a corpus of
+//! public projects.
 //!
-//! `WARREN_COMPOSE_CORPUS` names a directory in which `cases.txt` has a directory and Compose's arguments on each line,
-//! and `paths.txt` says what the projects' relative paths are.
+//! `WARREN_COMPOSE_CORPUS` names a directory in which `cases.txt` has a directory and Compose's
+//! arguments on each line, and `paths.txt` says what the projects' relative paths are.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -88,8 +89,8 @@ fn compare(test: &str, corpus: &Path) {
     assert!(!cases.is_empty() && differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Lists the differences, apart from notation: Compose doubles each `$`, writes some numbers as strings, and omits some
-/// zero values.
+/// Lists the differences, apart from notation: Compose doubles each `$`, writes some numbers as
+/// strings, and omits some zero values.
 fn differ(path: &str, ours: &Value, theirs: &Value, found: &mut Vec<String>) {
     let key = path.rsplit('.').next().unwrap_or_default();
     let is_exact = ["command", "entrypoint"].contains(&key) || path.contains(".environment.");

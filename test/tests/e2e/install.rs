@@ -1,4 +1,5 @@
-//! A node as a systemd unit: install, upgrade, kill and uninstall. Also the files that `make dist` builds.
+//! A node as a systemd unit: install, upgrade, kill and uninstall. Also the files that `make dist`
+//! builds.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -266,7 +267,8 @@ fn debian_package_is_complete_and_installs() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the install script of the release in `directory` against a local web server, and then damages the release.
+/// Runs the install script of the release in `directory` against a local web server, and then
+/// damages the release.
 fn install_script_verifies_its_download(directory: &Path) -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", listener.local_addr()?);
@@ -327,7 +329,8 @@ fn packaged(program: &Path, dir: &Path) -> anyhow::Result<std::path::PathBuf> {
         .context("a package")
 }
 
-/// Runs `dpkg` on an alternate root. Maintainer scripts run on the host and are told which root it is.
+/// Runs `dpkg` on an alternate root. Maintainer scripts run on the host and are told which root it
+/// is.
 fn dpkg(root: &Path, words: &[&str]) -> anyhow::Result<()> {
     let said = Command::new("dpkg")
         .arg(format!("--instdir={}", root.display()))

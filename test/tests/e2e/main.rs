@@ -1,4 +1,5 @@
-//! The tests of `make test-cluster`: real clusters, and whatever else needs root or third-party programs.
+//! The tests of `make test-cluster`: real clusters, and whatever else needs root or third-party
+//! programs.
 
 mod apps;
 mod attack;

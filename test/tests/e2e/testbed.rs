@@ -24,8 +24,8 @@ fn or_skip<T>(test: &str, outcome: anyhow::Result<T>) -> Option<T> {
     testbed::or_skip(&format!("{}::{test}", module_path!()), outcome)
 }
 
-/// Sends one-way packets from one machine to another until one arrives or `patience` runs out. Returns whether one
-/// arrived.
+/// Sends one-way packets from one machine to another until one arrives or `patience` runs out.
+/// Returns whether one arrived.
 async fn heard(bed: &Testbed, from: usize, to: usize, patience: Duration) -> anyhow::Result<bool> {
     let socket_in = |index: usize| {
         let machine = bed.machine(index);

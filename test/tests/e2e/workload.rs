@@ -1,4 +1,5 @@
-//! The demo workload as an image: it runs alone in a container, and its tools see the world from inside one.
+//! The demo workload as an image: it runs alone in a container, and its tools see the world from
+//! inside one.
 
 use bollard::Docker;
 use bollard::models::{ContainerCreateBody, HostConfig};

@@ -1,8 +1,10 @@
-//! A checked-in log with every command, and a snapshot from its middle, replay to the state in `state.txt`.
+//! A checked-in log with every command, and a snapshot from its middle, replay to the state in
+//! `state.txt`.
 //!
-//! A failure means that this build can't read what the last one wrote, writes what the last one can't read, or reaches
-//! another state from the same log. `docs/adr/0031-store-fields-by-name.md` explains how to avoid that. If the change is
-//! intended, run `UPDATE_EXPECT=1 cargo test --workspace --test formats` and review the diff of `state.txt`.
+//! A failure means that this build can't read what the last one wrote, writes what the last one
+//! can't read, or reaches another state from the same log. `docs/adr/0031-store-fields-by-name.md`
+//! explains how to avoid that. If the change is intended, run
+//! `UPDATE_EXPECT=1 cargo test --workspace --test formats` and review the diff of `state.txt`.
 
 #![cfg(test)]
 
@@ -41,8 +43,8 @@ fn released_logs_and_snapshots_replay_as_they_did() {
     }
 }
 
-/// A build with more template fields must still recognize the revisions that a release stored, or managers of the two
-/// would disagree about whether an update creates one.
+/// A build with more template fields must still recognize the revisions that a release stored, or
+/// managers of the two would disagree about whether an update creates one.
 #[test]
 fn unchanged_specs_keep_their_released_revisions() {
     for directory in releases().into_iter().chain([path(".")]) {
@@ -99,7 +101,8 @@ fn unknown_fields_are_rejected_everywhere() {
     assert!(tolerant.is_empty(), "add #[serde(deny_unknown_fields)] to the types at {tolerant:#?}");
 }
 
-/// The directories with the frozen files of each release. `tidy/release.rs` checks that a release has one.
+/// The directories with the frozen files of each release. `tidy/release.rs` checks that a release
+/// has one.
 fn releases() -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(path("released")) else { return Vec::new() };
     entries.map(|entry| entry.unwrap().path()).collect()

@@ -1,5 +1,6 @@
-//! No released field or variant is ever renamed or removed. The golden log can't show that for all of them, because it
-//! only has the names that its script happens to use, so this reads them from the source.
+//! No released field or variant is ever renamed or removed. The golden log can't show that for all
+//! of them, because it only has the names that its script happens to use, so this reads them from
+//! the source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use warren_test::tree;
@@ -17,7 +18,8 @@ fn released_names_are_kept() {
             collect(&file.text, &mut names);
         }
     }
-    // Writing the list on every change would add a file to every new option, so it's only written for a release.
+    // Writing the list on every change would add a file to every new option, so it's only written
+    // for a release.
     for release in super::releases() {
         let path = release.join("names.txt");
         if super::is_update() && !path.exists() {

@@ -1,4 +1,5 @@
-//! A compose project on a Docker engine of its own, so that the machine's engine and firewall stay as they are.
+//! A compose project on a Docker engine of its own, so that the machine's engine and firewall stay
+//! as they are.
 
 use warren_test::fleet::Fleet;
 use warren_test::skip;

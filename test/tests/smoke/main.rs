@@ -1,7 +1,8 @@
 //! Smoke tests of the real binary, with which `make test` ends.
 //!
-//! A slow machine must not change their result. So they run one at a time, and only assert states that last: never how
-//! long something took, or what happened on the way. The cluster tests do that.
+//! A slow machine must not change their result. So they run one at a time, and only assert states
+//! that last: never how long something took, or what happened on the way. The cluster tests do
+//! that.
 
 mod compose;
 mod failover;

@@ -102,7 +102,8 @@ pub(super) fn series() -> BTreeSet<String> {
     names
 }
 
-/// The names of series in an expression: words with an underscore that are neither labels nor functions.
+/// The names of series in an expression: words with an underscore that are neither labels nor
+/// functions.
 pub(super) fn asked(expr: &str) -> Vec<&str> {
     let unquoted = expr.split('"').step_by(2);
     let words = unquoted.flat_map(|part| part.split(|c: char| c != '_' && !c.is_alphanumeric()));

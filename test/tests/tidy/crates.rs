@@ -1,5 +1,5 @@
-//! Each crate inherits the workspace's lints, a crate with its own bans repeats the root's, each dependency is
-//! justified, and test support stays out of the product.
+//! Each crate inherits the workspace's lints, a crate with its own bans repeats the root's, each
+//! dependency is justified, and test support stays out of the product.
 
 use cargo_metadata::DependencyKind;
 use warren_test::tree;

@@ -1,5 +1,5 @@
-//! The Grafana dashboards query metrics that exist, and their panels are well formed. `traffic/dashboards.rs` runs
-//! their queries against a real Prometheus.
+//! The Grafana dashboards query metrics that exist, and their panels are well formed.
+//! `traffic/dashboards.rs` runs their queries against a real Prometheus.
 
 use std::collections::BTreeSet;
 

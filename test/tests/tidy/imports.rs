@@ -1,4 +1,5 @@
-//! Imports have no cycles of any length, because changing one file in a cycle means reading them all.
+//! Imports have no cycles of any length, because changing one file in a cycle means reading them
+//! all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,8 +43,8 @@ fn imports_have_no_cycle() {
     refuse("imports form a cycle", "move what the files share to a file of its own", &offences);
 }
 
-/// The edges of a graph that lie on a cycle, or between two. Edges from sources and to sinks are peeled off until none
-/// is left, as in Kahn's topological sort.
+/// The edges of a graph that lie on a cycle, or between two. Edges from sources and to sinks are
+/// peeled off until none is left, as in Kahn's topological sort.
 fn on_cycles<T: Ord + Clone>(mut edges: BTreeSet<(T, T)>) -> BTreeSet<(T, T)> {
     loop {
         let (starts, ends): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
@@ -126,8 +127,8 @@ fn expand(before: &str, tree: &str, paths: &mut Vec<String>) {
     }
 }
 
-/// The module that defines what `path` names in `module`, if it's in the same crate. Follows `pub use` re-exports to
-/// their origin.
+/// The module that defines what `path` names in `module`, if it's in the same crate. Follows
+/// `pub use` re-exports to their origin.
 fn file_of(module: &Module, path: &str, modules: &BTreeMap<Module, Imports<'_>>) -> Option<Module> {
     let mut names = path.split("::").filter(|name| !name.is_empty()).peekable();
     let mut at = match *names.peek()? {

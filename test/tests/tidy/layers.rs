@@ -97,7 +97,8 @@ const CORE: &[&str] = &[
     "thiserror",
 ];
 
-/// Each heavy library is confined to one crate, so replacing it touches one directory. `test` may import any.
+/// Each heavy library is confined to one crate, so replacing it touches one directory. `test` may
+/// import any.
 const QUARANTINED: &[(&str, &[&str])] = &[
     ("bollard", &["warren-drivers"]),
     ("rtnetlink", &["warren-drivers"]),

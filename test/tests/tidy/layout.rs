@@ -1,4 +1,5 @@
-//! How a Rust file is laid out: its first line, its length, its width, and the length of its functions.
+//! How a Rust file is laid out: its first line, its length, its width, and the length of its
+//! functions.
 
 use warren_test::tree;
 

@@ -1,4 +1,5 @@
-//! Log messages are lower-case literals without a full stop; what varies is a field, so that a message can be searched.
+//! Log messages are lower-case literals without a full stop; what varies is a field, so that a
+//! message can be searched.
 
 use warren_test::tree;
 
@@ -6,8 +7,8 @@ use super::refuse;
 
 const MACROS: &[&str] = &["trace!(", "debug!(", "info!(", "warn!(", "error!("];
 
-/// The argument list of each tracing macro in `text`, with its byte offset. `code` is the same text with strings and
-/// comments blanked out.
+/// The argument list of each tracing macro in `text`, with its byte offset. `code` is the same text
+/// with strings and comments blanked out.
 fn calls<'a>(text: &'a str, code: &str) -> Vec<(usize, &'a str)> {
     let mut calls = Vec::new();
     for name in MACROS {

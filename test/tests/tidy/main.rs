@@ -1,7 +1,8 @@
-//! Rules about the tree itself, each a small file with one test and a message that says how to fix what it found.
+//! Rules about the tree itself, each a small file with one test and a message that says how to fix
+//! what it found.
 //!
-//! They work on plain text; a rule that needs a parser should be a lint. `docs/STYLE.md` gives the reasons, and this
-//! directory only enforces them.
+//! They work on plain text; a rule that needs a parser should be a lint. `docs/STYLE.md` gives the
+//! reasons, and this directory only enforces them.
 
 mod alerts;
 mod crates;

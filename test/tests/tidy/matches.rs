@@ -1,4 +1,5 @@
-//! Core has no catch-all arm on its own enums: a new variant must be thought through wherever it is matched.
+//! Core has no catch-all arm on its own enums: a new variant must be thought through wherever it is
+//! matched.
 
 use warren_test::tree;
 

@@ -28,7 +28,8 @@ fn quoted(page: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// The source without comments and tests, and with continued string literals joined as the compiler joins them.
+/// The source without comments and tests, and with continued string literals joined as the compiler
+/// joins them.
 fn said(source: &str) -> String {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     let is_code = |line: &&str| !line.trim_start().starts_with("//");

@@ -1,4 +1,5 @@
-//! Each metric is declared with `warren_core::metrics!`, appears in the reference, and is named for its type.
+//! Each metric is declared with `warren_core::metrics!`, appears in the reference, and is named for
+//! its type.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Each mutant in `test/suites/mutants/list` still applies: the text that it replaces occurs exactly once in its file.
+//! Each mutant in `test/suites/mutants/list` still applies: the text that it replaces occurs
+//! exactly once in its file.
 
 use warren_test::tree;
 

@@ -1,12 +1,12 @@
-//! Paths in files. The tree must build anywhere, so it names no machine-specific directories or package registries.
-//! Files named in the contributor docs must exist.
+//! Paths in files. The tree must build anywhere, so it names no machine-specific directories or
+//! package registries. Files named in the contributor docs must exist.
 
 use warren_test::tree;
 
 use super::refuse;
 
-/// Docker resolves short image names against this registry. The driver has to know that, as does anything that checks
-/// what a node reports about an image or which login it needs.
+/// Docker resolves short image names against this registry. The driver has to know that, as does
+/// anything that checks what a node reports about an image or which login it needs.
 fn is_the_default_registry(file: &tree::File, place: &str) -> bool {
     let knows = [
         "crates/warren-drivers/src/",

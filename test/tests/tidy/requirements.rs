@@ -1,5 +1,5 @@
-//! Each requirement has a tag, and each tag is on something that can prove it. Also checks that the generated pages are
-//! current.
+//! Each requirement has a tag, and each tag is on something that can prove it. Also checks that the
+//! generated pages are current.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! `test/helpers/shard` tells flaky tests from broken ones. It reads nextest's output, so this runs the real nextest on a tiny
-//! crate.
+//! `test/helpers/shard` tells flaky tests from broken ones. It reads nextest's output, so this runs
+//! the real nextest on a tiny crate.
 
 use std::fs;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Nothing runs detached: long-running tasks are spawned in one file, everything else lives in a `JoinSet` that its
-//! loop owns.
+//! Nothing runs detached: long-running tasks are spawned in one file, everything else lives in a
+//! `JoinSet` that its loop owns.
 
 use warren_test::tree;
 

@@ -1,4 +1,5 @@
-//! Stored types reject unknown fields. The golden files check this too, but only for the types that occur in them.
+//! Stored types reject unknown fields. The golden files check this too, but only for the types that
+//! occur in them.
 
 use warren_test::tree;
 
@@ -8,7 +9,8 @@ use super::refuse;
 const STORED: &[&str] =
     &["crates/warren-core/src/", "crates/warren-raft/src/", "crates/warren-agent/src/"];
 
-/// serde can't refuse unknown fields on both sides of every `flatten`. For these types, the other side does.
+/// serde can't refuse unknown fields on both sides of every `flatten`. For these types, the other
+/// side does.
 const FLATTENED: [&str; 8] = [
     "AnalysisSettings",
     "ContainerOptions",

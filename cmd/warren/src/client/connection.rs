@@ -1,5 +1,6 @@
-//! The connection to a manager. If it breaks, the client fails over to another manager and retries the requests that
-//! are safe to retry. Writes carry a request ID, so the cluster executes them only once.
+//! The connection to a manager. If it breaks, the client fails over to another manager and retries
+//! the requests that are safe to retry. Writes carry a request ID, so the cluster executes them
+//! only once.
 
 use super::local_node;
 use super::managers::{self, Managers};
@@ -19,11 +20,12 @@ use tower::{Service, ServiceExt};
 use warren_wire::request::REQUEST_ID;
 use warren_wire::status::ApiError;
 
-/// How long a command that waits, or that changes something, tries to reach a manager. This is enough for several
-/// elections, each of which takes one or two seconds, and for the restart of the only manager.
+/// How long a command that waits, or that changes something, tries to reach a manager. This is
+/// enough for several elections, each of which takes one or two seconds, and for the restart of the
+/// only manager.
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long other requests are retried while there is no leader. An election takes about a second, or four with
-/// relaxed timings.
+/// How long other requests are retried while there is no leader. An election takes about a second,
+/// or four with relaxed timings.
 pub const ELECTION_MAX: Duration = Duration::from_secs(5);
 /// The initial retry delay, which doubles with each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -36,7 +38,8 @@ const READS: [&str; 4] = ["Get", "List", "Explain", "Plan"];
 #[derive(Clone, Copy)]
 pub struct Retryable(pub Duration);
 
-/// A connection to a manager of a cluster. Clones share the connection, and switch to another manager together.
+/// A connection to a manager of a cluster. Clones share the connection, and switch to another
+/// manager together.
 #[derive(Clone)]
 pub struct Connection {
     shared: Arc<Shared>,
@@ -51,7 +54,8 @@ struct Shared {
 #[derive(Clone)]
 struct Current {
     channel: Channel,
-    /// Whether the client connected as the node of this machine. It then names the user in each request.
+    /// Whether the client connected as the node of this machine. It then names the user in each
+    /// request.
     as_node: bool,
 }
 
@@ -90,8 +94,8 @@ impl Connection {
         self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails over to a reachable manager. If there is none, keeps the connection, which reopens when its manager is
-    /// back.
+    /// Fails over to a reachable manager. If there is none, keeps the connection, which reopens
+    /// when its manager is back.
     pub async fn fail_over(&self) {
         let (found, as_node) = match &self.shared.managers {
             Managers::Login(context) => (Box::pin(managers::of_login(context)).await.ok(), false),
@@ -210,7 +214,8 @@ pub fn retrying(status: &Status) -> String {
     }
 }
 
-/// The error for the user if nobody knows whether the change was made. Its exit code is that of a lost connection.
+/// The error for the user if nobody knows whether the change was made. Its exit code is that of a
+/// lost connection.
 fn unknown_outcome(last: &Status) -> Status {
     let why = format!("it is not known whether the change was made: {}", last.message());
     let hint = "check with `warren audit` before you repeat the command";

@@ -1,4 +1,5 @@
-//! The clusters that this user has logged in to. Each has its own name. Only the user can read the file.
+//! The clusters that this user has logged in to. Each has its own name. Only the user can read the
+//! file.
 
 use crate::error::{Error, Exit, Result};
 use serde::{Deserialize, Serialize};
@@ -25,7 +26,8 @@ pub struct Context {
     pub reached_at: Vec<String>,
     /// The managers, with the keys by which they are recognised.
     pub managers: Vec<KnownManager>,
-    /// The servers through which the managers are reached. If there are none, they're dialed directly.
+    /// The servers through which the managers are reached. If there are none, they're dialed
+    /// directly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ssh: Vec<SshHost>,
 }
@@ -107,7 +109,8 @@ impl Contexts {
         })
     }
 
-    /// Changes the saved form of `context`. It's read again first, because another command may have changed it since.
+    /// Changes the saved form of `context`. It's read again first, because another command may have
+    /// changed it since.
     ///
     /// # Errors
     /// As [`Self::load`] and [`Self::save`].

@@ -38,8 +38,8 @@ mod implementation {
         )))
     }
 
-    /// Connects to a manager as the node with this data directory. `None` if no manager has a leader, or if the user
-    /// may not read the node's key.
+    /// Connects to a manager as the node with this data directory. `None` if no manager has a
+    /// leader, or if the user may not read the node's key.
     pub async fn connect(data_dir: &Path) -> Option<Channel> {
         let NodeFiles { member, credentials, .. } = NodeFiles::read(data_dir).ok()?;
         let ca = credentials.borrow().as_ref()?.authority_der().ok()?;

@@ -15,14 +15,14 @@ use warren_wire::pki::{Fingerprint, from_pem, to_pem};
 pub enum Managers {
     /// A login.
     Login(Context),
-    /// The node with this data directory, whose socket the command uses. On behalf of its user, the command may connect
-    /// as this node: whoever can read the key of a manager has all permissions.
+    /// The node with this data directory, whose socket the command uses. On behalf of its user, the
+    /// command may connect as this node: whoever can read the key of a manager has all permissions.
     Node(PathBuf),
 }
 
-/// Connects to a manager of `context`. First it asks the managers in the context for the current list, and only then
-/// sends the token to one of them. Otherwise a manager that was stolen and removed could get the token, since it still
-/// has its key and its address.
+/// Connects to a manager of `context`. First it asks the managers in the context for the current
+/// list, and only then sends the token to one of them. Otherwise a manager that was stolen and
+/// removed could get the token, since it still has its key and its address.
 ///
 /// # Errors
 /// No manager is reachable, or the cluster has a CA that nobody confirmed.
@@ -58,7 +58,8 @@ pub async fn refresh(context: &Context) -> Result<Refreshed> {
             if updated != *context
                 && let Err(failure) = Contexts::update(context, save)
             {
-                // Only warn: the file may be read-only in a pipeline, and this command doesn't read it again.
+                // Only warn: the file may be read-only in a pipeline, and this command doesn't read
+                // it again.
                 output::say(format_args!(
                     "cannot save the new list of managers: {}",
                     failure.message

@@ -1,5 +1,5 @@
-//! The CLI's connection to Warren: through the Unix socket in the data directory, or through a login to a remote
-//! cluster.
+//! The CLI's connection to Warren: through the Unix socket in the data directory, or through a
+//! login to a remote cluster.
 
 mod connection;
 pub mod contexts;
@@ -40,7 +40,8 @@ use warren_wire::v1;
 /// The default data directory of a node.
 pub const DATA_DIR: &str = "/var/lib/warren";
 
-/// The flag for a command that is about the data directory `dir`, after a space. Empty for the default directory.
+/// The flag for a command that is about the data directory `dir`, after a space. Empty for the
+/// default directory.
 #[cfg(node)]
 pub fn data_dir_flag(dir: &Path) -> String {
     if dir == Path::new(DATA_DIR) {
@@ -52,8 +53,9 @@ pub fn data_dir_flag(dir: &Path) -> String {
 /// The timeout for a short call. It is enough for several elections and a slow disk.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The timeout for a change. The manager gives up earlier and says why, even if it asks three nodes about an image and
-/// the registry doesn't respond. If the manager itself hangs, the keep-alive of the connection notices it.
+/// The timeout for a change. The manager gives up earlier and says why, even if it asks three nodes
+/// about an image and the registry doesn't respond. If the manager itself hangs, the keep-alive of
+/// the connection notices it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(420);
 
 /// Which Warren to talk to.
@@ -84,7 +86,8 @@ pub struct ClientArgs {
     pub context: Option<String>,
 }
 
-/// Parses a directory path. An empty string is an error, since it may come from an unset variable in a script.
+/// Parses a directory path. An empty string is an error, since it may come from an unset variable
+/// in a script.
 fn directory_parser() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| {
         if text.is_empty() {
@@ -132,8 +135,8 @@ impl ClientArgs {
 }
 
 impl ClientArgs {
-    /// The login to use. `None` for the node of this machine. A named login comes first, then a named socket or data
-    /// directory, and then the login of `warren context use`.
+    /// The login to use. `None` for the node of this machine. A named login comes first, then a
+    /// named socket or data directory, and then the login of `warren context use`.
     pub fn selected_context(&self) -> Result<Option<Context>> {
         if let Some(name) = &self.context {
             return Contexts::load()?.named(name).cloned().map(Some);
@@ -157,7 +160,8 @@ impl ClientArgs {
         Ok(Client { connection, auth, age: None })
     }
 
-    /// The ID of the node on this machine, if commands go to its socket rather than through a login.
+    /// The ID of the node on this machine, if commands go to its socket rather than through a
+    /// login.
     ///
     /// # Errors
     /// The saved logins or the data directory can't be read.
@@ -300,7 +304,8 @@ impl Client {
         events: events_client::EventsClient,
     }
 
-    /// The same connection and permissions for the dashboard. Its calls are retried while there is no leader.
+    /// The same connection and permissions for the dashboard. Its calls are retried while there is
+    /// no leader.
     pub fn for_dashboard(&self) -> warren_web::Api {
         let transport = self.connection.clone().map_request(|mut request: Request<Body>| {
             request.extensions_mut().insert(Retryable(ELECTION_MAX));
@@ -309,7 +314,8 @@ impl Client {
         warren_web::Api::new(BoxCloneSyncService::new(transport), self.auth.0.clone())
     }
 
-    /// Switches to a manager that's reachable, after a stream has broken. Other calls do that by themselves.
+    /// Switches to a manager that's reachable, after a stream has broken. Other calls do that by
+    /// themselves.
     pub async fn fail_over(&self) {
         self.connection.fail_over().await;
     }
@@ -376,15 +382,16 @@ pub fn request<T>(message: T) -> tonic::Request<T> {
     request
 }
 
-/// Creates a request of a command that waits. It is retried for longer than others, so that the command does not fail
-/// because a manager does.
+/// Creates a request of a command that waits. It is retried for longer than others, so that the
+/// command does not fail because a manager does.
 pub fn failover_request<T>(message: T) -> tonic::Request<T> {
     let mut request = request(message);
     request.extensions_mut().insert(Retryable(FAILOVER_TIMEOUT));
     request
 }
 
-/// Creates a write request. Its ID makes it idempotent, so the client retries it if the outcome is unknown.
+/// Creates a write request. Its ID makes it idempotent, so the client retries it if the outcome is
+/// unknown.
 ///
 /// # Errors
 /// The kernel's random number generator failed.

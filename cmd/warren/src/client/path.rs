@@ -12,7 +12,8 @@ use warren_core::cluster::known_managers::Conclusion;
 use warren_wire::discovery::{Discovery, discover_managers};
 use warren_wire::pki::Via;
 
-/// How long to look for a better server. If most managers really are down, every command waits this long.
+/// How long to look for a better server. If most managers really are down, every command waits this
+/// long.
 const DETOUR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many other servers are tried, all at once.
 const DETOURS_MAX: usize = 8;
@@ -32,14 +33,15 @@ impl Path {
         Self { via, discovery }
     }
 
-    /// Managers only respond while they have a leader, and any list that most of them agree on counts as changed.
+    /// Managers only respond while they have a leader, and any list that most of them agree on
+    /// counts as changed.
     fn reaches_majority(&self) -> bool {
         matches!(self.discovery.conclusion, Conclusion::Changed { .. })
     }
 }
 
-/// Uses the first server that accepts the login, unless it's cut off from most managers and another one isn't. `ca` is
-/// the known certificate of the CA, DER.
+/// Uses the first server that accepts the login, unless it's cut off from most managers and another
+/// one isn't. `ca` is the known certificate of the CA, DER.
 ///
 /// # Errors
 /// The context tunnels, and none of its servers accepts the login.
@@ -92,7 +94,8 @@ async fn find_detour(context: &Context, ca: &[u8], hosts: &[SshHost]) -> Option<
     None
 }
 
-/// Makes the next command start with this server. If that can't be saved, it only has to search again.
+/// Makes the next command start with this server. If that can't be saved, it only has to search
+/// again.
 fn prefer(context: &Context, host: &SshHost) {
     let _ = Contexts::update(context, |saved| saved.ssh.sort_by_key(|other| other != host));
 }

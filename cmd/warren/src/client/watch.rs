@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status, Streaming};
 use warren_wire::v1;
 
-/// The delay before the watch reconnects. It is short compared with a change of leader, and long enough to avoid a busy
-/// loop.
+/// The delay before the watch reconnects. It is short compared with a change of leader, and long
+/// enough to avoid a busy loop.
 const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 /// How long a manager may take to start responding.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +100,8 @@ impl Client {
 }
 
 impl<R: Watched> Watch<'_, R> {
-    /// Waits for the next message. Do not cancel this while the connection is lost, or it starts over.
+    /// Waits for the next message. Do not cancel this while the connection is lost, or it starts
+    /// over.
     ///
     /// # Errors
     /// The cluster refuses the request, or no manager has responded for [`FAILOVER_TIMEOUT`].

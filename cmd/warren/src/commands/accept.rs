@@ -1,4 +1,5 @@
-//! `--accept`, and the question that replaces it on a terminal. Only the cluster decides what is a hazard.
+//! `--accept`, and the question that replaces it on a terminal. Only the cluster decides what is a
+//! hazard.
 
 use super::confirm;
 use crate::error::{Error, Result};
@@ -39,7 +40,8 @@ impl AcceptArgs {
         self.accept.iter().map(ToString::to_string).collect()
     }
 
-    /// Sends `message` with `call`. If the cluster refuses it for hazards, asks the user, and sends it again.
+    /// Sends `message` with `call`. If the cluster refuses it for hazards, asks the user, and sends
+    /// it again.
     ///
     /// # Errors
     /// The call has failed, or a hazard wasn't accepted.

@@ -58,8 +58,8 @@ pub async fn apply(client: &Client, templates: &[AnalysisTemplate]) -> Result {
 
 /// Measure the metrics of a template once, for the running version of a service
 ///
-/// This catches mistakes in queries before they hold up a rollout. It takes a few seconds and changes nothing. With
-/// --file, the template doesn't have to exist in the cluster.
+/// This catches mistakes in queries before they hold up a rollout. It takes a few seconds and
+/// changes nothing. With --file, the template doesn't have to exist in the cluster.
 ///
 /// The exit code is 1 if a value breaches its threshold, or if a metric cannot be measured.
 #[derive(Args, Debug)]

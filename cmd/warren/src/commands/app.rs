@@ -119,7 +119,8 @@ pub struct Logs {
     /// Number of lines to show from the end of each task's log
     #[arg(long, short = 'n', value_name = "LINES")]
     tail: Option<u32>,
-    /// Show only lines since this time, as in 10m, 14:30 or 2026-01-31, including those of removed tasks
+    /// Show only lines since this time, as in 10m, 14:30 or 2026-01-31, including those of removed
+    /// tasks
     #[arg(long, value_name = "TIME", value_parser = super::service::logs::since)]
     since: Option<u64>,
 }
@@ -215,8 +216,8 @@ fn release_row(release: &v1::Release) -> Vec<String> {
 
 /// Return an app to an earlier release
 ///
-/// This starts a new release with the services of the earlier one. It runs no migrations, and data only goes back
-/// with --with-data.
+/// This starts a new release with the services of the earlier one. It runs no migrations, and data
+/// only goes back with --with-data.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app rollback shop", "warren app rollback shop --to 17 --with-data"))]
 pub struct Rollback {
@@ -225,10 +226,12 @@ pub struct Rollback {
     /// Release to return to [default: the one that succeeded before the current one]
     #[arg(long, value_name = "RELEASE")]
     to: Option<u32>,
-    /// Also restore the snapshots that Warren took before the later releases; the replaced data is kept
+    /// Also restore the snapshots that Warren took before the later releases; the replaced data is
+    /// kept
     #[arg(long)]
     with_data: bool,
-    /// Don't ask before --with-data replaces data; a hazard that --accept doesn't name is then an error
+    /// Don't ask before --with-data replaces data; a hazard that --accept doesn't name is then an
+    /// error
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -280,7 +283,8 @@ impl Run for Rollback {
 pub struct Rm {
     /// Name of the app
     name: String,
-    /// Also delete the volumes that it created, with all their data; external, adopted and shared ones stay
+    /// Also delete the volumes that it created, with all their data; external, adopted and shared
+    /// ones stay
     #[arg(long, conflicts_with = "detach")]
     volumes: bool,
     /// Don't ask for confirmation

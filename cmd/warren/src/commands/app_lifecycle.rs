@@ -1,5 +1,5 @@
-//! `warren app stop`, `start` and `restart`. The cluster knows which services are stopped, and these commands supply
-//! the order. After an interruption, they can simply be repeated.
+//! `warren app stop`, `start` and `restart`. The cluster knows which services are stopped, and
+//! these commands supply the order. After an interruption, they can simply be repeated.
 
 use crate::client::{Client, ClientArgs, change};
 use crate::commands::Run;
@@ -20,8 +20,9 @@ type Dependencies = BTreeMap<String, String>;
 
 /// Stop all services of an app, dependents first
 ///
-/// Its data, routes and published ports stay reserved, and scheduled jobs don't run. It stays stopped, even after a
-/// reboot, until `warren app start` or `warren deploy`. With --detach, all services stop at once.
+/// Its data, routes and published ports stay reserved, and scheduled jobs don't run. It stays
+/// stopped, even after a reboot, until `warren app start` or `warren deploy`. With --detach, all
+/// services stop at once.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app stop shop"))]
 pub struct Stop {
@@ -85,7 +86,8 @@ impl Run for Start {
 
 /// Restart the services of an app one after another, in the order of `depends_on`
 ///
-/// Each one restarts as with `warren service restart`. To apply changes to the compose file, use `warren deploy`.
+/// Each one restarts as with `warren service restart`. To apply changes to the compose file, use
+/// `warren deploy`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren app restart shop"))]
 pub struct Restart {
@@ -120,7 +122,8 @@ impl Run for Restart {
     }
 }
 
-/// Checks the app at the end, so that a problem such as a closed port doesn't leave half of it stopped.
+/// Checks the app at the end, so that a problem such as a closed port doesn't leave half of it
+/// stopped.
 async fn check(client: &Client, app: &v1::App, wait: &WaitArgs) -> Result {
     if wait.detach {
         return Ok(());
@@ -230,7 +233,8 @@ fn dependencies(app: &v1::App, name: &str) -> Dependencies {
     after
 }
 
-/// The app's services in groups, each of which only depends on earlier ones. The cluster refuses cycles.
+/// The app's services in groups, each of which only depends on earlier ones. The cluster refuses
+/// cycles.
 fn waves(app: &v1::App) -> Vec<Vec<String>> {
     let mut waves = Vec::new();
     let mut remaining = app.services.clone();

@@ -23,17 +23,20 @@ use warren_wire::v1::{self, ServiceStatus};
 
 /// Apply a manifest: services, analysis templates or the image policy
 ///
-/// The file is YAML with one service per document. Warren checks the whole file before it changes anything. Services
-/// that are not in the file stay as they are.
+/// The file is YAML with one service per document. Warren checks the whole file before it changes
+/// anything. Services that are not in the file stay as they are.
 ///
-/// A manifest is declarative: a key that it leaves out returns to its default, even if a flag has set it in the
-/// meantime. Only an absent `replicas` keeps its value. --dry-run shows what would change, including those resets.
+/// A manifest is declarative: a key that it leaves out returns to its default, even if a flag has
+/// set it in the meantime. Only an absent `replicas` keeps its value. --dry-run shows what would
+/// change, including those resets.
 ///
-/// If the cluster would refuse any service, none is changed. The command then waits for the rollouts of its
-/// services, even those that an earlier command has started. If some fail, the exit code is that of the first.
+/// If the cluster would refuse any service, none is changed. The command then waits for the
+/// rollouts of its services, even those that an earlier command has started. If some fail, the exit
+/// code is that of the first.
 ///
-/// A file with `metrics` instead of `image` has analysis templates, and one with `rules` replaces the image policy.
-/// Both affect only later rollouts. The dry run of a policy exits with 1 if a service's image wouldn't pass it.
+/// A file with `metrics` instead of `image` has analysis templates, and one with `rules` replaces
+/// the image policy. Both affect only later rollouts. The dry run of a policy exits with 1 if a
+/// service's image wouldn't pass it.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren apply -f web.yaml --dry-run",
@@ -81,8 +84,8 @@ struct Applied {
 }
 
 impl Applied {
-    /// Even an unchanged service is awaited if it's a one-off, or if its rollout hasn't ended. Otherwise, repeating a
-    /// failed pipeline would make it pass.
+    /// Even an unchanged service is awaited if it's a one-off, or if its rollout hasn't ended.
+    /// Otherwise, repeating a failed pipeline would make it pass.
     fn needs_wait(&self) -> bool {
         let Some(service) = &self.response.service else { return self.response.changed };
         let is_incomplete = is_one_off(service) && service.status() != ServiceStatus::Completed;
@@ -133,7 +136,8 @@ impl Apply {
             return Box::pin(self.preview(&client, file, &existing, specs)).await;
         }
 
-        // The first service's migration may end before the last service is sent, and its output must still be shown.
+        // The first service's migration may end before the last service is sent, and its output
+        // must still be shown.
         let wait = self.wait.with_shared_timeout();
         let mut pending = Vec::new();
         let mut exit_code = 0;
@@ -171,8 +175,8 @@ impl Apply {
         if exit_code == 0 { Ok(()) } else { Err(Error::code(exit_code)) }
     }
 
-    /// Checks that the cluster would accept all services, so that none changes if one is refused. Returns the hazards
-    /// that the user has accepted.
+    /// Checks that the cluster would accept all services, so that none changes if one is refused.
+    /// Returns the hazards that the user has accepted.
     async fn validate(
         &self,
         client: &Client,
@@ -325,7 +329,8 @@ impl Apply {
             ));
         }
 
-        // Skip the check for a one-off service: the command waits for it anyway, and then shows its output too.
+        // Skip the check for a one-off service: the command waits for it anyway, and then shows its
+        // output too.
         if !response.changed && !is_one_off(current) {
             progress::check_unchanged(client, crate::problems::Subject::Service(&name), &self.wait)
                 .await?;

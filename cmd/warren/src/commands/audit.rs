@@ -13,10 +13,11 @@ use warren_wire::v1;
 
 /// Show who changed what
 ///
-/// The audit log records every call that changes something, even if it was refused for its content, and every step of a
-/// rollout. The cluster keeps 10,000 entries. When it needs space, it deletes the oldest entry of the user with the
-/// most entries, so nobody can push out the entries of others. Each user's entries form a hash chain, which `--verify`
-/// checks to find entries that were changed, added or removed.
+/// The audit log records every call that changes something, even if it was refused for its content,
+/// and every step of a rollout. The cluster keeps 10,000 entries. When it needs space, it deletes
+/// the oldest entry of the user with the most entries, so nobody can push out the entries of
+/// others. Each user's entries form a hash chain, which `--verify` checks to find entries that were
+/// changed, added or removed.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren audit --people", "warren audit web --by ann"))]
 pub struct Audit {

@@ -22,8 +22,8 @@ run_subcommand!(Certificate: Ls, Renew);
 
 /// List the certificates of routes, with their problems
 ///
-/// Warren orders a certificate for each hostname whose route has tls=auto, and renews it after two thirds of its
-/// lifetime. With tls=SECRET, the certificate is in that secret, and you renew it.
+/// Warren orders a certificate for each hostname whose route has tls=auto, and renews it after two
+/// thirds of its lifetime. With tls=SECRET, the certificate is in that secret, and you renew it.
 #[derive(Args, Debug)]
 pub struct Ls {
     #[command(flatten)]
@@ -69,9 +69,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Order a new certificate for a hostname now
 ///
-/// Warren renews certificates automatically. Use this after you have fixed a problem that `warren certificate ls`
-/// shows, because Warren waits for an hour after a failed order. Until the new certificate arrives, nodes serve the old
-/// one.
+/// Warren renews certificates automatically. Use this after you have fixed a problem that
+/// `warren certificate ls` shows, because Warren waits for an hour after a failed order. Until the
+/// new certificate arrives, nodes serve the old one.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren certificate renew shop.example"))]
 pub struct Renew {

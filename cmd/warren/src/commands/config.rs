@@ -14,19 +14,20 @@ use warren_wire::v1;
 
 /// Manage configuration files for services
 ///
-/// The cluster stores these files and mounts them into tasks. For the settings of a node, see `warren node config`.
+/// The cluster stores these files and mounts them into tasks. For the settings of a node, see
+/// `warren node config`.
 #[derive(Subcommand, Debug)]
 pub enum Config {
     /// Create a config
     ///
-    /// The content comes from a file or from standard input and is stored unchanged, up to 500 KiB. Anyone who can view
-    /// services can read it: for passwords and keys, use `warren secret`.
+    /// The content comes from a file or from standard input and is stored unchanged, up to 500 KiB.
+    /// Anyone who can view services can read it: for passwords and keys, use `warren secret`.
     #[command(after_help = examples!("warren config create nginx.conf ./nginx.conf"))]
     Create(Create),
     /// Add a new version to a config
     ///
-    /// Services stay on their current version. `warren service update NAME --config-rotate` switches a service to the
-    /// latest one, and a rollback restores the old one.
+    /// Services stay on their current version. `warren service update NAME --config-rotate`
+    /// switches a service to the latest one, and a rollback restores the old one.
     #[command(after_help = examples!("warren config update nginx.conf ./nginx.conf"))]
     Update(Update),
     /// List configs
@@ -34,12 +35,13 @@ pub enum Config {
     Ls(Ls),
     /// Show the content and versions of a config, and the services that use it
     ///
-    /// Content that is not text is shown only with `--output json` or `yaml`, in base64 as `content_base64`.
+    /// Content that is not text is shown only with `--output json` or `yaml`, in base64 as
+    /// `content_base64`.
     Inspect(Inspect),
     /// Delete a config and all its versions
     ///
-    /// Warren refuses this while a version of a service uses it. That includes old versions that are kept for a
-    /// rollback.
+    /// Warren refuses this while a version of a service uses it. That includes old versions that
+    /// are kept for a rollback.
     #[command(after_help = examples!("warren config rm nginx.conf"))]
     Rm(Rm),
 }
@@ -96,8 +98,8 @@ impl Content {
         }
     }
 
-    /// The human-readable output. Content with control characters is not shown, because it could move the cursor or
-    /// change colours.
+    /// The human-readable output. Content with control characters is not shown, because it could
+    /// move the cursor or change colours.
     fn page(&self, name: &str) -> String {
         let plain = |c: char| !c.is_control() || matches!(c, '\n' | '\r' | '\t');
         match self {

@@ -127,9 +127,10 @@ impl Run for Rm {
 
 /// Write what a gRPC client needs to connect to a cluster
 ///
-/// Creates DIRECTORY with four files: `addresses` (the managers, one on each line), `server-name` (the name in their
-/// certificates), `ca.pem` (the cluster's certificate authority) and `token` (your access token). It asks the cluster
-/// for the current ones, so export again after you change the managers or run `warren cluster rotate-ca`.
+/// Creates DIRECTORY with four files: `addresses` (the managers, one on each line), `server-name`
+/// (the name in their certificates), `ca.pem` (the cluster's certificate authority) and `token`
+/// (your access token). It asks the cluster for the current ones, so export again after you change
+/// the managers or run `warren cluster rotate-ca`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren context export ./warren-api", "warren context export ./staging --context staging"))]
 pub struct Export {

@@ -13,8 +13,9 @@ use warren_web::StartError;
 
 /// Show the cluster and its rollouts in your browser
 ///
-/// The dashboard uses your permissions, and stops when you press Ctrl-C. Only this machine can reach it, and the
-/// printed link works once. To use it on your laptop, run `warren login` there first.
+/// The dashboard uses your permissions, and stops when you press Ctrl-C. Only this machine can
+/// reach it, and the printed link works once. To use it on your laptop, run `warren login` there
+/// first.
 ///
 /// To serve a dashboard to your team, see the setting `dashboard` of `warren up`.
 #[derive(Args, Debug)]
@@ -50,7 +51,8 @@ fn failed(error: StartError) -> Error {
     Error::new(Exit::Failed, error.message).hint(error.hint)
 }
 
-/// Opens a link in the browser of this machine. Returns whether there is one: most servers have none.
+/// Opens a link in the browser of this machine. Returns whether there is one: most servers have
+/// none.
 fn open(link: &str) -> bool {
     let has_screen = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let opener = if cfg!(target_os = "macos") {

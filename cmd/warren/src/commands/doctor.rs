@@ -14,9 +14,9 @@ use warren_node::doctor::{self, Check, Status};
 
 /// Check whether this machine can be a node
 ///
-/// This checks Docker, the kernel, the firewall, ports, subnets, the disk, the clock and the paths to other nodes, and
-/// changes nothing. On a node, it also checks that Warren starts at boot. Before the machine joins, pass the flags that
-/// you'd give to `warren up`.
+/// This checks Docker, the kernel, the firewall, ports, subnets, the disk, the clock and the paths
+/// to other nodes, and changes nothing. On a node, it also checks that Warren starts at boot.
+/// Before the machine joins, pass the flags that you'd give to `warren up`.
 ///
 /// It exits with 1 if a check fails, and with 0 if there are only warnings.
 #[derive(Args, Debug)]

@@ -15,21 +15,23 @@ use tokio::time::{Instant, sleep};
 /// How often the command polls a stopping node.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a node may take to stop its tasks and itself. By default its tasks have a minute, and its own parts 20 s.
+/// How long a node may take to stop its tasks and itself. By default its tasks have a minute, and
+/// its own parts 20 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Stop Warren and its tasks on this machine
 ///
-/// This stops and removes the node's containers, then stops the node and its data plane, which serves DNS and published
-/// ports. The data directory stays, and `warren up` starts everything again. Volumes stay too, and so do images, unless
-/// you pass `--images`.
+/// This stops and removes the node's containers, then stops the node and its data plane, which
+/// serves DNS and published ports. The data directory stays, and `warren up` starts everything
+/// again. Volumes stay too, and so do images, unless you pass `--images`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren down", "warren down --keep-tasks"))]
 pub struct Down {
     /// Stop only the node; its tasks keep running, with DNS and published ports
     #[arg(long)]
     keep_tasks: bool,
-    /// Also delete the images that Warren pulled; a task whose image is no longer available cannot start again
+    /// Also delete the images that Warren pulled; a task whose image is no longer available cannot
+    /// start again
     #[arg(long, conflicts_with = "keep_tasks")]
     images: bool,
     /// Do not ask for confirmation
@@ -56,7 +58,8 @@ impl Run for Down {
             confirm(self.yes, &format!("Stop all tasks of the node on {shown}?"))?;
         }
 
-        // The signal tells the node what to take down: only itself, its tasks too, or their images as well.
+        // The signal tells the node what to take down: only itself, its tasks too, or their images
+        // as well.
         let signal = match (self.keep_tasks, self.images) {
             (true, _) => Signal::SIGTERM,
             (false, false) => Signal::SIGUSR1,

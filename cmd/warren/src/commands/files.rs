@@ -57,7 +57,8 @@ impl Create {
     /// Runs the command.
     ///
     /// # Errors
-    /// The name is taken, the content cannot be read or is too large, or the caller has no permission.
+    /// The name is taken, the content cannot be read or is too large, or the caller has no
+    /// permission.
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let content = read(kind, &self.file)?;
         let client = client.connect().await?;
@@ -78,7 +79,8 @@ impl Update {
     /// Runs the command.
     ///
     /// # Errors
-    /// The name does not exist, the content cannot be read or is too large, or the caller has no permission.
+    /// The name does not exist, the content cannot be read or is too large, or the caller has no
+    /// permission.
     pub async fn run(self, kind: FileKind, client: &ClientArgs) -> Result {
         let content = read(kind, &self.file)?;
         let client = client.connect().await?;
@@ -141,7 +143,8 @@ impl Rm {
     }
 }
 
-/// Reads one secret or config. For a config, the response has the content of the given version, or of the newest for 0.
+/// Reads one secret or config. For a config, the response has the content of the given version, or
+/// of the newest for 0.
 ///
 /// # Errors
 /// There is no such name or version.

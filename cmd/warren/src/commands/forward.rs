@@ -24,14 +24,15 @@ use warren_wire::v1::exec_response::Message as Received;
 /// How long the cluster may take to connect to the task.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(45);
 const ACCEPT_RETRY: Duration = Duration::from_secs(1);
-/// The maximum number of connections that are handled at once. The cluster allows each caller far fewer.
+/// The maximum number of connections that are handled at once. The cluster allows each caller far
+/// fewer.
 const CONNECTIONS_MAX: usize = 128;
 
 /// Reach a private port of a service from this machine
 ///
-/// This listens on 127.0.0.1 until you press Ctrl-C. Each connection goes to a running task, so new ones keep working
-/// after a deploy. It needs the same role as `warren service exec`, and each connection is in the audit log.
-/// As with `ssh -L`, every user of this machine can connect.
+/// This listens on 127.0.0.1 until you press Ctrl-C. Each connection goes to a running task, so new
+/// ones keep working after a deploy. It needs the same role as `warren service exec`, and each
+/// connection is in the audit log. As with `ssh -L`, every user of this machine can connect.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren forward shop-db 15432:5432",
@@ -85,7 +86,8 @@ impl Run for Forward {
             match accepted {
                 Ok(local) => drop(connections.spawn(target.serve(local))),
                 Err(error) => {
-                    // Giving up would cut the open connections. If descriptors have run out, some may be free soon.
+                    // Giving up would cut the open connections. If descriptors have run out, some
+                    // may be free soon.
                     output::say(format_args!("cannot accept a connection: {error}"));
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
@@ -142,7 +144,8 @@ impl Target {
 
         tokio::select! {
             downloaded = download(responses, writer) => downloaded,
-            // After a half-close, the response may still be on its way. After a reset, nobody wants it.
+            // After a half-close, the response may still be on its way. After a reset, nobody wants
+            // it.
             Err(_) = upload(reader, &requests) => Ok(()),
         }
     }

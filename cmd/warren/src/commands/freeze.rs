@@ -9,8 +9,8 @@ use warren_wire::v1;
 
 /// Temporarily block rollouts
 ///
-/// A freeze stops rollouts from starting and from advancing to their next step, for one service or for all. Rollbacks
-/// always work.
+/// A freeze stops rollouts from starting and from advancing to their next step, for one service or
+/// for all. Rollbacks always work.
 #[derive(Subcommand, Debug)]
 pub enum Freeze {
     On(On),
@@ -22,9 +22,9 @@ run_subcommand!(Freeze: On, Off, Status);
 
 /// Freeze the rollouts of one service or of all
 ///
-/// Running rollouts stop at their current step, and new ones wait. Rollbacks always work, and an admin can let one
-/// update, deploy or promotion through with `--accept ignores-freeze`. Warren refuses a second freeze of the same
-/// services.
+/// Running rollouts stop at their current step, and new ones wait. Rollbacks always work, and an
+/// admin can let one update, deploy or promotion through with `--accept ignores-freeze`. Warren
+/// refuses a second freeze of the same services.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren freeze on --reason 'end of the year'",
@@ -61,8 +61,8 @@ fn off(name: &str) -> String {
 
 /// End a freeze
 ///
-/// Without a service, this ends the freeze of all services. A freeze of a single service ends only if you name the
-/// service.
+/// Without a service, this ends the freeze of all services. A freeze of a single service ends only
+/// if you name the service.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren freeze off", "warren freeze off web"))]
 pub struct Off {

@@ -26,9 +26,10 @@ run_subcommand!(Image: Push, Ls, Rm, Verify, Policy);
 
 /// Send an image from the local Docker engine to the cluster, and print its name there
 ///
-/// Only the layers that the cluster lacks are sent. The managers store them, so nodes that join later get them too.
-/// Warren keeps an image while a kept version of a service runs it, and otherwise for 7 days. If
-/// the managers run out of space, a push deletes the oldest versions of the same app or repository.
+/// Only the layers that the cluster lacks are sent. The managers store them, so nodes that join
+/// later get them too. Warren keeps an image while a kept version of a service runs it, and
+/// otherwise for 7 days. If the managers run out of space, a push deletes the oldest versions of
+/// the same app or repository.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren image push web:v2", "warren image push web:v2 --from web.tar"))]
 pub struct Push {

@@ -18,11 +18,12 @@ use warren_wire::v1::GetClusterRequest;
 
 /// Log in to a cluster from another machine
 ///
-/// With USER@HOST, this logs in as an administrator over SSH, and later commands tunnel through SSH too. The user must
-/// be root on a manager, or may use sudo.
+/// With USER@HOST, this logs in as an administrator over SSH, and later commands tunnel through SSH
+/// too. The user must be root on a manager, or may use sudo.
 ///
-/// Otherwise you need an access token. To get one, run `warren token create` on a manager. If you leave out
-/// `--token`, the command reads the token from standard input, so that no other user of this machine can see it.
+/// Otherwise you need an access token. To get one, run `warren token create` on a manager. If you
+/// leave out `--token`, the command reads the token from standard input, so that no other user of
+/// this machine can see it.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren login root@one.example",
@@ -30,7 +31,8 @@ use warren_wire::v1::GetClusterRequest;
     "warren login 10.0.0.1:7400 10.0.0.2:7400 --name production < access-token"
 ))]
 pub struct Login {
-    /// Managers of the cluster, as in 10.0.0.1:7400; only one has to be reachable. Or one as USER@HOST
+    /// Managers of the cluster, as in 10.0.0.1:7400; only one has to be reachable. Or one as
+    /// USER@HOST
     #[arg(required = true, value_name = "HOST:PORT")]
     managers: Vec<String>,
     /// Access token
@@ -93,7 +95,8 @@ fn check_address(manager: &str) -> Result<(), String> {
     ))
 }
 
-/// Creates an administrator's token on a manager, and saves it as the current context, which tunnels through SSH.
+/// Creates an administrator's token on a manager, and saves it as the current context, which
+/// tunnels through SSH.
 ///
 /// # Errors
 /// The server isn't a running manager.

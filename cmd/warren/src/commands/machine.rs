@@ -1,4 +1,5 @@
-//! `warren __machine`, which `warren node add`, `warren login` and `warren cluster upgrade` run over SSH.
+//! `warren __machine`, which `warren node add`, `warren login` and `warren cluster upgrade` run
+//! over SSH.
 
 use crate::client::ClientArgs;
 use crate::commands::Run;

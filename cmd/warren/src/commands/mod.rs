@@ -1,4 +1,5 @@
-//! The commands: one file for each noun. If a noun has large commands, each of them has a file in its directory.
+//! The commands: one file for each noun. If a noun has large commands, each of them has a file in
+//! its directory.
 
 /// Implements `run` for a noun. It runs the given verb.
 macro_rules! run_subcommand {
@@ -92,7 +93,8 @@ pub trait Run: Sized {
     /// Runs the command.
     ///
     /// # Errors
-    /// The command did not do what it was asked for. The error has the exit code, and says what to do next.
+    /// The command did not do what it was asked for. The error has the exit code, and says what to
+    /// do next.
     async fn run(self, client: &ClientArgs) -> Result;
 }
 

@@ -27,7 +27,8 @@ run_subcommand!(Notify: Add, Ls, Test, Rm);
 /// The protocol of a channel.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// An incoming webhook of Slack, Mattermost or Rocket.Chat, or of Discord with /slack at its end
+    /// An incoming webhook of Slack, Mattermost or Rocket.Chat, or of Discord with /slack at its
+    /// end
     Slack,
     /// An ntfy topic, as in https://ntfy.example/TOPIC
     Ntfy,
@@ -56,7 +57,8 @@ impl From<Kind> for ChannelKind {
 /// Each channel gets one message when a problem begins, and one when it clears. The URL and the
 /// password are stored encrypted, and are never shown again.
 ///
-/// A cluster that's down can't tell you so. For that, add a heartbeat with the URL of an outside monitor.
+/// A cluster that's down can't tell you so. For that, add a heartbeat with the URL of an outside
+/// monitor.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren notify add ntfy https://ntfy.example/shop-alerts",
@@ -74,7 +76,8 @@ pub struct Add {
     /// Recipient of email (repeatable)
     #[arg(long, value_name = "ADDRESS", required_if_eq("kind", "email"))]
     to: Vec<String>,
-    /// Sender of email [default: the user in the URL if that's an address, or else the first recipient]
+    /// Sender of email [default: the user in the URL if that's an address, or else the first
+    /// recipient]
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
     /// Read the password for the URL's user from standard input instead of asking for it

@@ -68,7 +68,8 @@ pub async fn preview(client: &Client, policy: v1::ImagePolicy, format: Format) -
     Err(Error::code(Exit::Pending as u8))
 }
 
-/// If `value` is the path of a key or certificate, relative to the policy, replaces it with that file's content.
+/// If `value` is the path of a key or certificate, relative to the policy, replaces it with that
+/// file's content.
 fn inline_pem(value: &mut String, policy_file: &Path) -> Result {
     if value.is_empty() || value.starts_with("-----BEGIN") {
         return Ok(());
@@ -148,7 +149,8 @@ impl Run for Rm {
 pub struct Verify {
     /// Image to check
     image: String,
-    /// Let its current digest pass without a check for a day; this needs the role admin, and is audited
+    /// Let its current digest pass without a check for a day; this needs the role admin, and is
+    /// audited
     #[arg(long, value_name = "REASON")]
     exempt: Option<String>,
     #[command(flatten)]

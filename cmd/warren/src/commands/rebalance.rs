@@ -10,8 +10,9 @@ use warren_wire::v1;
 
 /// Spread tasks evenly across nodes
 ///
-/// After a failover, all tasks may be on the remaining nodes. Warren does not move them automatically when other nodes
-/// come back. This command does, within the update limits of each service, as in a drain.
+/// After a failover, all tasks may be on the remaining nodes. Warren does not move them
+/// automatically when other nodes come back. This command does, within the update limits of each
+/// service, as in a drain.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rebalance --dry-run", "warren rebalance web"))]
 pub struct Rebalance {

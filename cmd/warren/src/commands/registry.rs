@@ -24,8 +24,8 @@ run_subcommand!(Registry: Login, Ls, Logout);
 
 /// Store a login for all nodes, or replace its password
 ///
-/// A manager tries the login first. A node only gets it to pull the image of one of its tasks, and a new password
-/// starts no rollout.
+/// A manager tries the login first. A node only gets it to pull the image of one of its tasks, and
+/// a new password starts no rollout.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren registry login registry.example --username ci",

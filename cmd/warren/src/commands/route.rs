@@ -26,7 +26,8 @@ run_subcommand!(Route: Ls, Test);
 
 /// List the routes of all services
 ///
-/// Every node serves them on ports 80 and 443. To add one, use `warren service update NAME --route HOST[/PATH]`.
+/// Every node serves them on ports 80 and 443. To add one, use
+/// `warren service update NAME --route HOST[/PATH]`.
 #[derive(Args, Debug)]
 pub struct Ls {
     #[command(flatten)]
@@ -107,7 +108,8 @@ fn table(rows: &[Row]) -> String {
 
 /// Show which service and version a request reaches, and why
 ///
-/// Warren applies match rules first, then sticky sessions, then traffic weights. No request is sent.
+/// Warren applies match rules first, then sticky sessions, then traffic weights. No request is
+/// sent.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren route test https://shop.example/cart -H 'x-canary: true'"

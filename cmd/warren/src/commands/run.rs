@@ -19,9 +19,10 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// Run a command once in a new task of a service
 ///
-/// The task has the image, variables, secrets and volumes of the service's stable version, or of a newer one that has
-/// changed its data, and gets no traffic. As with `docker compose run`, the command is passed to the entrypoint
-/// that its compose file sets, or else to the image's. The exit code is that of the command.
+/// The task has the image, variables, secrets and volumes of the service's stable version, or of a
+/// newer one that has changed its data, and gets no traffic. As with `docker compose run`, the
+/// command is passed to the entrypoint that its compose file sets, or else to the image's. The exit
+/// code is that of the command.
 ///
 /// The command is stopped on Ctrl-C, or 30 seconds after this client is gone.
 #[derive(Args, Debug)]
@@ -84,8 +85,8 @@ impl Run for RunCommand {
             attach: (!self.detach).then_some(streams),
         };
 
-        // Only handle SIGHUP on a terminal. Otherwise a handler would undo `nohup`, which ignores the signal and
-        // redirects standard error.
+        // Only handle SIGHUP on a terminal. Otherwise a handler would undo `nohup`, which ignores
+        // the signal and redirects standard error.
         let mut sighup = if std::io::stderr().is_terminal() {
             Some(signal(SignalKind::hangup())?)
         } else {
@@ -131,7 +132,8 @@ async fn attach(client: &Client, run: v1::Run, streams: v1::Attach) -> Result {
     };
 
     match relayed {
-        // SIGKILL or SIGTERM may have come from Warren, so wait briefly for the run to end, and say why it did.
+        // SIGKILL or SIGTERM may have come from Warren, so wait briefly for the run to end, and say
+        // why it did.
         Ok(code @ (137 | 143)) => {
             if let Ok(Ok(run)) =
                 tokio::time::timeout(KEEP_ALIVE, runs::until(client, run, |_| false)).await
@@ -142,15 +144,16 @@ async fn attach(client: &Client, run: v1::Run, streams: v1::Attach) -> Result {
         }
         Ok(code) => exec::exit_result(code),
         Err(error) => {
-            // Stop the run, because nobody can attach again. If this call fails too, the leader stops it on its own.
+            // Stop the run, because nobody can attach again. If this call fails too, the leader
+            // stops it on its own.
             let _ = runs::stop(client, &run).await;
             Err(attach_error(error, &run))
         }
     }
 }
 
-/// Keeps a run alive by polling it. Only returns if the run ends without having started: otherwise it ends with its
-/// stream, which may still have output.
+/// Keeps a run alive by polling it. Only returns if the run ends without having started: otherwise
+/// it ends with its stream, which may still have output.
 async fn keep_alive(client: &Client, run: &v1::Run) -> Result {
     loop {
         tokio::time::sleep(KEEP_ALIVE).await;

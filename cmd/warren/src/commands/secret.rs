@@ -13,8 +13,9 @@ use warren_core::spec::FileKind;
 pub enum Secret {
     /// Create a secret
     ///
-    /// The content comes from a file or from standard input and is stored unchanged, up to 64 KiB. It can't be passed
-    /// as an argument, where other users of the machine could see it. No command shows it again.
+    /// The content comes from a file or from standard input and is stored unchanged, up to 64 KiB.
+    /// It can't be passed as an argument, where other users of the machine could see it. No command
+    /// shows it again.
     #[command(after_help = examples!(
         "openssl rand -hex 32 | warren secret create session-key",
         "warren secret create tls-key ./tls.key"
@@ -22,8 +23,8 @@ pub enum Secret {
     Create(Create),
     /// Add a new version to a secret
     ///
-    /// Services stay on their current version. `warren service update NAME --secret-rotate` switches a service to the
-    /// latest one, and a rollback restores the old one.
+    /// Services stay on their current version. `warren service update NAME --secret-rotate`
+    /// switches a service to the latest one, and a rollback restores the old one.
     #[command(after_help = examples!("openssl rand -hex 32 | warren secret update session-key"))]
     Update(Update),
     /// List secrets
@@ -32,8 +33,8 @@ pub enum Secret {
     Inspect(Inspect),
     /// Delete a secret and all its versions
     ///
-    /// Warren refuses this while a version of a service uses it. That includes old versions that are kept for a
-    /// rollback.
+    /// Warren refuses this while a version of a service uses it. That includes old versions that
+    /// are kept for a rollback.
     #[command(after_help = examples!("warren secret rm session-key"))]
     Rm(Rm),
 }

@@ -117,8 +117,9 @@ pub struct Override {
 
 /// Follow a Git branch and release each new commit, or change the settings of a source
 ///
-/// Whoever can push to the branch is a deployer, and so can read every secret. For an SSH URL, Warren pins the host's
-/// key and prints a deploy key, which needs read access. Every manager needs git, and ssh for such a URL.
+/// Whoever can push to the branch is a deployer, and so can read every secret. For an SSH URL,
+/// Warren pins the host's key and prints a deploy key, which needs read access. Every manager needs
+/// git, and ssh for such a URL.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren source add shop --git git@github.com:acme/shop.git --path deploy/",
@@ -148,7 +149,8 @@ pub struct Add {
     /// CA certificates of an HTTPS host [default: those of the managers]
     #[arg(long, value_name = "FILE", conflicts_with = "host_keys")]
     ca: Option<PathBuf>,
-    /// Set a variable for the compose file (repeatable); it isn't encrypted, so use secrets for passwords
+    /// Set a variable for the compose file (repeatable); it isn't encrypted, so use secrets for
+    /// passwords
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = parse::pair)]
     env: Vec<(String, String)>,
     /// Time between two polls
@@ -268,8 +270,8 @@ fn describe_state(source: &v1::Source) -> String {
 
 /// Poll now, and wait for the release
 ///
-/// As the last step of a CI job, this replaces both a webhook and a commit status. The exit code is 6 if the commit was
-/// rolled back, and 7 if a newer one has replaced it. It also ends an override.
+/// As the last step of a CI job, this replaces both a webhook and a commit status. The exit code is
+/// 6 if the commit was rolled back, and 7 if a newer one has replaced it. It also ends an override.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren source sync shop --commit 4f2a91c",
@@ -327,7 +329,8 @@ impl Run for SyncNow {
 }
 
 impl SyncNow {
-    /// Has the cluster poll the source. The user's consent only holds for the commit that it was given for.
+    /// Has the cluster poll the source. The user's consent only holds for the commit that it was
+    /// given for.
     async fn sync(&self, client: &Client) -> Result<v1::Source> {
         let accept = self.accept.names();
         let commit = if accept.is_empty() { None } else { self.commit.clone() };
@@ -367,7 +370,8 @@ async fn preview(client: &Client, name: &str, format: Format) -> Result {
     if plan.changed { Err(Error::code(Exit::Pending as u8)) } else { Ok(()) }
 }
 
-/// Fails if the poll did, if the head of the branch doesn't start with `expected`, or if it has been rolled back.
+/// Fails if the poll did, if the head of the branch doesn't start with `expected`, or if it has
+/// been rolled back.
 fn check_poll(source: &v1::Source, expected: &str) -> Result {
     let name = &source.name;
     if source.state() == SourceState::Error {

@@ -185,7 +185,8 @@ fn problem_lines(problems: &[v1::Problem]) -> String {
     lines
 }
 
-/// Problems of tasks that are running. There is one line for each node and problem, not for each task.
+/// Problems of tasks that are running. There is one line for each node and problem, not for each
+/// task.
 fn task_problems(tasks: &[v1::Task]) -> String {
     let mut counts: BTreeMap<(&str, &str), u32> = BTreeMap::new();
     let running = tasks

@@ -20,7 +20,8 @@ impl Supervise {
     /// The process could not be supervised. The reason has already been printed.
     pub fn run(self) -> Result {
         let code = warren_drivers::runtime::process::supervise_main(self.arguments);
-        // The supervisor has already printed its error, and the runtime only checks whether it failed.
+        // The supervisor has already printed its error, and the runtime only checks whether it
+        // failed.
         if code == ExitCode::SUCCESS { Ok(()) } else { Err(Error::code(127)) }
     }
 }

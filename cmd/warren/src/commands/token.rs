@@ -26,10 +26,11 @@ run_subcommand!(Token: Create, Ls, Rm);
 
 /// Create an access token and print it; it is shown only once
 ///
-/// The roles are: `viewer` can read; `operator` can also roll back; `deployer` can also change services and start
-/// rollouts; `approver` can read and approve steps; `admin` can do everything. With `host`, a deployer can also give
-/// services access to the nodes, which means root on every node. Any other name is a role that an approval can ask for.
-/// Combine it with one of these, as in `--role approver --role release-captain`.
+/// The roles are: `viewer` can read; `operator` can also roll back; `deployer` can also change
+/// services and start rollouts; `approver` can read and approve steps; `admin` can do everything.
+/// With `host`, a deployer can also give services access to the nodes, which means root on every
+/// node. Any other name is a role that an approval can ask for. Combine it with one of these, as in
+/// `--role approver --role release-captain`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren token create ann --role deployer",
@@ -92,8 +93,8 @@ impl Run for Create {
     }
 }
 
-/// The managers' addresses for a machine outside the cluster. Among themselves they may use a private network, and then
-/// the host of an SSH login is the better guess.
+/// The managers' addresses for a machine outside the cluster. Among themselves they may use a
+/// private network, and then the host of an SSH login is the better guess.
 async fn outside_addresses(client: &Client, logins: &[SshHost]) -> Result<Vec<String>> {
     let cluster =
         client.clusters().get_cluster(request(v1::GetClusterRequest {})).await?.into_inner();

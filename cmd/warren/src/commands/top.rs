@@ -8,8 +8,8 @@ use clap::Args;
 
 /// Show problems, resource use and rollouts in this terminal
 ///
-/// This shows the first pages of the dashboard, with the same keys. It also works over SSH. Press ? to see all keys,
-/// and q to quit.
+/// This shows the first pages of the dashboard, with the same keys. It also works over SSH. Press ?
+/// to see all keys, and q to quit.
 #[derive(Args, Debug)]
 pub struct Top {}
 

@@ -23,9 +23,9 @@ run_subcommand!(Traffic: Set, Clear);
 /// Send the traffic of a service to other versions, on this machine only
 ///
 /// This is for an emergency: a new version fails, and no manager is reachable. Otherwise, use
-/// `warren service rollback`. Run the command as root on each node that clients use. It applies to DNS, routes,
-/// published ports and virtual addresses, and ends when there is a leader again. The leader writes the change to the
-/// audit log.
+/// `warren service rollback`. Run the command as root on each node that clients use. It applies to
+/// DNS, routes, published ports and virtual addresses, and ends when there is a leader again. The
+/// leader writes the change to the audit log.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("sudo warren traffic set web v1=100"))]
 pub struct Set {

@@ -18,7 +18,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_node::config::NodeConfig;
 
-/// How long a node in the background may take to become ready. It opens its state and its runtime, and pulls no images.
+/// How long a node in the background may take to become ready. It opens its state and its runtime,
+/// and pulls no images.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often to poll the node in the meantime.
@@ -39,11 +40,11 @@ const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 
 /// Start Warren on this machine, and create a cluster if there is none
 ///
-/// The node keeps the settings that you pass here for its next start. It doesn't start again when the machine boots, so
-/// use `warren install` on a server.
+/// The node keeps the settings that you pass here for its next start. It doesn't start again when
+/// the machine boots, so use `warren install` on a server.
 ///
-/// Ctrl-C and SIGTERM stop only the node. Its tasks keep running, and the node manages them again after the next start.
-/// To stop the tasks too, use `warren down`.
+/// Ctrl-C and SIGTERM stop only the node. Its tasks keep running, and the node manages them again
+/// after the next start. To stop the tasks too, use `warren down`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren up --detach",
@@ -52,7 +53,8 @@ const TOKEN_VARIABLE: &str = "WARREN_TOKEN";
 pub struct Up {
     #[command(flatten)]
     node: NodeFlags,
-    /// Run in the background and return once the node is ready; the log is warren.log in the data directory
+    /// Run in the background and return once the node is ready; the log is warren.log in the data
+    /// directory
     #[arg(long, short)]
     detach: bool,
     /// Start a new session; used by `--detach`
@@ -79,7 +81,8 @@ impl Up {
     pub fn run(self, client: &ClientArgs) -> Result {
         let settings = settings(&self.node, client, |name| std::env::var(name).ok())?;
         let config = node_config(&settings)?;
-        // The node checks this too, but by then `--detach` has opened its log in the data directory.
+        // The node checks this too, but by then `--detach` has opened its log in the data
+        // directory.
         warren_node::check_format(&config.data_dir)?;
         if self.first {
             check_first(&config)?;
@@ -129,8 +132,8 @@ fn check_first(config: &NodeConfig) -> Result {
     Ok(())
 }
 
-/// Re-executes this binary if its arguments or its environment contain the join token. As long as the node runs, `ps`
-/// would show the token to every user of the machine.
+/// Re-executes this binary if its arguments or its environment contain the join token. As long as
+/// the node runs, `ps` would show the token to every user of the machine.
 fn hide_token(settings: &Settings) -> Result {
     let (args, had_token) = without_token(std::env::args_os().skip(1));
     if !had_token && std::env::var_os(TOKEN_VARIABLE).is_none() {
@@ -158,7 +161,8 @@ fn without_token(mut args: impl Iterator<Item = OsString>) -> (Vec<OsString>, bo
     (others, had_token)
 }
 
-/// A command that runs this binary with `args`. The join token goes through standard input, unless it is in a file.
+/// A command that runs this binary with `args`. The join token goes through standard input, unless
+/// it is in a file.
 fn reexec_command(args: Vec<OsString>, settings: &Settings) -> std::io::Result<Command> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("warren").args(args).env_remove(TOKEN_VARIABLE).stdin(Stdio::null());

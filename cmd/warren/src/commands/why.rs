@@ -116,8 +116,8 @@ fn requests(service: v1::Service) -> String {
     lines.iter().map(|line| format!("  {name}: requests: {line}\n")).collect()
 }
 
-/// What one task of a service is waiting for. While it does not exist yet, that is what the whole service is waiting
-/// for.
+/// What one task of a service is waiting for. While it does not exist yet, that is what the whole
+/// service is waiting for.
 fn of_slot(details: v1::GetServiceResponse, slot: &str) -> Result<Vec<v1::Wait>> {
     let service = details.service.unwrap_or_default();
     let name = service.spec.unwrap_or_default().name;

@@ -1,5 +1,5 @@
-//! The settings of a node, from defaults, its last start, a file, the environment and flags. Later sources take
-//! precedence. Warren reads all of them once, before it opens any port.
+//! The settings of a node, from defaults, its last start, a file, the environment and flags. Later
+//! sources take precedence. Warren reads all of them once, before it opens any port.
 
 mod keys;
 mod node;
@@ -145,7 +145,8 @@ pub fn settings(
 
     let data_dir = client.data_dir.as_ref().map(|path| ("data_dir", path.display().to_string()));
     for (key, value) in data_dir.into_iter().chain(flags.given.iter().cloned()) {
-        // clap also reads `--data-dir` from the environment. If it did, name the environment as the source.
+        // clap also reads `--data-dir` from the environment. If it did, name the environment as the
+        // source.
         let is_from_env =
             |setting: &Setting| matches!(setting.source, Source::Env(_)) && setting.value == value;
         if !settings.get(key).is_some_and(is_from_env) {
@@ -158,7 +159,8 @@ pub fn settings(
         token.value = read_token()?;
     }
 
-    // The saved settings rank low, but come last: they're in the data directory, which any other source may set.
+    // The saved settings rank low, but come last: they're in the data directory, which any other
+    // source may set.
     saved::recall(&mut settings)?;
     Ok(settings)
 }

@@ -24,18 +24,20 @@ use warren_outbound::hook::Targets;
 use warren_wire::channel::Target;
 use warren_wire::pki::JoinToken;
 
-/// The maximum number of freeze windows: one for each week of a year, and some more. The leader checks each of them
-/// every two seconds.
+/// The maximum number of freeze windows: one for each week of a year, and some more. The leader
+/// checks each of them every two seconds.
 const FREEZE_WINDOWS_MAX: usize = 64;
 
 /// The maximum length of the second metrics prefix. Product names are shorter.
 const METRICS_PREFIX_BYTES_MAX: usize = 40;
 
-/// The allowed lifetimes of certificates. A node needs time to renew its certificate, and no certificate lasts forever.
+/// The allowed lifetimes of certificates. A node needs time to renew its certificate, and no
+/// certificate lasts forever.
 const CERTIFICATE_LIFETIME: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(10)..=Duration::from_secs(366 * 24 * 3_600);
 
-/// The allowed prefix lengths of a pool. It has room for at least two nodes, and is no larger than a private network.
+/// The allowed prefix lengths of a pool. It has room for at least two nodes, and is no larger than
+/// a private network.
 const POOL_PREFIXES: std::ops::RangeInclusive<u8> = 8..=23;
 
 /// Reads the settings.

@@ -1,4 +1,5 @@
-//! The settings that a node keeps in its data directory for the next start, so that `warren up` needs no flags then.
+//! The settings that a node keeps in its data directory for the next start, so that `warren up`
+//! needs no flags then.
 
 use super::{KEYS, Setting, Settings, Source, settings_of};
 use crate::config_file::{read_table, refused};
@@ -72,8 +73,8 @@ pub(super) fn text(settings: &Settings) -> String {
     format!("{HEAD}{}", kept.collect::<toml::Table>())
 }
 
-/// Makes the first start in a restored data directory use the store that its log was written with, and the hostname
-/// that its apps are tied to.
+/// Makes the first start in a restored data directory use the store that its log was written with,
+/// and the hostname that its apps are tied to.
 ///
 /// # Errors
 /// The file cannot be written.

@@ -11,7 +11,8 @@ use warren_core::units::Weight;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Canary rollouts")]
 pub struct CanaryFlags {
-    /// Percentage of traffic for each canary step, in ascending order; holds and gates stay [default: 10,25,50,100]
+    /// Percentage of traffic for each canary step, in ascending order; holds and gates stay
+    /// [default: 10,25,50,100]
     #[arg(long, value_name = "PERCENT", value_delimiter = ',')]
     canary_steps: Vec<Weight>,
     /// How long to watch each canary step, as in 5m, or in seconds as in 300 [default: 5m]
@@ -23,8 +24,8 @@ pub struct CanaryFlags {
 }
 
 impl CanaryFlags {
-    /// Applies the given flags to `settings`. A list of percentages replaces the existing steps, and keeps their holds
-    /// and gates. A window alone applies to every existing step.
+    /// Applies the given flags to `settings`. A list of percentages replaces the existing steps,
+    /// and keeps their holds and gates. A window alone applies to every existing step.
     ///
     /// # Errors
     /// A weight is invalid, or the strategy is not canary.

@@ -38,7 +38,8 @@ impl ChangeFlags {
         self.spec.apply_to(spec)
     }
 
-    /// Consent to `drops-gate`, if the flags name every gate that the change from `old` to `new` removes.
+    /// Consent to `drops-gate`, if the flags name every gate that the change from `old` to `new`
+    /// removes.
     fn consent_to_named_gates(&self, old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
         let mut named = old.clone();
         // A profile can set the mode too, without naming the metrics that it turns off.
@@ -55,8 +56,9 @@ impl ChangeFlags {
         Vec::new()
     }
 
-    /// The request that changes `service`. It only names the fields that differ, and the cluster refuses it if somebody
-    /// else has changed the service since it was read. Also returns a note about a flag without effect.
+    /// The request that changes `service`. It only names the fields that differ, and the cluster
+    /// refuses it if somebody else has changed the service since it was read. Also returns a note
+    /// about a flag without effect.
     ///
     /// # Errors
     /// The first invalid flag.
@@ -68,8 +70,8 @@ impl ChangeFlags {
         let mut spec = old_spec.clone();
         self.apply_to(&mut spec)?;
 
-        // If this starts a rollout, weakened checks only apply to it, so move them from the spec to `once`. Otherwise
-        // they stay in the spec as settings.
+        // If this starts a rollout, weakened checks only apply to it, so move them from the spec to
+        // `once`. Otherwise they stay in the spec as settings.
         let rolls_out = self.spec.image().is_some() || spec.template != old_spec.template;
         let usual_checks = match self.spec.profile() {
             Some(name) => profile(name).safety(),

@@ -8,8 +8,8 @@ use warren_core::spec::{FileKind, FileMode, FileName, FileRef, FileVersion, Temp
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Secrets and configs")]
 pub struct FileFlags {
-    /// Mount a secret as a file (repeatable); by default its newest version, at /run/secrets/NAME. With env=, it is
-    /// also a variable
+    /// Mount a secret as a file (repeatable); by default its newest version, at /run/secrets/NAME.
+    /// With env=, it is also a variable
     #[arg(long, value_name = "NAME[@VERSION][:PATH][,env=VARIABLE][,mode=0444][,uid=N][,gid=N]", value_parser = secret)]
     secret: Vec<FileRef>,
     /// Mount a config as a file (repeatable); by default its newest version
@@ -89,7 +89,8 @@ fn config(text: &str) -> Result<FileRef, String> {
     reference(FileKind::Config, text)
 }
 
-/// Parses `NAME[@VERSION][:PATH][,env=VARIABLE][,mode=0444][,uid=N][,gid=N]`. Only a secret has a default path.
+/// Parses `NAME[@VERSION][:PATH][,env=VARIABLE][,mode=0444][,uid=N][,gid=N]`. Only a secret has a
+/// default path.
 fn reference(kind: FileKind, text: &str) -> Result<FileRef, String> {
     let mut parts = text.split(',');
     let first = parts.next().unwrap_or_default();

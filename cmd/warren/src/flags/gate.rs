@@ -18,16 +18,17 @@ pub struct GateFlags {
     /// Roles that may approve a rollout before anything changes
     #[arg(long, value_name = "ROLES", value_delimiter = ',')]
     approve_roles: Vec<RoleName>,
-    /// Number of people who must approve; 0 for no approval [default: 1 with --approve-roles, else 0]
+    /// Number of people who must approve; 0 for no approval [default: 1 with --approve-roles, else
+    /// 0]
     #[arg(long, value_name = "N")]
     approve_min: Option<u32>,
-    /// Let blue-green wait for an approval before it switches the traffic. Until then, test the new version as
-    /// green.NAME
+    /// Let blue-green wait for an approval before it switches the traffic. Until then, test the new
+    /// version as green.NAME
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
         default_missing_value = "true")]
     approve_switch: Option<bool>,
-    /// URL to call during a rollout (repeatable): pre_rollout, per_step, pre_promote and post_promote wait for a 2xx
-    /// response, rollback and event only notify
+    /// URL to call during a rollout (repeatable): pre_rollout, per_step, pre_promote and
+    /// post_promote wait for a 2xx response, rollback and event only notify
     #[arg(long, value_name = "ON=URL", value_parser = hook)]
     hook: Vec<Hook>,
     /// File with the key that signs calls to these hooks; without --hook, calls to every hook
@@ -48,10 +49,12 @@ fn hook(text: &str) -> Result<Hook, String> {
 }
 
 impl GateFlags {
-    /// Applies the given flags to `settings`. An existing hook with the same event and URL keeps its settings.
+    /// Applies the given flags to `settings`. An existing hook with the same event and URL keeps
+    /// its settings.
     ///
     /// # Errors
-    /// The key file cannot be read, there is no hook to sign for, or the strategy has no switch to approve.
+    /// The key file cannot be read, there is no hook to sign for, or the strategy has no switch to
+    /// approve.
     pub fn apply_to(&self, settings: &mut UpdateSettings) -> Result {
         self.apply_approval(&mut settings.approve)?;
         self.apply_switch_approval(settings)?;
@@ -82,7 +85,8 @@ impl GateFlags {
         Ok(())
     }
 
-    /// The steps of blue-green that have no traffic are gates before the switch. The last one asks for the approval.
+    /// The steps of blue-green that have no traffic are gates before the switch. The last one asks
+    /// for the approval.
     fn apply_switch_approval(&self, settings: &mut UpdateSettings) -> Result {
         let Some(needs_approval) = self.approve_switch else { return Ok(()) };
         let strategy = settings.strategy;

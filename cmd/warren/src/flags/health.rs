@@ -12,7 +12,8 @@ use warren_core::spec::{HealthCheck, Probe};
     next_help_heading = "Health (a failing task gets no traffic, and is restarted if it keeps failing)"
 )]
 pub struct HealthFlags {
-    /// `default` for the HEALTHCHECK of the image, or else a connection to each named TCP port; `none` for no check
+    /// `default` for the HEALTHCHECK of the image, or else a connection to each named TCP port;
+    /// `none` for no check
     #[arg(long, value_name = "none|default", value_parser = ["none", "default"], group = "probe")]
     health: Option<String>,
     /// Check that `GET` of this path returns a status from 200 to 399

@@ -9,21 +9,25 @@ use warren_core::spec::{AddressMode, IngressRoute, ServiceSpec};
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Routes and addresses")]
 pub struct IngressFlags {
-    /// Route requests for a hostname to the tasks (repeatable), as in shop.example or shop.example/api,tls=auto
+    /// Route requests for a hostname to the tasks (repeatable), as in shop.example or
+    /// shop.example/api,tls=auto
     ///
-    /// Every node serves the routes of all services on ports 80 and 443. With a path, the route matches that path
-    /// prefix. `*.shop.example` matches any name with one more label, and `*` any name that no route has. A new route
-    /// replaces the one with the same hostname and path, with all its options except tls.
+    /// Every node serves the routes of all services on ports 80 and 443. With a path, the route
+    /// matches that path prefix. `*.shop.example` matches any name with one more label, and `*` any
+    /// name that no route has. A new route replaces the one with the same hostname and path, with
+    /// all its options except tls.
     ///
-    /// Options: to=PORT is the name or the number of a port of the tasks. Without it, requests go to the port `http`,
-    /// or to their only port. With tls=auto, Warren orders and renews a certificate; with tls=SECRET, that secret
-    /// contains it. The others are timeout=TIME, affinity, redirect=HOST, strip, allow=NETWORK, basic-auth=SECRET,
-    /// compress, hsts[=TIME], header=NAME:VALUE, upstream-tls, app=http2, retry=idempotent, max-body=SIZE,
+    /// Options: to=PORT is the name or the number of a port of the tasks. Without it, requests go
+    /// to the port `http`, or to their only port. With tls=auto, Warren orders and renews a
+    /// certificate; with tls=SECRET, that secret contains it. The others are timeout=TIME,
+    /// affinity, redirect=HOST, strip, allow=NETWORK, basic-auth=SECRET, compress, hsts[=TIME],
+    /// header=NAME:VALUE, upstream-tls, app=http2, retry=idempotent, max-body=SIZE,
     /// trusted-proxy=NETWORK and proxy-protocol=send.
     #[arg(long, value_name = "HOST[/PATH][,OPTION]")]
     route: Vec<GivenRoute>,
-    /// What the service's names resolve to. With `auto`, NAME is a virtual address that never changes and NAME.warren
-    /// lists the tasks; `tasks` and `virtual` give both names that form [default: auto]
+    /// What the service's names resolve to. With `auto`, NAME is a virtual address that never
+    /// changes and NAME.warren lists the tasks; `tasks` and `virtual` give both names that form
+    /// [default: auto]
     #[arg(long, value_name = "MODE",
         value_parser = parse::word::<AddressMode>())]
     address: Option<AddressMode>,

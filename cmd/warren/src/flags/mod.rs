@@ -1,4 +1,5 @@
-//! Flags that describe a service, shared by `create` and `update`. They change core's spec of the service.
+//! Flags that describe a service, shared by `create` and `update`. They change core's spec of the
+//! service.
 
 mod canary;
 mod change;
@@ -65,7 +66,8 @@ struct TaskFlags {
     /// Image to run; for the process runtime, the path of an executable
     #[arg(long)]
     image: Option<Image>,
-    /// Command to run instead of the image's entrypoint (no shell; quotes keep spaces); "" clears it
+    /// Command to run instead of the image's entrypoint (no shell; quotes keep spaces); "" clears
+    /// it
     #[arg(long, value_name = "COMMAND", value_parser = command)]
     command: Option<CommandLine>,
     /// Number of tasks [default: 1]
@@ -81,24 +83,29 @@ struct TaskFlags {
     /// Set an environment variable (repeatable)
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = parse::pair)]
     env: Vec<(String, String)>,
-    /// Read environment variables from a file in the format of Docker Compose; `--env` takes precedence
+    /// Read environment variables from a file in the format of Docker Compose; `--env` takes
+    /// precedence
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
     /// Port that the tasks listen on (repeatable); a named port can be found by a DNS SRV query
     #[arg(long, short, value_name = "[NAME=]PORT[/PROTO]", value_parser = parse::port)]
     port: Vec<Port>,
-    /// Open a port on every node that forwards to the ready tasks (repeatable), as in 8080:http or 127.0.0.1:9000:9000
+    /// Open a port on every node that forwards to the ready tasks (repeatable), as in 8080:http or
+    /// 127.0.0.1:9000:9000
     ///
     /// TARGET is the name or the number of a port of the tasks. You can also publish a range, as in
-    /// 8000-8010:8000-8010. PROTOCOL is tcp, udp, http or http2. By default, it follows from the name of the target
-    /// port: http…, grpc… and h2c… carry HTTP, all others TCP. Warren splits HTTP traffic per request.
+    /// 8000-8010:8000-8010. PROTOCOL is tcp, udp, http or http2. By default, it follows from the
+    /// name of the target port: http…, grpc… and h2c… carry HTTP, all others TCP. Warren splits
+    /// HTTP traffic per request.
     ///
-    /// Options: retry=idempotent, max-body=SIZE, trusted-proxy=NETWORK, proxy-protocol=send|accept|both. With
-    /// mode=host, only nodes that run a task open the port, and it forwards to that task.
+    /// Options: retry=idempotent, max-body=SIZE, trusted-proxy=NETWORK,
+    /// proxy-protocol=send|accept|both. With mode=host, only nodes that run a task open the port,
+    /// and it forwards to that task.
     #[arg(long, value_name = "[ADDRESS:]PORT:TARGET[/PROTOCOL][,OPTION]", value_parser = publish::parse)]
     publish: Vec<Publish>,
-    /// Mount files (repeatable): type=bind|volume|tmpfs,source=…,target=…[,readonly][,per-task][,size=…]; per-task
-    /// gives each task its own volume, bind needs the host role
+    /// Mount files (repeatable):
+    /// type=bind|volume|tmpfs,source=…,target=…[,readonly][,per-task][,size=…]; per-task gives each
+    /// task its own volume, bind needs the host role
     #[arg(long, value_name = "MOUNT", value_parser = parse::mount)]
     mount: Vec<Mount>,
     /// User to run as; with the process runtime this needs the host role
@@ -124,8 +131,9 @@ struct TaskFlags {
     stop_timeout: Option<Duration>,
     /// Set any key of a manifest (repeatable), as in restart.delay=5s
     ///
-    /// Lists and sections are written in YAML, as in 'readiness.http={port: 80, path: /ready}'. An empty value restores
-    /// the default, except in a map such as container_labels: to remove an entry there, set the whole map.
+    /// Lists and sections are written in YAML, as in 'readiness.http={port: 80, path: /ready}'. An
+    /// empty value restores the default, except in a map such as container_labels: to remove an
+    /// entry there, set the whole map.
     ///
     /// update.profile applies first, so that other flags override it. All other keys apply last.
     /// docs/reference/manifest.md lists the keys.
@@ -158,8 +166,8 @@ struct ResourceFlags {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Placement")]
 struct PlacementFlags {
-    /// Condition that a node must meet, as in node.labels.disk==ssd (repeatable). Labels that a node gives itself are
-    /// node.self.KEY
+    /// Condition that a node must meet, as in node.labels.disk==ssd (repeatable). Labels that a
+    /// node gives itself are node.self.KEY
     #[arg(long, value_name = "CONDITION")]
     constraint: Vec<Constraint>,
     /// Maximum number of tasks on one node; 0 for no limit
@@ -167,7 +175,8 @@ struct PlacementFlags {
     max_per_node: Option<u32>,
 }
 
-/// A command line, split into words. It has its own type because clap takes a plain list for a repeatable flag.
+/// A command line, split into words. It has its own type because clap takes a plain list for a
+/// repeatable flag.
 #[derive(Clone, Debug)]
 struct CommandLine(Vec<String>);
 
@@ -202,8 +211,9 @@ fn set<T>(field: &mut T, given: Option<T>) {
     }
 }
 
-/// Adds the given items, or replaces those with the same key in place: a template in another order is another version,
-/// and would replace every task. A new key that's given twice is added twice, for admission to refuse.
+/// Adds the given items, or replaces those with the same key in place: a template in another order
+/// is another version, and would replace every task. A new key that's given twice is added twice,
+/// for admission to refuse.
 fn upsert<T: Clone, K: PartialEq>(list: &mut Vec<T>, given: &[T], key: impl Fn(&T) -> &K) {
     let known = list.len();
     for new in given {
@@ -239,7 +249,8 @@ impl SpecFlags {
         self.placement.apply_to(&mut spec.placement);
         set(&mut spec.restart.condition, self.tasks.restart);
 
-        // A profile replaces the rollout settings, so it has to come before the flags that adjust them.
+        // A profile replaces the rollout settings, so it has to come before the flags that adjust
+        // them.
         if let Some(name) = self.profile() {
             spec.update = std::mem::take(&mut spec.update).with_profile(name);
         }
@@ -253,7 +264,8 @@ impl SpecFlags {
         Ok(())
     }
 
-    /// Applies `--schedule` and `--set`. Even without them, this validates the spec, as the manager will.
+    /// Applies `--schedule` and `--set`. Even without them, this validates the spec, as the manager
+    /// will.
     fn apply_keys(&self, spec: &mut ServiceSpec) -> Result {
         let mut values = Vec::new();
         if let Some(cron) = &self.tasks.schedule {

@@ -1,4 +1,5 @@
-//! Parsers for flag values: `KEY=VALUE`, `8080/udp`, `type=bind,source=…`, durations, command lines.
+//! Parsers for flag values: `KEY=VALUE`, `8080/udp`, `type=bind,source=…`, durations, command
+//! lines.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use std::collections::BTreeMap;
@@ -191,7 +192,8 @@ pub fn grpc_probe(text: &str) -> Result<Probe, String> {
     Ok(Probe::Grpc { port: port_number(port)?, service: service.to_owned() })
 }
 
-/// Splits a command line into words as a POSIX shell does, but without expanding variables or globs.
+/// Splits a command line into words as a POSIX shell does, but without expanding variables or
+/// globs.
 ///
 /// # Errors
 /// A quote is not closed, or the command is empty.
@@ -208,7 +210,8 @@ pub fn command_line(text: &str) -> Result<Vec<String>, String> {
     if words.is_empty() { Err("the command is empty".into()) } else { Ok(words) }
 }
 
-/// The text of a file of at most `bytes_max` bytes. This counts what it reads, because pipes and devices have no size.
+/// The text of a file of at most `bytes_max` bytes. This counts what it reads, because pipes and
+/// devices have no size.
 ///
 /// # Errors
 /// The file can't be read, is too large, or isn't UTF-8.

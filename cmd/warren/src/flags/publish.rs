@@ -15,7 +15,8 @@ pub struct Publish {
     is_host_port: bool,
 }
 
-/// Parses `[ADDRESS:]PORT[-LAST]:TARGET[-LAST][/PROTOCOL][,OPTION=VALUE]…`. The option `mode=host` is only for flags.
+/// Parses `[ADDRESS:]PORT[-LAST]:TARGET[-LAST][/PROTOCOL][,OPTION=VALUE]…`. The option `mode=host`
+/// is only for flags.
 ///
 /// # Errors
 /// The value is invalid. The message says what to write instead.
@@ -134,7 +135,8 @@ fn open_host_port(port: &PublishedPort, template: &mut Template) -> Result<(u16,
     Ok((container, protocol))
 }
 
-/// A note about the first of the ports `given` that carries TCP only because no protocol was specified.
+/// A note about the first of the ports `given` that carries TCP only because no protocol was
+/// specified.
 pub fn note(given: &[Publish], template: &Template) -> Option<String> {
     let is_implicit_tcp = |port: &&PublishedPort| {
         let TargetPort::Number(number) = port.to else { return false };

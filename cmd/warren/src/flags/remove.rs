@@ -7,7 +7,8 @@ use warren_core::spec::{
     IngressRoute, LabelKey, MetricName, Placement, Port, RuleSource, ServiceSpec, Template,
 };
 
-/// What an update removes. Removing something that does not exist is an error, so that typos are noticed.
+/// What an update removes. Removing something that does not exist is an error, so that typos are
+/// noticed.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Removals")]
 pub struct RemoveFlags {
@@ -17,7 +18,8 @@ pub struct RemoveFlags {
     /// Remove a port, and stop publishing it
     #[arg(long, value_name = "PORT[/PROTO]", value_parser = parse::port)]
     port_rm: Vec<Port>,
-    /// Stop publishing this port of the nodes, or the range that starts with it; the tasks' port stays
+    /// Stop publishing this port of the nodes, or the range that starts with it; the tasks' port
+    /// stays
     #[arg(long, value_name = "PORT", value_parser = parse::port_number)]
     publish_rm: Vec<u16>,
     /// Remove a route, by its hostname and path

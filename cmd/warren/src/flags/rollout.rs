@@ -19,11 +19,12 @@ pub struct RolloutFlags {
     /// Rollout strategy [default: rolling]
     #[arg(long, value_name = "STRATEGY", value_parser = parse::word::<Strategy>())]
     strategy: Option<Strategy>,
-    /// How far a canary or blue-green rollout may go: preview, a weight such as 25%, switched, or finished; lowering it
-    /// moves the traffic back [default: finished]
+    /// How far a canary or blue-green rollout may go: preview, a weight such as 25%, switched, or
+    /// finished; lowering it moves the traffic back [default: finished]
     #[arg(long, value_name = "POSITION")]
     pub advance: Option<Advance>,
-    /// Number of tasks to replace at a time; 0 for as many as --max-surge and --max-unavailable allow [default: 1]
+    /// Number of tasks to replace at a time; 0 for as many as --max-surge and --max-unavailable
+    /// allow [default: 1]
     #[arg(long, value_name = "N")]
     parallelism: Option<u32>,
     /// Time to wait between batches [default: 0s]
@@ -53,18 +54,20 @@ pub struct RolloutFlags {
     /// Fraction of tasks that may fail, as in 0.25 or 25%, rounded down [default: 10%]
     #[arg(long, value_name = "RATIO")]
     max_failure_ratio: Option<Ratio>,
-    /// What to do if the new version handles requests worse than the old one, or if a metric breaches its threshold:
-    /// `on` rolls it back, `observe` only reports it, `off` measures nothing [default: on]
+    /// What to do if the new version handles requests worse than the old one, or if a metric
+    /// breaches its threshold: `on` rolls it back, `observe` only reports it, `off` measures
+    /// nothing [default: on]
     #[arg(long, value_name = "WHAT", value_parser = parse::word::<Analysis>())]
     analysis: Option<Analysis>,
     /// Metric threshold that fails the new version (repeatable), as in "error_rate > 1%"
     #[arg(long, value_name = "LIMIT")]
     fail_if: Vec<Condition>,
-    /// How long to watch the new version with all traffic before accepting it [default: 5m for blue-green, 1m for
-    /// rolling and recreate if requests are compared, else 0s]
+    /// How long to watch the new version with all traffic before accepting it [default: 5m for
+    /// blue-green, 1m for rolling and recreate if requests are compared, else 0s]
     #[arg(long, value_name = "TIME", value_parser = parse::span)]
     monitor: Option<Duration>,
-    /// How long blue-green keeps the old version at full size after accepting the new one [default: 5m]
+    /// How long blue-green keeps the old version at full size after accepting the new one [default:
+    /// 5m]
     #[arg(long, value_name = "TIME", value_parser = parse::span)]
     standby: Option<Duration>,
     /// How long a task keeps running after it has left DNS, before it is told to stop [default: 0s]

@@ -1,4 +1,5 @@
-//! Flags that route specific requests to the new version during a rollout, regardless of its traffic weight.
+//! Flags that route specific requests to the new version during a rollout, regardless of its
+//! traffic weight.
 
 use super::set;
 use clap::Args;
@@ -8,21 +9,24 @@ use warren_core::spec::{Percent, RuleSource, ServiceSpec, Sticky, TrafficRule, U
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Requests to the new version")]
 pub struct SplitFlags {
-    /// During a rollout, route requests with this header to the new version (repeatable), as in x-canary=true
+    /// During a rollout, route requests with this header to the new version (repeatable), as in
+    /// x-canary=true
     ///
-    /// This applies regardless of the traffic weight. VALUE may also be a prefix, as in `staff-*`, or a regular
-    /// expression after a tilde, as in `~(anna|ben)`. New rules replace those for the same header.
+    /// This applies regardless of the traffic weight. VALUE may also be a prefix, as in `staff-*`,
+    /// or a regular expression after a tilde, as in `~(anna|ben)`. New rules replace those for the
+    /// same header.
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     match_header: Vec<TrafficRule>,
-    /// During a rollout, route requests with this cookie to the new version (repeatable). VALUE is as in --match-header
+    /// During a rollout, route requests with this cookie to the new version (repeatable). VALUE is
+    /// as in --match-header
     #[arg(long, value_name = "NAME=VALUE", value_parser = cookie)]
     match_cookie: Vec<TrafficRule>,
-    /// Pin each user to one version during a rollout. Warren identifies users by a `cookie` that it sets, by
-    /// `header:NAME`, or by their `address` [default: off]
+    /// Pin each user to one version during a rollout. Warren identifies users by a `cookie` that it
+    /// sets, by `header:NAME`, or by their `address` [default: off]
     #[arg(long, value_name = "off|cookie|header:NAME|address")]
     sticky: Option<Sticky>,
-    /// Percentage of GET and HEAD requests to mirror to the new version during a rollout; its responses are discarded
-    /// [default: 0]
+    /// Percentage of GET and HEAD requests to mirror to the new version during a rollout; its
+    /// responses are discarded [default: 0]
     #[arg(long, value_name = "PERCENT")]
     mirror: Option<Percent>,
 }
@@ -52,7 +56,8 @@ impl SplitFlags {
         set(&mut settings.mirror, self.mirror.map(|percent| percent.0));
     }
 
-    /// A note about the first of these flags if it has no effect, because no proxy sees the requests to the service.
+    /// A note about the first of these flags if it has no effect, because no proxy sees the
+    /// requests to the service.
     pub fn note(&self, spec: &ServiceSpec) -> Option<String> {
         if spec.is_proxied() {
             return None;

@@ -16,7 +16,8 @@ pub struct WaitArgs {
     /// Also wait for the probation after an update, and fail if it's rolled back then
     #[arg(long, conflicts_with = "detach")]
     pub wait_probation: bool,
-    /// Stop waiting after this time; the work continues (exit code 4) [default: 10m, no limit for a rollout]
+    /// Stop waiting after this time; the work continues (exit code 4) [default: 10m, no limit for a
+    /// rollout]
     #[arg(long, value_name = "TIME", value_parser = crate::flags::parse::duration,
         conflicts_with = "detach")]
     pub wait_timeout: Option<Duration>,
@@ -28,7 +29,8 @@ pub struct WaitArgs {
     pub missing_certificate: MissingCertificate,
 }
 
-/// What a command does if an HTTPS hostname has no certificate, as is usual until its DNS records have moved.
+/// What a command does if an HTTPS hostname has no certificate, as is usual until its DNS records
+/// have moved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum MissingCertificate {
     /// Say so and go on, because a restart, a restore or an adoption mustn't stop halfway for that.
@@ -42,8 +44,8 @@ pub enum MissingCertificate {
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl WaitArgs {
-    /// The arguments for several waits, one after the other, that begin now unless they already have.
-    /// `--wait-timeout` limits all of them together.
+    /// The arguments for several waits, one after the other, that begin now unless they already
+    /// have. `--wait-timeout` limits all of them together.
     pub fn with_shared_timeout(&self) -> Self {
         Self { started_at: Some(self.started_at.unwrap_or_else(Instant::now)), ..self.clone() }
     }

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use warren_core::safe_text;
 
-/// The progress on standard error. On a terminal it is redrawn in place. Elsewhere each change is a new line, but a
-/// line in which only numbers change is repeated at most every [`REPEAT_INTERVAL`].
+/// The progress on standard error. On a terminal it is redrawn in place. Elsewhere each change is a
+/// new line, but a line in which only numbers change is repeated at most every [`REPEAT_INTERVAL`].
 pub struct ProgressLines {
     bar: Option<ProgressBar>,
     /// Without a terminal: the current lines as they were last printed, by their patterns.
@@ -70,7 +70,8 @@ impl ProgressLines {
 /// How often a log repeats a count that keeps changing.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Cuts a line to the terminal's width, less the spinner's. Wrapped lines couldn't be redrawn after a resize.
+/// Cuts a line to the terminal's width, less the spinner's. Wrapped lines couldn't be redrawn after
+/// a resize.
 fn truncate_line(line: &str) -> String {
     let columns = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| width.0);
     let width = usize::from(columns.unwrap_or(80)).saturating_sub(4);

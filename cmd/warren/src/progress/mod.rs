@@ -1,4 +1,5 @@
-//! Watches a service until it has reached the requested state, and shows which tasks are pending and why.
+//! Watches a service until it has reached the requested state, and shows which tasks are pending
+//! and why.
 
 mod args;
 mod display;
@@ -26,7 +27,8 @@ pub enum Goal {
         /// The generation of the spec after the change.
         generation: u64,
     },
-    /// The service has as many serving tasks as the spec of this generation says, whatever their version.
+    /// The service has as many serving tasks as the spec of this generation says, whatever their
+    /// version.
     Serving {
         /// The generation of the spec after the change.
         generation: u64,
@@ -36,8 +38,8 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// What to wait for after a change of `service` that started no rollout. If one is in progress, it decides about
-    /// the versions.
+    /// What to wait for after a change of `service` that started no rollout. If one is in progress,
+    /// it decides about the versions.
     pub fn of(service: &v1::Service) -> Self {
         let generation = service.generation;
         match service.active_rollout() {
@@ -59,7 +61,8 @@ enum GoalStatus {
 /// Waits until the service has reached `goal`. If waiting ends first, the error says how far it is.
 ///
 /// # Errors
-/// The wait timed out or Ctrl-C was pressed (the work continues), the tasks fail, or no manager is reachable.
+/// The wait timed out or Ctrl-C was pressed (the work continues), the tasks fail, or no manager is
+/// reachable.
 pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> Result {
     if wait.detach {
         output::say(format_args!("{name}: accepted; {}", continue_hint(name)));
@@ -75,7 +78,8 @@ pub async fn wait(client: &Client, name: &str, goal: Goal, wait: &WaitArgs) -> R
     Ok(())
 }
 
-/// Waits for a service's tasks like [`wait`], but doesn't check its problems. Returns the line that reports success.
+/// Waits for a service's tasks like [`wait`], but doesn't check its problems. Returns the line that
+/// reports success.
 ///
 /// # Errors
 /// As for [`wait`].
@@ -165,7 +169,8 @@ async fn until_reached(
     }
 }
 
-/// Fails if a hook has refused the service's first version. Its tasks keep running, but it will never be accepted.
+/// Fails if a hook has refused the service's first version. Its tasks keep running, but it will
+/// never be accepted.
 async fn check_not_refused(client: &Client, name: &str, service: &v1::Service) -> Result {
     if service.stable_version != 0 || service.rollout.is_some() {
         return Ok(());
@@ -290,7 +295,8 @@ fn has_converged(service: &v1::Service, tasks: &[v1::Task], goal: Goal) -> bool 
     }
 
     match goal {
-        // The tasks must have been ready for `min_ready`, so that a later rollback returns to this version.
+        // The tasks must have been ready for `min_ready`, so that a later rollback returns to this
+        // version.
         Goal::Settled { .. } => {
             let is_proven = service.stable_version == service.version;
             let is_alone =
@@ -365,7 +371,8 @@ fn summary(snapshot: &v1::WatchServiceResponse, goal: Goal) -> String {
 /// The maximum number of tasks and waits that are shown, so that they fit a small terminal.
 const LINES_MAX: usize = 8;
 
-/// The summary, followed by whatever is in the way. Tasks that simply start or stop only appear if `is_verbose`.
+/// The summary, followed by whatever is in the way. Tasks that simply start or stop only appear if
+/// `is_verbose`.
 fn lines(
     name: &str,
     snapshot: &v1::WatchServiceResponse,
@@ -385,7 +392,8 @@ fn lines(
         }
     }
 
-    // Nothing is shown twice: a task shows its own reason, and the summary shows how many tasks are ready.
+    // Nothing is shown twice: a task shows its own reason, and the summary shows how many tasks are
+    // ready.
     let is_redundant = |wait: &v1::Wait| {
         let is_about = |task: &v1::Task| wait.task_id == task.id && !task.id.is_empty();
         listed.iter().any(|task| wait.subject == format!("{name}.{}", task.slot))

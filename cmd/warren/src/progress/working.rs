@@ -1,6 +1,7 @@
 //! Holds back a command's success while the cluster says that its services don't work.
 //!
-//! The cluster decides what each problem means for that. This only decides how long to wait for it to clear.
+//! The cluster decides what each problem means for that. This only decides how long to wait for it
+//! to clear.
 
 use super::args::{MissingCertificate, WaitArgs};
 use crate::client::{Client, failover_request};
@@ -15,16 +16,19 @@ use warren_wire::v1::{self, NodeProblemKind, ProblemImpact, ProblemKind, Problem
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// By then, the default restart policy has forgotten a task's crashes.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
-/// A service without a ready task may only be restarting, but mustn't keep a pipeline waiting for long.
+/// A service without a ready task may only be restarting, but mustn't keep a pipeline waiting for
+/// long.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// An order for a certificate takes a few seconds.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Firewalls and hostnames are checked every 10s, so a problem may be from before the user fixed it.
+/// Firewalls and hostnames are checked every 10s, so a problem may be from before the user fixed
+/// it.
 const RECHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many problems are shown.
 const SHOWN: usize = 6;
 
-/// Checks an app or a service that a command leaves unchanged, so that repeating a failed CI job doesn't make it pass.
+/// Checks an app or a service that a command leaves unchanged, so that repeating a failed CI job
+/// doesn't make it pass.
 ///
 /// # Errors
 /// It doesn't work or is replaced meanwhile, and the command isn't detached.
@@ -104,10 +108,12 @@ async fn versions(client: &Client, subject: Subject<'_>) -> Result<BTreeMap<Stri
     Ok(versions)
 }
 
-/// Waits until `read` returns no problem that stands in the way of success. Warns of the others, and returns them.
+/// Waits until `read` returns no problem that stands in the way of success. Warns of the others,
+/// and returns them.
 ///
 /// # Errors
-/// One hasn't cleared in its time, or the user has stopped waiting. The message starts with `opening`.
+/// One hasn't cleared in its time, or the user has stopped waiting. The message starts with
+/// `opening`.
 pub async fn await_working(
     read: impl AsyncFn() -> Result<Vec<v1::Problem>>,
     opening: &str,

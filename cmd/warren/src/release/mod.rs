@@ -1,5 +1,5 @@
-//! Follows a release until it ends, with one line for each change of a service. A terminal also gets a live line
-//! for each service that's in progress.
+//! Follows a release until it ends, with one line for each change of a service. A terminal also
+//! gets a live line for each service that's in progress.
 
 mod data;
 mod outcome;
@@ -100,7 +100,8 @@ fn no_longer_kept(number: u32) -> Error {
     Error::new(Exit::Superseded, format!("release {number} is no longer kept"))
 }
 
-/// Whether there's no more progress to show: a release has ended, or only continues once somebody acts.
+/// Whether there's no more progress to show: a release has ended, or only continues once somebody
+/// acts.
 fn is_settled(release: &v1::Release, wait: &WaitArgs) -> bool {
     if release.status() == ReleaseStatus::Probation {
         return !wait.wait_probation;
@@ -189,7 +190,8 @@ impl<'a> ReleaseWatcher<'a> {
             self.print_step_changes(&release).await;
             let result = outcome::conclude(client, name, &release, wait).await;
 
-            // While the command waited for the app to work, a failed probation may have begun to roll it back.
+            // While the command waited for the app to work, a failed probation may have begun to
+            // roll it back.
             let had_succeeded = release.ended_unix_ms != 0 && release.failure.is_empty();
             if result.is_err()
                 && had_succeeded
@@ -322,7 +324,8 @@ fn short_name<'s>(app: &str, service: &'s str) -> &'s str {
     service.strip_prefix(app).and_then(|rest| rest.strip_prefix('-')).unwrap_or(service)
 }
 
-/// Polls the release's rollouts, and returns the stages of those that are testing their new version.
+/// Polls the release's rollouts, and returns the stages of those that are testing their new
+/// version.
 async fn poll_rollouts(
     client: &Client,
     release: &v1::Release,
@@ -443,7 +446,8 @@ fn print_line(log: &v1::LogsResponse) -> Result {
     Ok(())
 }
 
-/// Streams the output of a step's run. The release doesn't depend on that, so an error is only a warning.
+/// Streams the output of a step's run. The release doesn't depend on that, so an error is only a
+/// warning.
 async fn print_run(client: &Client, step: &v1::ReleaseStep) {
     let printed = async {
         let run = runs::get(client, &step.service, step.run).await?;

@@ -67,7 +67,8 @@ async fn conclude_success(
 
     let v1::App { urls, releases, .. } = super::get(client, app).await?;
 
-    // The problems may only have cleared because the release has been replaced or is being rolled back.
+    // The problems may only have cleared because the release has been replaced or is being rolled
+    // back.
     let is_live = releases.last().is_some_and(|last| {
         last.number == release.number
             && matches!(last.status(), ReleaseStatus::Probation | ReleaseStatus::Succeeded)
@@ -83,7 +84,8 @@ async fn conclude_success(
     Ok(())
 }
 
-/// Names the services whose new version hasn't run, because they have no replicas. Empty if there are none.
+/// Names the services whose new version hasn't run, because they have no replicas. Empty if there
+/// are none.
 async fn untried_remark(client: &Client, release: &v1::Release) -> String {
     let mut untried = Vec::new();
     for step in release.steps.iter().filter(|step| !step.rollout_id.is_empty()) {
@@ -116,7 +118,8 @@ fn prevents_https(problem: &v1::Problem, url: &str) -> bool {
         && host == Some(&problem.name)
 }
 
-/// A release can pass its checks while, say, its containers can't reach their database on another node.
+/// A release can pass its checks while, say, its containers can't reach their database on another
+/// node.
 pub async fn warn_of_nodes(client: &Client) {
     let mut found = problems::read(client).await.unwrap_or_default();
     // Closed ports are reported with their services.

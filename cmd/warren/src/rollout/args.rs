@@ -11,7 +11,8 @@ use warren_wire::v1;
 pub struct RolloutArgs {
     /// Name or ID of the service
     pub name: String,
-    /// The rollout that you mean, as in r7; no rollout that started later is affected [default: the latest]
+    /// The rollout that you mean, as in r7; no rollout that started later is affected [default: the
+    /// latest]
     #[arg(long, value_name = "ID")]
     pub rollout: Option<RolloutId>,
 }

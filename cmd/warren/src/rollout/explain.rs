@@ -13,8 +13,8 @@ use warren_wire::{latency, safe_text};
 const LINES: u32 = 5;
 /// The maximum length of one of them, in characters.
 const LINE_MAX: usize = 200;
-/// How long a command waits for that output before it reports the failure without it. Docker locks a container while
-/// it restarts, which takes seconds on a busy host.
+/// How long a command waits for that output before it reports the failure without it. Docker locks
+/// a container while it restarts, which takes seconds on a busy host.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What follows `v2 is live` on the last line of an accepted update.
@@ -33,7 +33,8 @@ pub fn acceptance(rollout: &v1::Rollout) -> String {
     text
 }
 
-/// What an accepted version was seen to do. Unlike [`acceptance`], it leaves out a comparison that didn't happen.
+/// What an accepted version was seen to do. Unlike [`acceptance`], it leaves out a comparison that
+/// didn't happen.
 pub fn checks(rollout: &v1::Rollout) -> String {
     let mut checks = vec![rollout.smoke_test.clone()];
     if let Some(analysis) = &rollout.analysis {
@@ -53,7 +54,8 @@ pub fn checks(rollout: &v1::Rollout) -> String {
     checks.join("; ")
 }
 
-/// The sentence about what Warren still does for rollouts with these probations. Empty if there are none.
+/// The sentence about what Warren still does for rollouts with these probations. Empty if there are
+/// none.
 pub fn probation<'p>(probations: impl Iterator<Item = &'p v1::Probation> + Clone) -> String {
     let Some(length) = probations.clone().map(|probation| probation.length_ms).min() else {
         return String::new();
@@ -104,7 +106,8 @@ pub fn advice(rollout: &v1::Rollout) -> Vec<&'static str> {
     advice
 }
 
-/// How to release a rejected version anyway. `None` if it failed by itself, rather than in Warren's judgement.
+/// How to release a rejected version anyway. `None` if it failed by itself, rather than in Warren's
+/// judgement.
 fn overrule(rollout: &v1::Rollout) -> Option<&'static str> {
     use v1::RollbackCause::{Analysis, ErrorRate, Latency, SmokeTest};
     let is_judged = matches!(rollout.trigger(), ErrorRate | Latency | Analysis | SmokeTest);
@@ -170,8 +173,8 @@ pub async fn blamed_output(client: &Client, rollout: &v1::Rollout) -> Option<Str
     last_output(client, &rollout.service, rollout.to_version, rollout.started_unix_ms).await
 }
 
-/// The last lines of the version's task that last wrote to standard error, or else to standard output. `None` if the
-/// tasks have no output, or the caller may not read it.
+/// The last lines of the version's task that last wrote to standard error, or else to standard
+/// output. `None` if the tasks have no output, or the caller may not read it.
 pub async fn last_output(
     client: &Client,
     service: &str,

@@ -42,9 +42,11 @@ pub fn number(rollout: &v1::Rollout) -> u64 {
 /// Where the progress is printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Show {
-    /// To standard error, beside the result of another command. That command ends as soon as the outcome is certain.
+    /// To standard error, beside the result of another command. That command ends as soon as the
+    /// outcome is certain.
     Stderr,
-    /// The progress is the result of the command. Without a terminal, it is printed as lines to standard output.
+    /// The progress is the result of the command. Without a terminal, it is printed as lines to
+    /// standard output.
     Stdout,
     /// To standard output, with one JSON object per line.
     Json,
@@ -53,12 +55,12 @@ pub enum Show {
 /// How often the live view is redrawn without a change, so that its times advance.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Shows the progress of a rollout until it ends. Without `--wait-timeout` there is no timeout, because a rollout may
-/// wait for a person. If a manager fails, this fails over to another one.
+/// Shows the progress of a rollout until it ends. Without `--wait-timeout` there is no timeout,
+/// because a rollout may wait for a person. If a manager fails, this fails over to another one.
 ///
 /// # Errors
-/// The service does not have the expected version, and the exit code says how the rollout ended. Or waiting ended
-/// first, and the rollout continues.
+/// The service does not have the expected version, and the exit code says how the rollout ended. Or
+/// waiting ended first, and the rollout continues.
 pub async fn follow(
     client: &Client,
     name: &str,
@@ -98,7 +100,8 @@ pub async fn follow(
     Ok(())
 }
 
-/// Adds the request figures and the task output that explain a rollback, and the way back for the data.
+/// Adds the request figures and the task output that explain a rollback, and the way back for the
+/// data.
 async fn with_evidence(client: &Client, rollout: &v1::Rollout, mut error: Error) -> Error {
     if let Some(figures) = explain::figures(rollout) {
         error.message += &format!("\n{figures}");
@@ -159,7 +162,8 @@ async fn until_end(
     let mut log = MigrationLog::default();
 
     loop {
-        // Only tick while connected: a tick cancels `watch.next()`, and a reconnect would start over.
+        // Only tick while connected: a tick cancels `watch.next()`, and a reconnect would start
+        // over.
         let update = tokio::select! {
             update = watch.next() => update,
             _ = tick.tick(), if is_connected && screen.show != Show::Json => {
@@ -178,7 +182,8 @@ async fn until_end(
                 screen.note(format!("{name}: {why}"));
                 continue;
             }
-            // The service was deleted or, while the connection was lost, has had many more rollouts.
+            // The service was deleted or, while the connection was lost, has had many more
+            // rollouts.
             Err(failure) if failure.exit == Exit::NotFound as u8 => None,
             Err(failure) if failure.exit == Exit::Unreachable as u8 => {
                 let message = format!("{name}: {}", failure.message);
@@ -222,8 +227,8 @@ pub async fn latest(client: &Client, name: &str) -> Result<v1::Rollout> {
     Ok(response.into_inner().rollout.unwrap_or_default())
 }
 
-/// Waits while a new rollout only lacks the smoke test of its old version, so that a script can promote it right after
-/// the update. Errors are left to the call that follows.
+/// Waits while a new rollout only lacks the smoke test of its old version, so that a script can
+/// promote it right after the update. Errors are left to the call that follows.
 pub async fn until_begun(client: &Client, name: &str) {
     const LIMIT: Duration = Duration::from_secs(25);
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -236,8 +241,8 @@ pub async fn until_begun(client: &Client, name: &str) {
     let _ = timeout(LIMIT, Box::pin(polling)).await;
 }
 
-/// The state of the expected rollout, according to one message. Earlier messages do not matter, so the result is the
-/// same if some are lost with a manager.
+/// The state of the expected rollout, according to one message. Earlier messages do not matter, so
+/// the result is the same if some are lost with a manager.
 #[derive(Debug)]
 enum AwaitedStatus {
     /// It waits for the end of another rollout.
@@ -248,8 +253,8 @@ enum AwaitedStatus {
     Ended(Box<v1::Rollout>),
 }
 
-/// Evaluates a message about the rollouts of the service `name`. It has no rollout if the service was deleted. With
-/// `ends_early`, the rollout counts as ended once its outcome is certain.
+/// Evaluates a message about the rollouts of the service `name`. It has no rollout if the service
+/// was deleted. With `ends_early`, the rollout counts as ended once its outcome is certain.
 fn awaited_status(
     name: &str,
     rollout: Option<v1::Rollout>,
@@ -280,7 +285,8 @@ fn awaited_status(
     if is_over { AwaitedStatus::Ended(rollout) } else { AwaitedStatus::InProgress(rollout) }
 }
 
-/// Whether a rollout in progress has passed a step. This includes the time in which it only waits for an approval.
+/// Whether a rollout in progress has passed a step. This includes the time in which it only waits
+/// for an approval.
 fn has_passed(rollout: &v1::Rollout, step: u32) -> bool {
     let awaits_approval =
         rollout.phase() == RolloutPhase::Gating && !rollout.approval_wanted.is_empty();
@@ -347,7 +353,8 @@ fn success_message(end: &v1::Rollout, final_version: u32) -> String {
     )
 }
 
-/// The error for any other outcome. `final_version` is 0 if that outcome doesn't determine the service's version.
+/// The error for any other outcome. `final_version` is 0 if that outcome doesn't determine the
+/// service's version.
 fn outcome_error(end: &v1::Rollout, final_version: u32) -> Error {
     let name = &end.service;
     let duration = span(end.duration_ms);
@@ -464,8 +471,8 @@ impl Screen {
         Ok(())
     }
 
-    /// Lets a tick pass without a message, so that the log says why a phase takes long. Polling for this would race
-    /// with the watch, and print stages out of order.
+    /// Lets a tick pass without a message, so that the log says why a phase takes long. Polling for
+    /// this would race with the watch, and print stages out of order.
     fn age(&mut self) -> Result {
         let Some(last) = self.last.take() else { return Ok(()) };
         self.show(&v1::Rollout { phase_for_ms: last.phase_for_ms + millis(TICK), ..last })

@@ -42,7 +42,8 @@ impl MigrationLog {
     }
 }
 
-/// The error of a command whose rollout has stopped to protect data, if it has. Nobody may be there to decide.
+/// The error of a command whose rollout has stopped to protect data, if it has. Nobody may be there
+/// to decide.
 pub async fn data_hold_error(client: &Client, rollout: &v1::Rollout) -> Option<Error> {
     if rollout.data_hold.is_empty() {
         return None;

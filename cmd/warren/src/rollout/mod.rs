@@ -26,7 +26,8 @@ pub fn span(ms: u64) -> String {
     output::duration(Duration::from_millis(ms))
 }
 
-/// The kind of a rollout in one word. A rollback without steps is a switch, whatever the strategy of the service is.
+/// The kind of a rollout in one word. A rollback without steps is a switch, whatever the strategy
+/// of the service is.
 pub fn strategy_label(rollout: &v1::Rollout) -> String {
     let is_instant = |step: &v1::RolloutStep| step.weight_per_mille == Some(0) && step.hold_ms == 0;
     let is_switch = rollout.kind() == RolloutKind::Rollback

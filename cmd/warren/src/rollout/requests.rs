@@ -6,9 +6,9 @@ use warren_wire::v1::{self, RolloutKind};
 /// The cap on the evidence that is printed. Larger values add no information.
 const EVIDENCE_SHOWN: f64 = 1e6;
 
-/// Says how many requests failed, and whether that is evidence against the new version. Empty if Warren does not
-/// compare the requests. Empty after a failure, too, because its reason has the numbers that count. `is_verbose` adds
-/// the e-value.
+/// Says how many requests failed, and whether that is evidence against the new version. Empty if
+/// Warren does not compare the requests. Empty after a failure, too, because its reason has the
+/// numbers that count. `is_verbose` adds the e-value.
 pub fn requests(rollout: &v1::Rollout, is_verbose: bool) -> Vec<String> {
     let Some(analysis) = &rollout.analysis else { return Vec::new() };
     if rollout.has_trigger() || (rollout.paused_by_failure && analysis.finding.is_empty()) {
@@ -45,8 +45,8 @@ fn counts(analysis: &v1::RequestAnalysis) -> String {
     counts
 }
 
-/// The evidence against the new version. Absent after the end of the rollout, if nothing was found, or if it would
-/// contradict a flag.
+/// The evidence against the new version. Absent after the end of the rollout, if nothing was found,
+/// or if it would contradict a flag.
 fn evidence(analysis: &v1::RequestAnalysis, is_verbose: bool) -> Option<String> {
     if !analysis.finding.is_empty() {
         return Some(format!("against the new version: {}", analysis.finding));

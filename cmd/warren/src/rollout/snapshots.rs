@@ -4,7 +4,8 @@ use crate::client::{Client, request};
 use crate::error::Error;
 use warren_wire::v1::{self, RolloutKind};
 
-/// A line about a volume that's being saved or restored, as `verb` says. `None` until its copy has ended.
+/// A line about a volume that's being saved or restored, as `verb` says. `None` until its copy has
+/// ended.
 pub fn describe(volume: &v1::ReleaseVolume, verb: &str) -> Option<String> {
     let v1::ReleaseVolume { name, copy_id, problem, .. } = volume;
     if volume.done {
@@ -16,7 +17,8 @@ pub fn describe(volume: &v1::ReleaseVolume, verb: &str) -> Option<String> {
     }
 }
 
-/// Adds the way back to the error of a rollout that may have left changed data, if a snapshot has the old data.
+/// Adds the way back to the error of a rollout that may have left changed data, if a snapshot has
+/// the old data.
 pub(super) async fn with_way_back(
     client: &Client,
     rollout: &v1::Rollout,

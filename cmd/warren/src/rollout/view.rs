@@ -1,4 +1,5 @@
-//! Formats the progress of a running rollout. It turns API messages into lines, without a clock or a terminal.
+//! Formats the progress of a running rollout. It turns API messages into lines, without a clock or
+//! a terminal.
 
 use super::{requests, share, span, strategy_label};
 use crate::output::pattern;
@@ -200,7 +201,8 @@ pub fn ready(tasks: &v1::VersionTasks) -> String {
     text
 }
 
-/// Formats an event of the timeline: `+12s shifted`, with the name of the person who caused it, if any.
+/// Formats an event of the timeline: `+12s shifted`, with the name of the person who caused it, if
+/// any.
 pub fn timeline_entry(moment: &v1::Moment) -> String {
     format!("+{} {}", span(moment.after_ms), by(moment, &moment.text))
 }

@@ -1,4 +1,5 @@
-//! Gets a Warren binary onto a server. A download goes through this machine, so the server needs no internet access.
+//! Gets a Warren binary onto a server. A download goes through this machine, so the server needs no
+//! internet access.
 
 use super::Server;
 use crate::error::{Error, Exit, Result};
@@ -14,10 +15,11 @@ use tokio::process::Command;
 use warren_wire::pki::{hex, sha256};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Where the binary waits until `warren install` copies it. Only root can write there, and unlike `/tmp`, it's never
-/// mounted `noexec`.
+/// Where the binary waits until `warren install` copies it. Only root can write there, and unlike
+/// `/tmp`, it's never mounted `noexec`.
 pub const UPLOAD: &str = "/usr/local/bin/.warren-upload";
-/// The variable with the URL of a release's files. Releases are built with it, and a mirror can overrule that.
+/// The variable with the URL of a release's files. Releases are built with it, and a mirror can
+/// overrule that.
 const RELEASE_URL: &str = "WARREN_RELEASE_URL";
 
 /// The binary for each kind of server. Each is only read or downloaded once.
@@ -114,14 +116,16 @@ impl Binary {
     }
 }
 
-/// Returns the path of a binary on a server that's being added, after uploading one if necessary. A node keeps its own.
+/// Returns the path of a binary on a server that's being added, after uploading one if necessary. A
+/// node keeps its own.
 ///
 /// # Errors
 /// The upload fails, or the server is a node and has another binary than the `given` one.
 pub async fn provide(server: &Server, given: Option<&Path>, settings: &[&str]) -> Result<String> {
     let mut binaries = Binaries::new(given.map(Path::to_owned));
 
-    // One that doesn't run is simply replaced. If the fault is elsewhere, the upload runs into it too.
+    // One that doesn't run is simply replaced. If the fault is elsewhere, the upload runs into it
+    // too.
     if let Some(installed) = server.installed_binary().await?
         && let Ok(report) = server.report(&installed, settings).await
     {
@@ -144,7 +148,8 @@ pub async fn provide(server: &Server, given: Option<&Path>, settings: &[&str]) -
     Ok(UPLOAD.to_owned())
 }
 
-/// Deletes the upload, and what interrupted ones have left. If that fails, the next attempt does it.
+/// Deletes the upload, and what interrupted ones have left. If that fails, the next attempt does
+/// it.
 pub async fn remove_upload(server: &Server) {
     let _ = server.try_run(&format!("rm -f {UPLOAD} {UPLOAD}.*"), &[]).await;
 }

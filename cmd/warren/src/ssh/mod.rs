@@ -1,7 +1,9 @@
-//! Reaches servers with the system's `ssh`, so that the user's keys, jump hosts and host key checks apply (ADR-052).
+//! Reaches servers with the system's `ssh`, so that the user's keys, jump hosts and host key checks
+//! apply (ADR-052).
 //!
-//! Everything for one server shares a multiplexed connection, which stays open for a minute. So a passphrase or a
-//! security key is asked for once, and a series of commands doesn't pay for a handshake each.
+//! Everything for one server shares a multiplexed connection, which stays open for a minute. So a
+//! passphrase or a security key is asked for once, and a series of commands doesn't pay for a
+//! handshake each.
 
 pub mod binary;
 mod report;
@@ -67,7 +69,8 @@ pub fn destination(text: &str) -> Result<String, String> {
     Ok(if has_port { format!("ssh://{text}") } else { text.to_owned() })
 }
 
-/// The hostname or address that `ssh` connects to for `destination`, which may be an alias. `None` if it can't tell.
+/// The hostname or address that `ssh` connects to for `destination`, which may be an alias. `None`
+/// if it can't tell.
 pub async fn hostname(destination: &str) -> Option<String> {
     let mut command = Command::new("ssh");
     command.args(["-G", "--", destination]).stdin(Stdio::null()).kill_on_drop(true);
@@ -97,7 +100,8 @@ pub struct Output {
 }
 
 impl Ssh {
-    /// Logs in, unless an earlier command's connection is still open. `ssh` may ask questions at the terminal.
+    /// Logs in, unless an earlier command's connection is still open. `ssh` may ask questions at
+    /// the terminal.
     ///
     /// # Errors
     /// There is no `ssh`, or it can't log in.
@@ -136,7 +140,8 @@ impl Ssh {
 
     async fn run_for(&self, limit: Duration, line: &str, input: &[u8]) -> Result<Output> {
         let host = &self.destination;
-        // Files, because the connection and its jump hosts outlive the command, and could keep a pipe open.
+        // Files, because the connection and its jump hosts outlive the command, and could keep a
+        // pipe open.
         let mut stdout = tempfile::tempfile()?;
         let mut stderr = tempfile::tempfile()?;
 
@@ -194,7 +199,8 @@ impl Ssh {
     }
 }
 
-/// The socket of the shared connection. Without a suitable place it's `none`, and each command logs in by itself.
+/// The socket of the shared connection. Without a suitable place it's `none`, and each command logs
+/// in by itself.
 fn control_path(destination: &str) -> String {
     let create = || {
         let directory = contexts::directory()?.join("ssh");
@@ -214,7 +220,8 @@ fn read_back(file: &mut std::fs::File) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).trim().replace("\r\n", "\n"))
 }
 
-/// Two connected TCP sockets, since that's what TLS connections to managers are made of. No port stays open.
+/// Two connected TCP sockets, since that's what TLS connections to managers are made of. No port
+/// stays open.
 fn socket_pair() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let ours = TcpStream::connect(listener.local_addr()?)?;

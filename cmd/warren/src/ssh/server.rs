@@ -1,4 +1,5 @@
-//! Runs commands as root on a server. Secrets only travel on standard input, since anyone there can read command lines.
+//! Runs commands as root on a server. Secrets only travel on standard input, since anyone there can
+//! read command lines.
 
 use super::{Output, Report, Ssh};
 use crate::error::{Error, Exit, Result};
@@ -72,7 +73,8 @@ impl Server {
         &self.ssh.destination
     }
 
-    /// Runs a shell script, whether or not it succeeds. It must be one line, which every login shell can quote.
+    /// Runs a shell script, whether or not it succeeds. It must be one line, which every login
+    /// shell can quote.
     ///
     /// # Errors
     /// The connection fails.

@@ -57,7 +57,8 @@ impl Page {
             Some((result.unwrap_or_else(timed_out), POLL_INTERVAL))
         });
 
-        // That future never completes. `take_until` only drives it for as long as the stream is polled.
+        // That future never completes. `take_until` only drives it for as long as the stream is
+        // polled.
         polls.take_until(self.watch_traffic(client)).boxed_local()
     }
 
@@ -93,7 +94,8 @@ impl Page {
         }
     }
 
-    /// Lets the nodes count the requests to a service while its rollout is on screen. Never returns.
+    /// Lets the nodes count the requests to a service while its rollout is on screen. Never
+    /// returns.
     async fn watch_traffic(&self, client: &Client) {
         let Self::Rollout(service) = self else { return std::future::pending().await };
         let mut traffic = client.watch(v1::WatchTrafficRequest { service_id: service.clone() });

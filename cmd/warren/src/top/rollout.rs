@@ -1,5 +1,5 @@
-//! The third page: how much traffic each version gets, whether the new one is healthy, what happens next, and whether
-//! anybody has to act.
+//! The third page: how much traffic each version gets, whether the new one is healthy, what happens
+//! next, and whether anybody has to act.
 
 use super::rollouts::state_style;
 use super::sheet::{Entry, FAINT, PLAIN, STRONG, Sheet};
@@ -14,8 +14,8 @@ use warren_wire::v1::{self, ActionNeeded};
 
 /// How many of the last events the page shows, as in the dashboard.
 const MOMENTS_SHOWN: usize = 8;
-/// The maximum number of slots that the page shows. Those with problems come first, and the rest of the page must stay
-/// in reach.
+/// The maximum number of slots that the page shows. Those with problems come first, and the rest of
+/// the page must stay in reach.
 const SLOTS_SHOWN: usize = 10;
 
 /// Renders the page. `passed_ms` is how long ago the cluster was read.
@@ -135,7 +135,8 @@ fn slots(sheet: &mut Sheet, rollout: &v1::Rollout, tasks: &[v1::Task]) {
     }
 }
 
-/// The states and nodes of tasks that belong to one column. `version` is the one in the header of the column.
+/// The states and nodes of tasks that belong to one column. `version` is the one in the header of
+/// the column.
 fn states(tasks: &[&v1::Task], version: u32) -> String {
     let states = tasks.iter().map(|task| {
         let is_other = task.version != version;

@@ -76,7 +76,8 @@ fn page(frame: &mut Frame<'_>, model: &Model, area: Rect) -> usize {
     let height = usize::from(area.height);
     let scroll_max = rows.len().saturating_sub(height);
 
-    // The cursor selects a row, which is kept in the middle. Without selectable rows, it scrolls the page.
+    // The cursor selects a row, which is kept in the middle. Without selectable rows, it scrolls
+    // the page.
     let selectable: Vec<usize> = rows
         .iter()
         .enumerate()

@@ -1,5 +1,5 @@
-//! A page as lines of text that fit a terminal. Texts may come from other people and machines, so invisible characters
-//! are escaped here.
+//! A page as lines of text that fit a terminal. Texts may come from other people and machines, so
+//! invisible characters are escaped here.
 
 use super::page::Page;
 use ratatui::style::{Modifier, Style};
@@ -72,8 +72,8 @@ impl Sheet {
         self.push(Line::styled(text, STRONG));
     }
 
-    /// Adds a text after `start`, which is a label or an indentation. If the text needs more lines, they begin below
-    /// its first word.
+    /// Adds a text after `start`, which is a label or an indentation. If the text needs more lines,
+    /// they begin below its first word.
     pub fn text(&mut self, start: impl Into<Span<'static>>, text: &str, style: Style) {
         let mut start: Span<'static> = start.into();
         let indent = start.width();
@@ -162,7 +162,8 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// The length in bytes of the longest prefix of `text` that fits into `width` columns. It has at least one character.
+/// The length in bytes of the longest prefix of `text` that fits into `width` columns. It has at
+/// least one character.
 fn fitting_prefix_len(text: &str, width: usize) -> usize {
     let ends = text.char_indices().map(|(at, letter)| at + letter.len_utf8());
     let fits = ends.take_while(|end| columns(&text[..*end]) <= width).last();

@@ -8,8 +8,8 @@ use tokio::sync::mpsc;
 /// How many events may wait. Nobody types faster than the screen is drawn.
 const EVENTS_WAITING: usize = 64;
 
-/// The whole screen and the keyboard. Dropping the value restores the terminal. A panic does this too, before it prints
-/// its message.
+/// The whole screen and the keyboard. Dropping the value restores the terminal. A panic does this
+/// too, before it prints its message.
 pub struct Terminal {
     /// What the program draws on.
     pub screen: DefaultTerminal,
@@ -25,7 +25,8 @@ impl Terminal {
     pub fn take() -> Result<Self> {
         let screen = ratatui::try_init().inspect_err(|_| ratatui::restore())?;
         let (sender, events) = mpsc::channel(EVENTS_WAITING);
-        // This needs a separate thread, because a read cannot be cancelled and must not keep the process alive.
+        // This needs a separate thread, because a read cannot be cancelled and must not keep the
+        // process alive.
         std::thread::spawn(move || {
             while let Ok(event) = event::read() {
                 if sender.blocking_send(event).is_err() {

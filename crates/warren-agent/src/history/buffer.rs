@@ -15,16 +15,21 @@ use warren_core::units::Bytes;
 use warren_wire::convert::history::{parse_cell, sanitize_request};
 use warren_wire::{internal, v1};
 
-/// How many requests of one service are logged in a minute. More would only repeat the story, and shorten the log.
+/// How many requests of one service are logged in a minute. More would only repeat the story, and
+/// shorten the log.
 const LOGGED_PER_MINUTE: usize = 60;
-/// How many of those may be from one client, so that a scanner doesn't hide what happens to visitors.
+/// How many of those may be from one client, so that a scanner doesn't hide what happens to
+/// visitors.
 const LOGGED_PER_CLIENT: usize = 20;
-/// How many of them may be refusals, which anybody can cause. At this rate, a week of them still leaves room.
+/// How many of them may be refusals, which anybody can cause. At this rate, a week of them still
+/// leaves room.
 const REFUSALS_PER_MINUTE: usize = 3;
-/// The longest time that one report of the proxy counts for. It covers two seconds unless the machine was suspended.
+/// The longest time that one report of the proxy counts for. It covers two seconds unless the
+/// machine was suspended.
 const REPORT_SPAN_MAX: Duration = Duration::from_mins(1);
 
-/// The subject that counts the samples in which the runtime could measure tasks. That of a service has a slash.
+/// The subject that counts the samples in which the runtime could measure tasks. That of a service
+/// has a slash.
 pub(super) const TASKS: &str = "tasks";
 
 /// A task's faults since the agent started.
@@ -98,7 +103,8 @@ impl Buffer {
         self.batch.minute == Period::Hour.step_at(now)
     }
 
-    /// Ends the minute with a note on the requests that were left out, and moves on to that of `now`.
+    /// Ends the minute with a note on the requests that were left out, and moves on to that of
+    /// `now`.
     pub(super) fn rotate(&mut self, now: WallTime) -> Batch {
         for (subject, Quota { omitted, .. }) in std::mem::take(&mut self.quotas) {
             if omitted > 0 {
@@ -127,7 +133,8 @@ impl Buffer {
         std::mem::replace(&mut self.batch, empty)
     }
 
-    /// Adds one sample of the machine, its disk and its tasks. Those are `None` while the runtime doesn't respond.
+    /// Adds one sample of the machine, its disk and its tasks. Those are `None` while the runtime
+    /// doesn't respond.
     pub(super) fn add_sample(
         &mut self,
         view: &TrafficView,
@@ -159,7 +166,8 @@ impl Buffer {
         }
     }
 
-    /// Adds a report of the proxy. Services that don't exist are ignored, since a data plane could make up any number.
+    /// Adds a report of the proxy. Services that don't exist are ignored, since a data plane could
+    /// make up any number.
     pub(super) fn add_activity(
         &mut self,
         view: &TrafficView,
@@ -192,8 +200,8 @@ impl Buffer {
         }
     }
 
-    /// Adds the faults that are new since the last call. Those that a task already has when it first appears aren't:
-    /// it was adopted, and an earlier agent has recorded them.
+    /// Adds the faults that are new since the last call. Those that a task already has when it
+    /// first appears aren't: it was adopted, and an earlier agent has recorded them.
     pub(super) fn add_faults(
         &mut self,
         view: &TrafficView,

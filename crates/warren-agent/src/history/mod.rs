@@ -1,7 +1,8 @@
-//! Records this node's part of the history: its requests, what its tasks and the machine use, and crashes (ADR-060).
+//! Records this node's part of the history: its requests, what its tasks and the machine use, and
+//! crashes (ADR-060).
 //!
-//! One [`Recorder`] owns the file. The rest of the node reaches it through a [`History`], which never waits for it, so
-//! neither a slow disk nor a damaged file affects anything but the history.
+//! One [`Recorder`] owns the file. The rest of the node reaches it through a [`History`], which
+//! never waits for it, so neither a slow disk nor a damaged file affects anything but the history.
 
 mod buffer;
 mod store;
@@ -32,12 +33,14 @@ use warren_wire::request::Message as _;
 
 /// How often usage is sampled. Tasks are measured half as often, so no measurement is missed.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-/// The capacity of the queue of the proxy's reports: half a minute's worth, in case the disk stalls.
+/// The capacity of the queue of the proxy's reports: half a minute's worth, in case the disk
+/// stalls.
 const REPORTS_QUEUED: usize = 16;
 /// The maximum size of one, and its number of services. The data plane handles untrusted input.
 const REPORT_BYTES_MAX: usize = 4 << 20;
 const REPORT_SERVICES_MAX: usize = 10_000;
-/// How old the usage may be that a reader gets. Without a limit, each poll of a follower would cause a write.
+/// How old the usage may be that a reader gets. Without a limit, each poll of a follower would
+/// cause a write.
 const STALENESS_MAX: Duration = Duration::from_secs(10);
 /// The capacity of the queue of reads. Further readers wait, and the relay limits their number.
 const READS_QUEUED: usize = 16;
@@ -140,7 +143,8 @@ pub struct Recorder {
     buffer: Buffer,
     load: LoadMeter,
     written_at: Instant,
-    /// Whether the last write has failed. Only the next minute tries again, because a failure closes the file.
+    /// Whether the last write has failed. Only the next minute tries again, because a failure
+    /// closes the file.
     is_failing: bool,
     reports: mpsc::Receiver<internal::ProxyActivity>,
     reads: mpsc::Receiver<Read>,
@@ -149,7 +153,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Prepares a recorder for the agent with this data directory. It opens its file when it first needs to.
+    /// Prepares a recorder for the agent with this data directory. It opens its file when it first
+    /// needs to.
     #[must_use]
     pub fn new(data_dir: &Path) -> (Self, History) {
         let (report_sender, reports) = mpsc::channel(REPORTS_QUEUED);
@@ -170,7 +175,8 @@ impl Recorder {
         (recorder, history)
     }
 
-    /// Records until `shutdown`. A crash loses up to a minute of usage, and a few seconds of failures.
+    /// Records until `shutdown`. A crash loses up to a minute of usage, and a few seconds of
+    /// failures.
     pub async fn run(mut self, agent: Published, shutdown: CancellationToken) {
         let view = || Arc::clone(&agent.traffic.borrow());
         let mut ticks = interval(SAMPLE_INTERVAL);

@@ -1,4 +1,5 @@
-//! The history's file. Every call blocks. A damaged file is deleted, because nothing depends on what it had.
+//! The history's file. Every call blocks. A damaged file is deleted, because nothing depends on
+//! what it had.
 
 pub(super) use redb::Durability;
 
@@ -19,8 +20,8 @@ use warren_wire::convert::history::{parse_cell, render_cell};
 use warren_wire::request::Message as _;
 use warren_wire::{internal, v1};
 
-/// The length of the step and its start, both in milliseconds, and the subject. In this order, a minute's writes touch
-/// only a few pages.
+/// The length of the step and its start, both in milliseconds, and the subject. In this order, a
+/// minute's writes touch only a few pages.
 type CellKey = (u64, u64, &'static str);
 /// The subject, and a sequence number that's shared by all subjects.
 type RequestKey = (&'static str, u64);
@@ -233,7 +234,8 @@ impl Store {
         }
     }
 
-    /// After an error, the file is closed. redb needs that, and the counts in memory may be ahead of it.
+    /// After an error, the file is closed. redb needs that, and the counts in memory may be ahead
+    /// of it.
     fn attempt<T>(
         &mut self,
         work: impl Fn(&mut File) -> Result<T, StoreError>,
@@ -248,7 +250,8 @@ impl Store {
             Ok(result)
         });
 
-        // redb only verifies checksums when it opens a file, and may panic on a page that has changed since.
+        // redb only verifies checksums when it opens a file, and may panic on a page that has
+        // changed since.
         catch_unwind(attempt).unwrap_or_else(|_| Err(StoreError::Damaged("redb panicked".into())))
     }
 }
@@ -302,7 +305,8 @@ impl File {
             }
         }
 
-        // Take space from the service that has most (longest queue drop), so that a noisy one only loses its own.
+        // Take space from the service that has most (longest queue drop), so that a noisy one only
+        // loses its own.
         let excess = self.logged.values().sum::<usize>().saturating_sub(REQUESTS_MAX);
         for _ in 0..excess {
             if let Some((subject, count)) = self.logged.iter_mut().max_by_key(|(_, count)| **count)
@@ -382,7 +386,8 @@ fn remove_first(
     Ok(true)
 }
 
-/// The sequence number at which the last `count` selected requests begin, or `end` if there are none.
+/// The sequence number at which the last `count` selected requests begin, or `end` if there are
+/// none.
 fn find_tail(
     table: &impl redb::ReadableTable<RequestKey, &'static [u8]>,
     selection: &Selection,
@@ -491,7 +496,8 @@ mod tests {
         assert!(directory.path().join("history.since").is_file());
     }
 
-    /// The aim is 100 MB. Each service has requests of every duration, and the log is full of the longest entries.
+    /// The aim is 100 MB. Each service has requests of every duration, and the log is full of the
+    /// longest entries.
     #[test]
     fn week_of_a_hundred_busy_services_fits() {
         let directory = tempfile::tempdir().unwrap();

@@ -1,7 +1,9 @@
-//! Keeps the output of tasks after their containers are gone, and the first failure of each crash loop.
+//! Keeps the output of tasks after their containers are gone, and the first failure of each crash
+//! loop.
 //!
-//! Lines are copied from the runtime just before a container is removed, so a running task costs nothing. Each service
-//! has a directory that's named by its ID, because its name may later belong to somebody else's service.
+//! Lines are copied from the runtime just before a container is removed, so a running task costs
+//! nothing. Each service has a directory that's named by its ID, because its name may later belong
+//! to somebody else's service.
 
 mod read;
 mod retention;
@@ -30,7 +32,8 @@ use warren_drivers::runtime::{
 
 /// How many of a container's last lines are archived. Docker replays that many in a second or two.
 const LINES_MAX: u32 = 100_000;
-/// How many lines before a first failure are kept, which is enough for a long stack trace and what led to it.
+/// How many lines before a first failure are kept, which is enough for a long stack trace and what
+/// led to it.
 const FAILURE_LINES: u32 = 500;
 /// The size at which a segment is closed. Space is reclaimed in steps of this size.
 const SEGMENT_BYTES: usize = 512 * 1024;
@@ -45,8 +48,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 #[derive(Clone, Debug)]
 pub(crate) struct LogArchive {
     directory: PathBuf,
-    /// When each version last crashed, in nanoseconds since 1970. After a restart of the agent, the next crash counts
-    /// as a first failure again, which only takes some space.
+    /// When each version last crashed, in nanoseconds since 1970. After a restart of the agent, the
+    /// next crash counts as a first failure again, which only takes some space.
     last_crashes: Arc<Mutex<BTreeMap<(ServiceId, RevisionNumber), u64>>>,
 }
 
@@ -56,7 +59,8 @@ impl LogArchive {
         Self { directory: data_dir.join("logs"), last_crashes: Arc::default() }
     }
 
-    /// Archives what's worth keeping of a container that's about to be removed. A failure is only logged.
+    /// Archives what's worth keeping of a container that's about to be removed. A failure is only
+    /// logged.
     pub(crate) async fn before_removal(
         &self,
         runtime: &dyn ContainerRuntime,
@@ -69,8 +73,9 @@ impl LogArchive {
         self.save(runtime, container, Reason::Removed).await;
     }
 
-    /// Archives a container's last lines if it has just had the first crash of a loop. Later runs add to its log until
-    /// those lines are rotated away, and their errors are often only consequences.
+    /// Archives a container's last lines if it has just had the first crash of a loop. Later runs
+    /// add to its log until those lines are rotated away, and their errors are often only
+    /// consequences.
     pub(crate) async fn before_restart(
         &self,
         runtime: &dyn ContainerRuntime,
@@ -126,7 +131,8 @@ impl LogArchive {
         self.prune().await;
     }
 
-    /// Copies those of the last `tail` lines that are from `since` on, and advances that with each full segment.
+    /// Copies those of the last `tail` lines that are from `since` on, and advances that with each
+    /// full segment.
     async fn copy(
         &self,
         runtime: &dyn ContainerRuntime,
@@ -141,7 +147,8 @@ impl LogArchive {
         let labels = &container.labels;
         let mut draft = Draft::new(labels, reason);
         let mut segments = 0;
-        // A log that's cut off by a crash of the machine ends in an error. The lines before it are still wanted.
+        // A log that's cut off by a crash of the machine ends in an error. The lines before it are
+        // still wanted.
         while let Some(Ok(line)) = lines.next().await {
             draft.push(&line);
             if draft.content.len() < SEGMENT_BYTES {

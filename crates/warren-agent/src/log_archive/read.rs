@@ -17,7 +17,8 @@ pub(crate) struct Window {
     pub(crate) since: u64,
     /// The number of lines from the end of each task's output.
     pub(crate) tail: Option<u32>,
-    /// For tasks that still have a container: the time of the first line that it has. The rest would be duplicates.
+    /// For tasks that still have a container: the time of the first line that it has. The rest
+    /// would be duplicates.
     pub(crate) until: BTreeMap<TaskId, u64>,
 }
 
@@ -46,7 +47,8 @@ struct Cursor {
 
 impl Reader {
     pub(crate) fn new(mut segments: Vec<Segment>, window: &Window) -> Self {
-        // A first failure is archived again with the rest of its container's lines, unless they've been rotated away.
+        // A first failure is archived again with the rest of its container's lines, unless they've
+        // been rotated away.
         let mut log_starts: BTreeMap<TaskId, u64> = BTreeMap::new();
         for Segment { name, .. } in &segments {
             if name.reason == Reason::Removed {

@@ -16,7 +16,8 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// A service may have a few times what Docker keeps of one container, and a quarter of the node's space.
+    /// A service may have a few times what Docker keeps of one container, and a quarter of the
+    /// node's space.
     pub(super) const DEFAULT: Self = Self {
         age: Duration::from_secs(7 * 24 * 3_600),
         node_bytes: 256 << 20,
@@ -26,8 +27,8 @@ impl Limits {
 
 /// The files to delete, given the segments of each service.
 ///
-/// Space is always taken from the largest service (longest queue drop), so a noisy one only loses its own lines. Within
-/// a service, the oldest lines go first, and first failures last.
+/// Space is always taken from the largest service (longest queue drop), so a noisy one only loses
+/// its own lines. Within a service, the oldest lines go first, and first failures last.
 pub(super) fn surplus(
     mut services: Vec<Vec<Segment>>,
     limits: Limits,

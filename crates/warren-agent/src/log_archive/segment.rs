@@ -1,4 +1,5 @@
-//! The files of the archive. Each has consecutive lines of one task, and its name says all that's needed to select it.
+//! The files of the archive. Each has consecutive lines of one task, and its name says all that's
+//! needed to select it.
 //!
 //! A line is stored as `<nanoseconds since 1970> <o or e> <text>`.
 

@@ -92,8 +92,8 @@ pub(super) async fn run(
     leader: SessionsClient<Channel>,
     replies: &Replies,
 ) -> Result<(), Status> {
-    // If the caller disconnects, the command is killed before it sees EOF, so that it can't mistake partial input for
-    // the whole.
+    // If the caller disconnects, the command is killed before it sees EOF, so that it can't mistake
+    // partial input for the whole.
     let ExecSession { mut stdin, mut output, control } = session;
     let send = |message| replies.send(Reply::Exec(v1::ExecResponse { message: Some(message) }));
 
@@ -129,7 +129,8 @@ async fn copy_input(
 ) -> Infallible {
     if let Ok(input) = leader.fetch_input(input).await {
         let mut input = input.into_inner();
-        // If the caller disconnects, its input just stops. Only `StdinEnd` sends EOF to the command.
+        // If the caller disconnects, its input just stops. Only `StdinEnd` sends EOF to the
+        // command.
         while let Ok(Some(v1::ExecRequest { message: Some(message) })) = input.message().await {
             if !handle_input(message, stdin, control).await {
                 break;

@@ -1,4 +1,5 @@
-//! Connects to a port of a task, for `warren forward`. The connection is relayed like a command's input and output.
+//! Connects to a port of a task, for `warren forward`. The connection is relayed like a command's
+//! input and output.
 
 use super::Replies;
 use async_trait::async_trait;

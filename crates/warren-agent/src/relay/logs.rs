@@ -1,4 +1,5 @@
-//! Log relay for several tasks: first the existing lines merged by time, then new ones as they're written.
+//! Log relay for several tasks: first the existing lines merged by time, then new ones as they're
+//! written.
 
 use super::{Replies, TaskContainer, TaskContainers, archived_logs};
 use crate::log_archive::LogArchive;
@@ -25,7 +26,8 @@ const LINES_QUEUED: usize = 64;
 
 type Lines = mpsc::Receiver<v1::LogsResponse>;
 
-/// Streams the lines of all requested tasks. If one task can't be read, a line says why and the others continue.
+/// Streams the lines of all requested tasks. If one task can't be read, a line says why and the
+/// others continue.
 pub(super) async fn run(
     request: internal::RelayLogs,
     runtime: &Arc<dyn ContainerRuntime>,
@@ -54,7 +56,8 @@ pub(super) async fn run(
         });
     }
 
-    // Send the existing lines first, even if the caller follows, so that they can be sorted by time.
+    // Send the existing lines first, even if the caller follows, so that they can be sorted by
+    // time.
     let follow = false;
     let (mut queues, fill_queues) = start(&mut readers, follow);
     let (archived, queue) = mpsc::channel(LINES_QUEUED);

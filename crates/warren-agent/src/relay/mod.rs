@@ -1,8 +1,8 @@
-//! Requests from the leader to this node: resolving an image, reading task logs or metrics, running a command in a
-//! task or connecting to it, and measuring, copying or deleting a volume.
+//! Requests from the leader to this node: resolving an image, reading task logs or metrics, running
+//! a command in a task or connecting to it, and measuring, copying or deleting a volume.
 //!
-//! They arrive on the session, and each is answered on its own stream. HTTP/2 flow control applies backpressure per
-//! stream, so no request delays another or the session.
+//! They arrive on the session, and each is answered on its own stream. HTTP/2 flow control applies
+//! backpressure per stream, so no request delays another or the session.
 
 mod archived_logs;
 mod copy;
@@ -46,15 +46,16 @@ use warren_wire::internal::relay::Request;
 use warren_wire::internal::relay_reply::Reply;
 use warren_wire::internal::sessions_client::SessionsClient;
 
-/// Maximum number of concurrent log requests. Four callers can use all of them; see `warren-manager`.
+/// Maximum number of concurrent log requests. Four callers can use all of them; see
+/// `warren-manager`.
 const LOGS_MAX: usize = 128;
 /// Maximum number of concurrent commands.
 const EXECS_MAX: usize = 64;
-/// Maximum number of concurrent image lookups, metric reads and volume operations. Each just calls a registry, a task
-/// or the runtime, and needs almost no memory.
+/// Maximum number of concurrent image lookups, metric reads and volume operations. Each just calls
+/// a registry, a task or the runtime, and needs almost no memory.
 const LOOKUPS_MAX: usize = 64;
-/// Maximum number of concurrent copies: the leader's transfers, its backup of the state, and as many that it has just
-/// abandoned.
+/// Maximum number of concurrent copies: the leader's transfers, its backup of the state, and as
+/// many that it has just abandoned.
 const COPIES_MAX: usize = 2 * (TRANSFERS_PER_NODE + 1);
 /// Capacity of a request's reply queue. Each reply is at most 64 KiB, or one batch of a copy.
 const REPLIES_QUEUED: usize = 4;
@@ -262,7 +263,8 @@ async fn respond(
         std::future::pending::<()>().await;
     };
 
-    // `work` never completes. Run until the leader ends the stream: after the last reply, or once the caller is gone.
+    // `work` never completes. Run until the leader ends the stream: after the last reply, or once
+    // the caller is gone.
     tokio::select! {
         () = work => {}
         _ = responses.message() => {}

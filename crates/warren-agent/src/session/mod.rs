@@ -64,7 +64,8 @@ pub(super) struct LeaderSession {
     orphan_hold_reason: String,
     pub(super) reporter: StatusReporter,
     link: Option<OpenSession>,
-    /// When the latest acknowledged heartbeat was sent. Before the first acknowledgment, when the agent started.
+    /// When the latest acknowledged heartbeat was sent. Before the first acknowledgment, when the
+    /// agent started.
     last_contact: Tick,
     traffic_lease: TrafficLease,
     relays: Relays,
@@ -155,8 +156,9 @@ impl LeaderSession {
         }
     }
 
-    /// Brings the next heartbeat forward, since it carries the node's problems. A task's status goes out at once, and a
-    /// command would otherwise see that it's ready before hearing that its port is closed.
+    /// Brings the next heartbeat forward, since it carries the node's problems. A task's status
+    /// goes out at once, and a command would otherwise see that it's ready before hearing that its
+    /// port is closed.
     pub(super) fn report_problems(&mut self, now: Tick) {
         if let Some(link) = &mut self.link {
             link.next_beat = now;
@@ -427,7 +429,8 @@ impl LeaderSession {
             }
             Err(error) => {
                 tracing::error!(%error, "cannot read the traffic data, keeping the last one");
-                // Later deltas would build on it, so start a new session, which begins with the complete view.
+                // Later deltas would build on it, so start a new session, which begins with the
+                // complete view.
                 self.handle_disconnected("the leader sent traffic data that this node cannot read");
             }
         }

@@ -24,8 +24,8 @@ impl LeaderSession {
         self.send_due_heartbeat(now);
     }
 
-    /// Tells the leader which assignments, traffic view and certificates are in use. What doesn't fit in the queue
-    /// stays due.
+    /// Tells the leader which assignments, traffic view and certificates are in use. What doesn't
+    /// fit in the queue stays due.
     fn send_due_acks(&mut self) {
         let Some(link) = &mut self.link else { return };
 
@@ -76,7 +76,8 @@ impl LeaderSession {
         let runtime_down = !runtime_problem.is_empty() && runtime_problem != NOT_ASKED;
         let runtime_problem =
             runtime_down.then(|| NodeProblem::new(NodeProblemKind::RuntimeDown, runtime_problem));
-        // Cap the list: there could be a problem for each of thousands of ports, which wouldn't fit in a message.
+        // Cap the list: there could be a problem for each of thousands of ports, which wouldn't fit
+        // in a message.
         let problems =
             render_problems(runtime_problem.iter().chain(&*self.options.problems.borrow()));
 
@@ -96,7 +97,8 @@ impl LeaderSession {
             signer: self.options.dialer.signer().unwrap_or_default(),
         };
 
-        // It's safe to drop a heartbeat when the queue is full: the queued messages prove that the node is alive.
+        // It's safe to drop a heartbeat when the queue is full: the queued messages prove that the
+        // node is alive.
         if link.try_send(ToManager::Heartbeat(heartbeat)) {
             link.beats.push_back(now);
         }
@@ -117,8 +119,9 @@ impl LeaderSession {
         }
     }
 
-    /// Sends the proxy's request counts. They're dropped if there's no session or no room in the queue, since they only
-    /// matter while fresh. They're never resent, because the leader sums them.
+    /// Sends the proxy's request counts. They're dropped if there's no session or no room in the
+    /// queue, since they only matter while fresh. They're never resent, because the leader sums
+    /// them.
     pub(crate) fn send_counts(&self, counts: internal::RequestCounts) {
         let Some(link) = &self.link else { return };
         for part in request_counts::split(counts) {

@@ -11,7 +11,8 @@ use warren_core::spec::READ_EVERY;
 use warren_drivers::gpu::{GpuReader, GpuUse};
 use warren_drivers::runtime::ContainerRuntime;
 
-/// The utilization of all of this node's GPUs, or why it can't be read. `None` before the first reading.
+/// The utilization of all of this node's GPUs, or why it can't be read. `None` before the first
+/// reading.
 pub(super) type Gpus = watch::Receiver<Option<Result<Vec<GpuUse>, String>>>;
 
 /// Reads the GPUs periodically, until there are no receivers left.

@@ -1,5 +1,5 @@
-//! Collects metrics from this node's tasks and sends them to the leader, for as long as it needs them for rollouts.
-//! Each metric source has its own module.
+//! Collects metrics from this node's tasks and sends them to the leader, for as long as it needs
+//! them for rollouts. Each metric source has its own module.
 
 mod container;
 mod gpu;
@@ -40,8 +40,8 @@ pub(crate) struct TaskMeter {
     loops: JoinSet<()>,
     /// The node's GPU utilization, read once for all tasks. `None` while no task needs it.
     gpus: Option<Gpus>,
-    /// The node's only GPU reader. It's kept for the life of the agent, because it waits for processes that are stuck
-    /// in the driver.
+    /// The node's only GPU reader. It's kept for the life of the agent, because it waits for
+    /// processes that are stuck in the driver.
     gpu_reader: Arc<Mutex<GpuReader>>,
 }
 
@@ -82,7 +82,8 @@ impl TaskMeter {
         *self = Self { gpu_reader: Arc::clone(&self.gpu_reader), ..Self::default() };
     }
 
-    /// Starts and stops loops so that exactly the running tasks whose metrics the leader needs are read.
+    /// Starts and stops loops so that exactly the running tasks whose metrics the leader needs are
+    /// read.
     pub(crate) fn set_tasks(
         &mut self,
         assignments: &Assignments,

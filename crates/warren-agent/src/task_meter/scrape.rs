@@ -7,7 +7,8 @@ use warren_core::analysis::checks::{Exposition, Scrape, Series, TaskMetrics};
 use warren_core::spec::Port;
 use warren_drivers::scrape::scrape;
 
-/// Runs all `scrapes` against the task with this address and these ports, and adds the results to `metrics`.
+/// Runs all `scrapes` against the task with this address and these ports, and adds the results to
+/// `metrics`.
 pub(crate) async fn read(
     scrapes: &[Scrape],
     address: Ipv4Addr,
@@ -33,8 +34,8 @@ async fn read_page(page: &Scrape, address: Ipv4Addr, ports: &[Port]) -> Values {
     found.map_err(|problem| format!("metrics at {address}{}: {problem}", target.path))
 }
 
-/// All of a task's scrape targets share one set of series, so the leader couldn't distinguish two with the same name
-/// and labels.
+/// All of a task's scrape targets share one set of series, so the leader couldn't distinguish two
+/// with the same name and labels.
 fn reject_duplicates(page: Vec<(Series, f64)>, metrics: &TaskMetrics) -> Values {
     let is_known = |series: &Series| metrics.values.iter().any(|(known, _)| known == series);
     match page.iter().find(|(series, _)| is_known(series)) {

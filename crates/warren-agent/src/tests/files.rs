@@ -1,5 +1,5 @@
-//! Configs are created and removed with their task. (Secrets need a tmpfs, which only root can mount: see the node
-//! tests.)
+//! Configs are created and removed with their task. (Secrets need a tmpfs, which only root can
+//! mount: see the node tests.)
 
 use super::{Machine, task, until, with};
 use warren_core::assignment::{Assignment, Want};

@@ -292,7 +292,8 @@ async fn orphans_are_removed_within_the_stop_limit() {
     let machine = Machine::new();
     let (_manager, _agent, mut session) = machine.up().await;
     let tasks = session.ready_tasks(4).await;
-    // A delta that omits running tasks isn't an order to stop them: three of four are too many, but two aren't.
+    // A delta that omits running tasks isn't an order to stop them: three of four are too many, but
+    // two aren't.
     session.change(1, &tasks, &tasks[..1]).await;
     let held = |s: &Session| s.applied.as_ref().is_some_and(|a| !a.held.is_empty());
     session.until("it is held", held).await;

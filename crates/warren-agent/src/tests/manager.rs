@@ -41,7 +41,8 @@ pub(crate) type Input = BoxStream<'static, Result<v1::ExecRequest, Status>>;
 /// Command input that no agent has fetched yet, by request ID.
 type Inputs = Arc<Mutex<BTreeMap<Vec<u8>, Input>>>;
 
-/// The stream on which an agent replies to a request. Dropping it simulates a caller that disconnects.
+/// The stream on which an agent replies to a request. Dropping it simulates a caller that
+/// disconnects.
 pub(crate) struct Answer {
     replies: Streaming<internal::RelayReply>,
     _ends: oneshot::Sender<Infallible>,

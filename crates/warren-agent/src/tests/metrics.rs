@@ -37,8 +37,9 @@ async fn serving(id: u64, page: String) -> (Assignment, JoinSet<()>) {
     (task, server)
 }
 
-/// Keeps a paused clock from running ahead of real time. The kernel may deliver a TCP segment a little later, and the
-/// clock would meanwhile jump to the next timeout. A stall of any length still counts as only one step.
+/// Keeps a paused clock from running ahead of real time. The kernel may deliver a TCP segment a
+/// little later, and the clock would meanwhile jump to the next timeout. A stall of any length
+/// still counts as only one step.
 #[expect(clippy::disallowed_methods, reason = "a paused clock waits for blocking tasks")]
 async fn pace_clock() {
     const STEP: Duration = Duration::from_millis(5);

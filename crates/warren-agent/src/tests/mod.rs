@@ -1,7 +1,8 @@
 //! Black-box tests of the agent, with a real session over a Unix socket and an in-memory runtime.
 //!
-//! They run on tokio's paused clock, so a slow machine can't make a lease expire. That clock only advances while no
-//! task can run and no disk is busy: a loop that waits for a timer has to sleep, not yield.
+//! They run on tokio's paused clock, so a slow machine can't make a lease expire. That clock only
+//! advances while no task can run and no disk is busy: a loop that waits for a timer has to sleep,
+//! not yield.
 
 mod files;
 mod life;

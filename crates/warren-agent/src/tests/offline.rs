@@ -44,7 +44,8 @@ async fn without_a_leader_only_tasks_past_stop_after_are_stopped() {
     let stopped = BTreeSet::from([2, 3]);
     agent.until_ready(1, false).await;
 
-    // The next leader is told that it stopped. It isn't restarted, since a replacement may be running by now.
+    // The next leader is told that it stopped. It isn't restarted, since a replacement may be
+    // running by now.
     let mut manager = machine.manager().await;
     let mut session = manager.welcome().await;
     let ended = session.until_status(1, "it has ended", |status| status.end.is_some()).await;

@@ -11,7 +11,8 @@ use warren_core::objects::node::Encryption;
 use warren_wire::channel::{Dialer, Target};
 use warren_wire::internal;
 
-/// Runs consecutive sessions of this length, and returns how long the node waited before each but the first.
+/// Runs consecutive sessions of this length, and returns how long the node waited before each but
+/// the first.
 async fn waits(length: Duration) -> Vec<Duration> {
     const SESSIONS: usize = 8;
     let machine = Machine::new();
@@ -46,7 +47,8 @@ async fn waits(length: Duration) -> Vec<Duration> {
     waits.windows(2).map(|pair| pair[1] - pair[0] - length).collect()
 }
 
-/// When leaders change often, a node must not back off further each time, or it would be considered lost.
+/// When leaders change often, a node must not back off further each time, or it would be considered
+/// lost.
 #[tokio::test(start_paused = true)]
 async fn two_second_sessions_reset_the_backoff() {
     let waits = waits(Duration::from_secs(2)).await;

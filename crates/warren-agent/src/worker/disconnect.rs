@@ -1,8 +1,9 @@
-//! What a node does without a leader. It stops the tasks whose service asks for that, and keeps the others running.
+//! What a node does without a leader. It stops the tasks whose service asks for that, and keeps the
+//! others running.
 //!
-//! The silence is measured from when the last acknowledged heartbeat was sent. The leader heard from the node later
-//! than that, so it waits at least as long. A new agent doesn't know about earlier sessions, and counts from its own
-//! start.
+//! The silence is measured from when the last acknowledged heartbeat was sent. The leader heard
+//! from the node later than that, so it waits at least as long. A new agent doesn't know about
+//! earlier sessions, and counts from its own start.
 
 use super::DesiredState;
 use std::sync::Arc;

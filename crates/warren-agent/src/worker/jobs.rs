@@ -13,8 +13,8 @@ use warren_core::converge::RuntimeStep;
 use warren_core::id::TaskId;
 use warren_drivers::runtime::Container;
 
-/// Maximum number of concurrent task starts, and separately of restarts. A container engine works on about four at a
-/// time, and twice that keeps it busy.
+/// Maximum number of concurrent task starts, and separately of restarts. A container engine works
+/// on about four at a time, and twice that keeps it busy.
 pub(super) const STARTS_MAX: usize = 8;
 /// Maximum number of concurrent stops. A stop mostly just waits for the task.
 const STOPS_MAX: usize = 32;
@@ -25,8 +25,8 @@ pub(super) struct RunningJob {
     cancel: CancellationToken,
 }
 
-/// What a task runner does. Each kind has its own limit, so a task that has exited restarts immediately even while
-/// other images are being pulled.
+/// What a task runner does. Each kind has its own limit, so a task that has exited restarts
+/// immediately even while other images are being pulled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum JobKind {
     Create,
@@ -63,7 +63,8 @@ impl Worker {
         }
     }
 
-    /// Ends the watches of tasks that are no longer scanned, so that the kernel queues no more events for them.
+    /// Ends the watches of tasks that are no longer scanned, so that the kernel queues no more
+    /// events for them.
     pub(super) fn drop_connection_watches(&mut self, assignments: &Assignments) {
         self.connections.retain(|task, _| {
             assignments.get(task).is_some_and(|assignment| {
@@ -91,7 +92,8 @@ impl Worker {
         self.prefetcher.set_wanted(wanted, &tools);
     }
 
-    /// Remembers which runs belong to jobs. Their assignments are gone by the time their containers are removed.
+    /// Remembers which runs belong to jobs. Their assignments are gone by the time their containers
+    /// are removed.
     pub(super) fn note_public_runs(&mut self, assignments: &Assignments) {
         if let Some(listing) = &self.listing {
             self.public_runs.retain(|task| listing.by_task.contains_key(task));
@@ -113,7 +115,8 @@ impl Worker {
         containers.filter(is_archivable).cloned().collect()
     }
 
-    /// Starts a task runner for each job, up to the limits. The rest are reconsidered when one finishes.
+    /// Starts a task runner for each job, up to the limits. The rest are reconsidered when one
+    /// finishes.
     pub(super) fn start_jobs(
         &mut self,
         jobs: BTreeMap<TaskId, Vec<RuntimeStep>>,
@@ -129,7 +132,8 @@ impl Worker {
         for (task, steps) in jobs {
             let kind = JobKind::of(&steps);
             let running_count = self.busy.values().filter(|job| job.kind == kind).count();
-            // Create nothing during an image cleanup, which may be removing the image that the task needs.
+            // Create nothing during an image cleanup, which may be removing the image that the task
+            // needs.
             if running_count >= kind.limit() || (kind == JobKind::Create && self.cleaning) {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! The part of the agent that runs tasks. It combines what the container runtime lists, what task runners report and
-//! what probes find, and decides what to do.
+//! The part of the agent that runs tasks. It combines what the container runtime lists, what task
+//! runners report and what probes find, and decides what to do.
 
 mod checks;
 mod desired;
@@ -43,7 +43,8 @@ use warren_drivers::runtime::{BoxStream, Container, ContainerRuntime, NetworkSpe
 
 /// How often containers are listed even without an event, which bounds the delay from a lost one.
 pub(crate) const LIST_EVERY: Duration = Duration::from_secs(10);
-/// Delay between a change of tasks and the removal of unused images. A rollback may follow, and there's no hurry.
+/// Delay between a change of tasks and the removal of unused images. A rollback may follow, and
+/// there's no hurry.
 const CLEAN_AFTER: Duration = Duration::from_secs(60);
 /// The timeout for removing images. The rest is removed next time.
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -142,8 +143,8 @@ pub(super) struct Worker {
     task_states: BTreeMap<TaskId, TaskState>,
     /// Tasks with a running task runner.
     busy: BTreeMap<TaskId, RunningJob>,
-    /// Tasks whose task runner has finished since `listing` was requested, so it may not reflect the result. No
-    /// decisions are made about them.
+    /// Tasks whose task runner has finished since `listing` was requested, so it may not reflect
+    /// the result. No decisions are made about them.
     stale: BTreeSet<TaskId>,
     /// The subset of `stale` whose result the next listing will reflect.
     stale_until_next_listing: BTreeSet<TaskId>,
@@ -376,7 +377,8 @@ impl Worker {
             }
             Work::Events(Err(_)) => self.is_subscribed = false,
             Work::Hint(None) => {
-                // The stream has ended. List soon, which resubscribes and shows whether the runtime itself is down.
+                // The stream has ended. List soon, which resubscribes and shows whether the runtime
+                // itself is down.
                 self.is_subscribed = false;
                 self.list_at = self.list_at.min(now.after(RESUBSCRIBE_AFTER));
             }
@@ -512,7 +514,8 @@ impl Worker {
     fn clean_images(&mut self, desired: DesiredState<'_>, now: Tick) {
         let assignments = desired.assignments;
         let service_count = desired.recent.len();
-        // Comparing pointers is enough: `cleaned_for` holds on to the old `Arc`, so a change needs a new allocation.
+        // Comparing pointers is enough: `cleaned_for` holds on to the old `Arc`, so a change needs
+        // a new allocation.
         let is_same = |last: &CleanupInputs| {
             Arc::ptr_eq(&last.assignments, assignments) && last.service_count == service_count
         };
@@ -525,7 +528,8 @@ impl Worker {
             return;
         }
 
-        // Postpone the cleanup until the leader has sent assignments, which say what images the node needs.
+        // Postpone the cleanup until the leader has sent assignments, which say what images the
+        // node needs.
         let is_synced = desired.orphans != OrphanPolicy::Hold;
         let is_idle = self.busy.is_empty() && !self.cleaning;
         let runtime = match self.runtime() {

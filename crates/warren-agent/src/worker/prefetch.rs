@@ -1,4 +1,5 @@
-//! Fetches the images of tasks' successors. These aren't jobs of the tasks, which must still be restarted meanwhile.
+//! Fetches the images of tasks' successors. These aren't jobs of the tasks, which must still be
+//! restarted meanwhile.
 
 use crate::image_fetch::{ImageFetch, progress_text};
 use crate::runtime::{failure, with_timeout};

@@ -1,5 +1,5 @@
-//! The connection to the container runtime: opening it, listing containers, receiving events, and detecting when it
-//! stops responding.
+//! The connection to the container runtime: opening it, listing containers, receiving events, and
+//! detecting when it stops responding.
 
 use super::{DesiredState, Work, Worker};
 use crate::cache::Membership;

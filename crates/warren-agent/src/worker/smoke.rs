@@ -1,5 +1,5 @@
-//! Runs the attempts of smoke tests. [`TaskState`](warren_core::converge::TaskState) says when one is needed, and what
-//! it means.
+//! Runs the attempts of smoke tests. [`TaskState`](warren_core::converge::TaskState) says when one
+//! is needed, and what it means.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,11 +18,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The minimum pause after an attempt that made the task serve pages.
 const PAUSE_AFTER_PAGES: Duration = Duration::from_secs(1);
-/// The pause while the pages of an accepted task keep working. Each attempt shows up in its access log.
+/// The pause while the pages of an accepted task keep working. Each attempt shows up in its access
+/// log.
 const PAUSE_WHILE_WORKING: Duration = Duration::from_secs(10);
 /// The pause between port checks. It takes two of them to find that a task has stopped listening.
 const PAUSE_BETWEEN_PORT_CHECKS: Duration = Duration::from_secs(1);
-/// How many tasks of one service are tested at once. A limit for the node would let one service hold up all others.
+/// How many tasks of one service are tested at once. A limit for the node would let one service
+/// hold up all others.
 const CONCURRENT_PER_SERVICE: usize = 4;
 
 /// A run of a task, and what to request from it.

@@ -7,7 +7,8 @@ use std::path::Path;
 use warren_core::objects::image::PUSHED;
 use warren_core::spec::Image;
 
-/// The keys of `build` with the flags that take their values. A list repeats its flag, and a map gives `KEY=VALUE`.
+/// The keys of `build` with the flags that take their values. A list repeats its flag, and a map
+/// gives `KEY=VALUE`.
 const FLAGS: [(&str, &str); 13] = [
     ("no_cache_filter", "--no-cache-filter"),
     ("target", "--target"),
@@ -62,8 +63,8 @@ impl Converter<'_> {
         Some(build)
     }
 
-    /// The image of a service. One that the project builds is pushed to the cluster, under the name of a service that
-    /// builds it in the same way, preferably one with ports.
+    /// The image of a service. One that the project builds is pushed to the cluster, under the name
+    /// of a service that builds it in the same way, preferably one with ports.
     pub(super) fn image(&self, service: &Node) -> Option<String> {
         let own = self.build(service);
         let image = service.str_at("image");
@@ -84,8 +85,8 @@ impl Converter<'_> {
 }
 
 impl Plan {
-    /// The images to build, each once. One may be `FROM` another, so those of a service's dependencies and of its
-    /// `service:` contexts come before its own.
+    /// The images to build, each once. One may be `FROM` another, so those of a service's
+    /// dependencies and of its `service:` contexts come before its own.
     #[must_use]
     pub fn builds(&self) -> Vec<(&Image, Build)> {
         let mut builds = Vec::new();

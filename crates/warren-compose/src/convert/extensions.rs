@@ -1,7 +1,7 @@
 //! Applies `x-warren`, and validates the finished spec.
 //!
-//! The keys of `x-warren` are those of a manifest, with all its shorthands. So they're laid over the manifest of the
-//! converted spec, and the result is parsed like any other.
+//! The keys of `x-warren` are those of a manifest, with all its shorthands. So they're laid over
+//! the manifest of the converted spec, and the result is parsed like any other.
 
 use super::ports::apply_named_protocols;
 use super::reader::{ServiceReader, push_unique};
@@ -27,7 +27,8 @@ const EXTENSIONS: &[&str] = &[
     "volume_settings",
 ];
 
-/// Manifest fields, each with a compose key of another name that it may come from. They give errors their line.
+/// Manifest fields, each with a compose key of another name that it may come from. They give errors
+/// their line.
 const ORIGINS: &[(&str, &str)] = &[
     ("args", "command"),
     ("command", "entrypoint"),
@@ -57,8 +58,8 @@ impl ServiceReader<'_, '_> {
         !self.routes().is_empty()
     }
 
-    /// Applies the routes and `x-warren` to `spec`. They use the manifest's syntax, so the spec is written as a
-    /// manifest, overlaid with them, and parsed again.
+    /// Applies the routes and `x-warren` to `spec`. They use the manifest's syntax, so the spec is
+    /// written as a manifest, overlaid with them, and parsed again.
     ///
     /// Returns `None` only after reporting an error.
     pub(super) fn with_extensions(
@@ -129,7 +130,8 @@ impl ServiceReader<'_, '_> {
         routes
     }
 
-    /// Whether the files or a flag now have a route with the same hostname and path, for any service.
+    /// Whether the files or a flag now have a route with the same hostname and path, for any
+    /// service.
     fn is_declared(&self, route: &IngressRoute) -> bool {
         let of_flags = self.converter.facts.routes.iter().map(|(_, text)| text.clone());
         let entries = self
@@ -156,12 +158,14 @@ impl ServiceReader<'_, '_> {
 
         match (&node.value, manifest[key].as_object_mut()) {
             (Value::List(_) | Value::Null, _) if key == "routes" => {}
-            // This is for anonymous volumes and relative paths, so it adds to those of the named volumes.
+            // This is for anonymous volumes and relative paths, so it adds to those of the named
+            // volumes.
             (Value::List(given), _) if key == "volume_settings" => {
                 let converted = manifest[key].as_array().into_iter().flatten().cloned();
                 manifest[key] = converted.chain(given.iter().map(Node::to_json)).collect();
             }
-            // A health check replaces `disable: true`, whereas other sections add to what was converted.
+            // A health check replaces `disable: true`, whereas other sections add to what was
+            // converted.
             (Value::Map(given), Some(converted)) if key != "health" => {
                 converted.extend(given.iter().map(|(key, node)| (key.clone(), node.to_json())));
             }

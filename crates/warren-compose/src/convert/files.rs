@@ -56,7 +56,8 @@ impl ServiceReader<'_, '_> {
         } else {
             let source = self.content_of(declaration, &child(section, key))?;
 
-            // Rename a config that has a secret's name. Compose keeps the two apart, but uploads share one namespace.
+            // Rename a config that has a secret's name. Compose keeps the two apart, but uploads
+            // share one namespace.
             let mut secrets = self.root().entries("secrets");
             let is_taken = section == "configs"
                 && secrets.any(|(key, secret)| self.converter.object_name(key, secret) == name);

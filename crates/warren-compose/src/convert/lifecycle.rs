@@ -103,7 +103,8 @@ impl ServiceReader<'_, '_> {
         update
     }
 
-    /// Compose never runs two copies of a container, so a service only gets a seamless update where that is safe.
+    /// Compose never runs two copies of a container, so a service only gets a seamless update where
+    /// that is safe.
     pub(super) fn set_update_order(&mut self, spec: &mut ServiceSpec) {
         if spec.mode == Mode::Job {
             return;

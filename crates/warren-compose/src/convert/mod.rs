@@ -1,5 +1,5 @@
-//! Converts a project to the services of an app. Where Compose and a cluster disagree, the data is kept and a note says
-//! so.
+//! Converts a project to the services of an app. Where Compose and a cluster disagree, the data is
+//! kept and a note says so.
 
 mod build;
 mod container;
@@ -32,7 +32,8 @@ use warren_core::spec::{FileKind, IngressRoute, ServiceSpec};
 /// The maximum length of an app's name, which leaves room for those of its services in a DNS label.
 const APP_BYTES_MAX: usize = 30;
 
-/// Compose waits for ever for a migration. Killing one is worse than waiting, so this only ends those that hang.
+/// Compose waits for ever for a migration. Killing one is worse than waiting, so this only ends
+/// those that hang.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// What a path in the project's directory is.
@@ -60,13 +61,15 @@ pub enum PathKind {
 pub struct Facts<'a> {
     /// Classifies an absolute path.
     pub path: &'a dyn Fn(&Path) -> PathKind,
-    /// The config of an image, of which `Volumes` and `Healthcheck` are read. `null` if it's unknown.
+    /// The config of an image, of which `Volumes` and `Healthcheck` are read. `null` if it's
+    /// unknown.
     pub image: &'a dyn Fn(&str) -> Json,
     /// Further routes, each with the compose name of its service and in the form of `--route`.
     pub routes: &'a [(String, String)],
     /// Keys such as `oom_score_adj`, which get a note instead of being refused.
     pub ignored: &'a [String],
-    /// Whether the project's directory is on the app's node, and its paths are to be mounted from there.
+    /// Whether the project's directory is on the app's node, and its paths are to be mounted from
+    /// there.
     pub in_place: bool,
     /// Whether the caller can fill a new volume with the files of a directory.
     pub seeds_volumes: bool,
@@ -81,7 +84,8 @@ pub struct Deployed {
     pub volumes: BTreeSet<String>,
     /// The paths that the app's services mount from their node.
     pub binds: BTreeSet<PathBuf>,
-    /// The routes that earlier deploys got from `--route`, by the name of their service in the cluster.
+    /// The routes that earlier deploys got from `--route`, by the name of their service in the
+    /// cluster.
     pub routes: BTreeMap<String, Vec<IngressRoute>>,
 }
 
@@ -105,8 +109,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The directories that the upload `name` needs as mount points, because Docker can't create them inside a
-    /// read-only mount.
+    /// The directories that the upload `name` needs as mount points, because Docker can't create
+    /// them inside a read-only mount.
     #[must_use]
     pub fn mount_points(&self, name: &str) -> Vec<PathBuf> {
         let mut mount_points = Vec::new();
@@ -330,7 +334,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// The name of a network, a secret or a config in the cluster: `APP_KEY`, unless it's external or has a name.
+    /// The name of a network, a secret or a config in the cluster: `APP_KEY`, unless it's external
+    /// or has a name.
     fn object_name(&self, key: &str, declared: &Node) -> String {
         // The loader has already given every unnamed object Compose's default name.
         let default_name = format!("{}_{key}", self.project.name);
@@ -347,7 +352,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// A name for something that the project only knows by its path. The hash keeps it apart from declared names.
+    /// A name for something that the project only knows by its path. The hash keeps it apart from
+    /// declared names.
     fn name_for(&self, path: &str) -> String {
         volume_for_path(&self.plan.app, path)
     }
@@ -357,13 +363,15 @@ impl<'a> Converter<'a> {
     }
 }
 
-/// The name of the volume that a relative path of `app` becomes, such as `data/db`, unless it's mounted in place.
+/// The name of the volume that a relative path of `app` becomes, such as `data/db`, unless it's
+/// mounted in place.
 #[must_use]
 pub fn volume_for_path(app: &str, path: &str) -> String {
     format!("{app}_{}-{}", label(path, 16), hash(path))
 }
 
-/// Turns a name into a DNS label of at most `length` bytes. One that is too long ends in a hash of the whole.
+/// Turns a name into a DNS label of at most `length` bytes. One that is too long ends in a hash of
+/// the whole.
 fn label(name: &str, length: usize) -> String {
     let plain =
         name.to_ascii_lowercase().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");

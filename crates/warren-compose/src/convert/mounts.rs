@@ -16,14 +16,17 @@ use warren_core::units::Bytes;
 
 /// The maximum number of entries in `volumes_from`. Each converts another service's mounts again.
 const LENDERS_MAX: usize = 16;
-/// Backup tools stop a database through the socket, and would then copy its files while it runs again.
+/// Backup tools stop a database through the socket, and would then copy its files while it runs
+/// again.
 const DOCKER_SOCKET: &str = "reaches Docker, but Warren restarts a container that's stopped there within seconds, and \
                              containers aren't named after their `container_name`, which breaks backup tools";
 
 impl Converter<'_> {
-    /// The names of the project's external volumes. One that nothing mounts any more still needs its protection.
+    /// The names of the project's external volumes. One that nothing mounts any more still needs
+    /// its protection.
     pub(super) fn external_volumes(&self) -> Vec<String> {
-        // The cluster can't have a volume with an invalid name, and mounting one is an error of its own.
+        // The cluster can't have a volume with an invalid name, and mounting one is an error of its
+        // own.
         let names = self.project.external_volumes.iter();
         names.filter(|name| name.parse::<VolumeName>().is_ok()).cloned().collect()
     }
@@ -66,8 +69,8 @@ impl Converter<'_> {
 
 impl<'a> ServiceReader<'_, 'a> {
     pub(super) fn add_mounts(&mut self, spec: &mut ServiceSpec) {
-        // Drop a job's anonymous volumes, because a run has no slot to keep them in, unless another service borrows
-        // them with `volumes_from`.
+        // Drop a job's anonymous volumes, because a run has no slot to keep them in, unless another
+        // service borrows them with `volumes_from`.
         let is_lender = self.is_lender();
         let keeps_anonymous = spec.mode != Mode::Job || is_lender;
         let has_several_replicas =
@@ -81,7 +84,8 @@ impl<'a> ServiceReader<'_, 'a> {
         }
 
         self.add_declared_mounts(&mut spec.template, keeps_anonymous);
-        // Go backwards, because a later entry wins and `borrow_mounts` keeps the first mount at each path.
+        // Go backwards, because a later entry wins and `borrow_mounts` keeps the first mount at
+        // each path.
         for (index, entry) in self.node.items("volumes_from").iter().rev().enumerate() {
             if index == LENDERS_MAX {
                 return self.invalid(
@@ -102,7 +106,8 @@ impl<'a> ServiceReader<'_, 'a> {
         self.converter.lenders.contains(self.name)
     }
 
-    /// Adds the mounts of the service in an entry of `volumes_from`, except at paths that already have one.
+    /// Adds the mounts of the service in an entry of `volumes_from`, except at paths that already
+    /// have one.
     fn borrow_mounts(&mut self, entry: &'a Node, template: &mut Template) {
         let text = entry.as_str().unwrap_or_default();
         let (name, access) = text.split_once(':').unwrap_or((text, "rw"));
@@ -134,8 +139,8 @@ impl<'a> ServiceReader<'_, 'a> {
     }
 
     fn add_declared_mounts(&mut self, template: &mut Template, keeps_anonymous: bool) {
-        // Refuse early what validation would refuse after a lot of work. An entry that is uploaded becomes a file
-        // instead of a mount, so allow for both limits.
+        // Refuse early what validation would refuse after a lot of work. An entry that is uploaded
+        // becomes a file instead of a mount, so allow for both limits.
         let entry_count = self.node.items("volumes").len() + self.node.items("tmpfs").len();
         if entry_count > MOUNTS_MAX + FILES_MAX {
             return self.invalid(
@@ -226,7 +231,8 @@ impl<'a> ServiceReader<'_, 'a> {
             name = format!("{}_{}", self.converter.plan.app, hash(&identity));
         }
 
-        // A shared one keeps the name that it has in slot 1, so adding `volumes_from` keeps its data.
+        // A shared one keeps the name that it has in slot 1, so adding `volumes_from` keeps its
+        // data.
         let own = MountKind::VolumePerTask(self.parse(self.node, "volumes", &name)?);
         if self.is_lender() { own.volume(Slot(1)).map(MountKind::Volume) } else { Some(own) }
     }
@@ -246,7 +252,8 @@ impl<'a> ServiceReader<'_, 'a> {
         self.parse(at, "volumes", volume.str_at("name").unwrap_or_default()).map(MountKind::Volume)
     }
 
-    /// Converts a relative path. If it's uploaded, it's added to the template's files, and there is no mount.
+    /// Converts a relative path. If it's uploaded, it's added to the template's files, and there is
+    /// no mount.
     fn project_path(&mut self, node: &Node, template: &mut Template) -> Option<MountKind> {
         let storage = self.converter.paths.get(Path::new(node.str_at("source")?))?.clone();
         let Storage::Upload { name, upload, mode } = storage else {
@@ -267,14 +274,14 @@ impl<'a> ServiceReader<'_, 'a> {
         }
     }
 
-    /// Under Compose, a backup job that mounts `./data` sees what a database writes to `./data/db`. Here that's stored
-    /// elsewhere, so it needs a mount of its own.
+    /// Under Compose, a backup job that mounts `./data` sees what a database writes to `./data/db`.
+    /// Here that's stored elsewhere, so it needs a mount of its own.
     fn add_nested_paths(&mut self, node: &Node, template: &mut Template) {
         let source = Path::new(node.str_at("source").unwrap_or_default());
         let Some(outer_storage) = self.converter.paths.get(source).cloned() else { return };
 
-        // The paths are sorted, so those inside `source` directly follow it. Stop at one more than the limit, which is
-        // enough for the spec to be refused.
+        // The paths are sorted, so those inside `source` directly follow it. Stop at one more than
+        // the limit, which is enough for the spec to be refused.
         let following = self.converter.paths.range::<&Path, _>(source..).skip(1);
         let nested: Vec<_> = following
             .map_while(|(path, storage)| {
@@ -291,7 +298,8 @@ impl<'a> ServiceReader<'_, 'a> {
                 continue;
             }
 
-            // Docker can't create a mount point in a read-only mount. An upload comes with the ones that it needs.
+            // Docker can't create a mount point in a read-only mount. An upload comes with the ones
+            // that it needs.
             let is_upload = matches!(outer_storage, Storage::Upload { .. });
             if node.is_true("read_only") && !is_upload {
                 let message = format!(

@@ -7,7 +7,8 @@ use warren_core::spec::{
     AddressMode, Alias, Mode, NetworkMode, NetworkSettings, Order, ServiceSpec, Strategy,
 };
 
-/// The option of a bridge that sets the default address of published ports, usually to keep them off the internet.
+/// The option of a bridge that sets the default address of published ports, usually to keep them
+/// off the internet.
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 impl Converter<'_> {
@@ -91,7 +92,8 @@ impl<'a> ServiceReader<'_, 'a> {
         self.parse(at, "network_mode", &name).map(NetworkMode::Service)
     }
 
-    /// Tasks can only join one namespace, so a second task of the owner would get requests that nothing serves.
+    /// Tasks can only join one namespace, so a second task of the owner would get requests that
+    /// nothing serves.
     pub(super) fn check_network_owner(&mut self, spec: &ServiceSpec) {
         let is_single = spec.mode != Mode::Job
             && spec.mode.replicas() <= Some(1)
@@ -128,8 +130,8 @@ impl<'a> ServiceReader<'_, 'a> {
             names.iter().filter_map(|name| self.parse(at, "networks", name)).collect();
     }
 
-    /// A fixed address can only be dropped if nothing can be using it. A neighbour may have it in its own database, and
-    /// without `ports`, it's how the server itself reaches the service.
+    /// A fixed address can only be dropped if nothing can be using it. A neighbour may have it in
+    /// its own database, and without `ports`, it's how the server itself reaches the service.
     fn check_fixed_addresses(&mut self, name: &str, network: &Node, attachment: &Node) {
         for key in ["ipv4_address", "ipv6_address"] {
             let Some(node) = attachment.get(key) else { continue };

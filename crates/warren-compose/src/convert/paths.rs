@@ -1,5 +1,6 @@
-//! Decides what each relative path in `volumes` becomes (ADR-046). Such a path is on the machine that deploys, which
-//! may not be a node. The decision is made once for the whole project, so that all services see the same data.
+//! Decides what each relative path in `volumes` becomes (ADR-046). Such a path is on the machine
+//! that deploys, which may not be a node. The decision is made once for the whole project, so that
+//! all services see the same data.
 
 use super::{Converter, PathKind, Source, Upload};
 use crate::node::{Node, Value, join, relative_to};

@@ -17,10 +17,12 @@ const ROUTED_PORT: &str = "leaves port 80 to the routes, so this port only gets 
 
 /// The prefix of the names of ports that are proxied as HTTP/1.
 const HTTP: &str = "http";
-/// The prefix of the names of ports whose bytes pass unchanged, but whose pages and requests are checked.
+/// The prefix of the names of ports whose bytes pass unchanged, but whose pages and requests are
+/// checked.
 const TCP_WITH_HTTP: &str = "tcp-http";
 
-/// One port in the long form. The loader splits a range into single ports, which have the same position.
+/// One port in the long form. The loader splits a range into single ports, which have the same
+/// position.
 struct Mapping {
     /// Absent for all addresses.
     address: Option<IpAddr>,
@@ -56,7 +58,8 @@ impl ServiceReader<'_, '_> {
         let http_ports = self.http_ports();
         let checked_ports = self.ports_in_health_check();
 
-        // Loading expanded each range into single ports. Group them by their position in the file to rebuild it.
+        // Loading expanded each range into single ports. Group them by their position in the file
+        // to rebuild it.
         for entry in self.node.items("ports").chunk_by(|one, next| one.at == next.at) {
             let mut ranges = Vec::new();
             for node in entry {
@@ -78,7 +81,8 @@ impl ServiceReader<'_, '_> {
                     continue;
                 }
 
-                // A host port is open on all addresses, so one that names an address is published instead.
+                // A host port is open on all addresses, so one that names an address is published
+                // instead.
                 if node.str_at("mode") == Some("host") && address.is_none() {
                     let port =
                         Port { name: None, container: target, protocol, host: Some(published) };
@@ -108,8 +112,8 @@ impl ServiceReader<'_, '_> {
         self.name_http_ports(&mut spec.template, http_candidates, &http_ports, &checked_ports);
     }
 
-    /// Whether an entry of `ports` asks for port 80, which all routes share. It's usually the web port that the
-    /// route is meant for.
+    /// Whether an entry of `ports` asks for port 80, which all routes share. It's usually the web
+    /// port that the route is meant for.
     fn yields_to_route(&self, port: &Node) -> bool {
         let published = port.str_at("published").and_then(|number| number.parse().ok());
         let is_tcp = port.str_at("protocol").is_none_or(|name| name.eq_ignore_ascii_case("tcp"));
@@ -123,8 +127,8 @@ impl ServiceReader<'_, '_> {
         published == Some(HTTP_PORT) && is_plain && self.has_routes()
     }
 
-    /// The ports that carry HTTP according to `app_protocol` or a route. Other ports stay TCP, because guessing wrong
-    /// would break them.
+    /// The ports that carry HTTP according to `app_protocol` or a route. Other ports stay TCP,
+    /// because guessing wrong would break them.
     fn http_ports(&self) -> BTreeSet<u16> {
         let is_http = |port: &&Node| {
             port.str_at("app_protocol") == Some("http") || self.yields_to_route(port)
@@ -132,8 +136,8 @@ impl ServiceReader<'_, '_> {
         self.node.items("ports").iter().filter(is_http).filter_map(target_of).collect()
     }
 
-    /// The ports that the health check calls with an `http://` URL. They respond to HTTP, but may also speak gRPC, as
-    /// etcd's does, or be a forward proxy.
+    /// The ports that the health check calls with an `http://` URL. They respond to HTTP, but may
+    /// also speak gRPC, as etcd's does, or be a forward proxy.
     fn ports_in_health_check(&self) -> BTreeSet<u16> {
         let words = self.node.items("healthcheck.test").iter().filter_map(Node::as_str);
         let urls = words.flat_map(|word| word.split("http://").skip(1));
@@ -195,8 +199,8 @@ impl ServiceReader<'_, '_> {
     }
 }
 
-/// Publishes a TCP port as HTTP if the service's final list of ports names it so, whether by `x-warren` or because of a
-/// route. As TCP, its requests would bypass the analysis.
+/// Publishes a TCP port as HTTP if the service's final list of ports names it so, whether by
+/// `x-warren` or because of a route. As TCP, its requests would bypass the analysis.
 pub(super) fn apply_named_protocols(spec: &mut ServiceSpec) {
     for port in &mut spec.publish {
         let named = PublishedPort { app: None, ..port.clone() }.app_in(&spec.template);
@@ -206,8 +210,9 @@ pub(super) fn apply_named_protocols(spec: &mut ServiceSpec) {
     }
 }
 
-/// Takes the proxy out of the traffic between peers. It only forwards to ready tasks, but MinIO's members, for example,
-/// have to reach each other on their HTTP port before any is ready. The kernel forwards unnamed ports regardless.
+/// Takes the proxy out of the traffic between peers. It only forwards to ready tasks, but MinIO's
+/// members, for example, have to reach each other on their HTTP port before any is ready. The
+/// kernel forwards unnamed ports regardless.
 pub(super) fn bypass_proxy_between_peers(members: &mut [Member]) {
     let in_release: Vec<_> = members.iter().map(as_release_member).collect();
 
@@ -239,7 +244,8 @@ fn port_name(prefix: &str, port: u16) -> Option<PortName> {
     PortName::parse(&format!("{prefix}-{port}")).ok()
 }
 
-/// Adds the next port of an entry. It starts a new range if it speaks another protocol than the one before it.
+/// Adds the next port of an entry. It starts a new range if it speaks another protocol than the one
+/// before it.
 fn extend_ranges(ranges: &mut Vec<PublishedPort>, port: PublishedPort) {
     match ranges.last_mut() {
         Some(last) if continues(last, &port) => last.count += 1,

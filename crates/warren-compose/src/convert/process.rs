@@ -45,7 +45,8 @@ impl ServiceReader<'_, '_> {
         }
     }
 
-    /// Values from `.env`, an `env_file` or the caller go into a secret, because viewers can read the spec.
+    /// Values from `.env`, an `env_file` or the caller go into a secret, because viewers can read
+    /// the spec.
     fn set_environment(&mut self, template: &mut Template) {
         let first_unset = self.node.entries("environment").find(|(_, node)| node.text().is_none());
         if let Some((name, node)) = first_unset {

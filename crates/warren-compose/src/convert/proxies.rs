@@ -53,8 +53,9 @@ impl ServiceReader<'_, '_> {
         }
     }
 
-    /// Without Compose's labels, Traefik makes a service of each container, and drops a router that has two of those.
-    /// Any option of a service gives them all the same one, so this sets one to its default.
+    /// Without Compose's labels, Traefik makes a service of each container, and drops a router that
+    /// has two of those. Any option of a service gives them all the same one, so this sets one to
+    /// its default.
     fn name_traefik_service(&mut self, template: &mut Template, at: &Node) {
         if self.node.entries("labels").any(|(name, _)| is_label(name, SERVICE_PREFIX, "")) {
             return;
@@ -123,9 +124,9 @@ impl ServiceReader<'_, '_> {
         true
     }
 
-    /// The value of `--route` that replaces a router, which is named by the prefix of its labels. `None` unless it's
-    /// the only one, and only matches a hostname. A middleware or an entry point may guard the service, or add TLS, so
-    /// a route without that isn't safe to suggest.
+    /// The value of `--route` that replaces a router, which is named by the prefix of its labels.
+    /// `None` unless it's the only one, and only matches a hostname. A middleware or an entry point
+    /// may guard the service, or add TLS, so a route without that isn't safe to suggest.
     fn route_of(&self, router: &str, rule: &Node) -> Option<String> {
         let count = |suffix: &str| {
             let labels = self.node.entries("labels");

@@ -1,5 +1,5 @@
-//! Reads the keys of one service as core's types. A value that doesn't parse is reported at its line and then treated
-//! as absent, so that one run finds all of a file's problems.
+//! Reads the keys of one service as core's types. A value that doesn't parse is reported at its
+//! line and then treated as absent, so that one run finds all of a file's problems.
 
 use super::Converter;
 use crate::node::{Node, child};
@@ -8,7 +8,8 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// One service that's being converted. Every `key` below is a dotted path within it, such as `deploy.replicas`.
+/// One service that's being converted. Every `key` below is a dotted path within it, such as
+/// `deploy.replicas`.
 pub(super) struct ServiceReader<'r, 'a> {
     pub(super) converter: &'r mut Converter<'a>,
     /// Its name in the compose file.
@@ -141,7 +142,8 @@ impl<'a> ServiceReader<'_, 'a> {
     }
 }
 
-/// Appends an item unless the list has it. Files often repeat an entry, such as a port for IPv4 and for IPv6.
+/// Appends an item unless the list has it. Files often repeat an entry, such as a port for IPv4 and
+/// for IPv6.
 pub(super) fn push_unique<T: PartialEq>(list: &mut Vec<T>, item: T) {
     if !list.contains(&item) {
         list.push(item);

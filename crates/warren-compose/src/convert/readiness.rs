@@ -1,5 +1,5 @@
-//! Converts `healthcheck`. Compose never kills an unhealthy container, so its check only decides about traffic. A
-//! health check would kill a database during its recovery.
+//! Converts `healthcheck`. Compose never kills an unhealthy container, so its check only decides
+//! about traffic. A health check would kill a database during its recovery.
 
 use super::reader::ServiceReader;
 use crate::node::Node;
@@ -35,8 +35,8 @@ impl ServiceReader<'_, '_> {
         spec.template.readiness = Some(check);
     }
 
-    /// Each setting comes from the file, or else from the image's `HEALTHCHECK`, or else is Docker's default. In both,
-    /// zero means unset.
+    /// Each setting comes from the file, or else from the image's `HEALTHCHECK`, or else is
+    /// Docker's default. In both, zero means unset.
     fn health_check(&mut self, inherited: &Json) -> Option<HealthCheck> {
         let command = self.health_command(inherited)?;
 

@@ -83,8 +83,8 @@ impl<'a> ServiceReader<'_, 'a> {
             .unwrap_or_else(|| Image::parse("invalid").expect("it's a valid reference"))
     }
 
-    /// The entries of `depends_on`, without optional ones in a profile that isn't enabled, and without jobs that are
-    /// switched off, for which Compose doesn't wait either.
+    /// The entries of `depends_on`, without optional ones in a profile that isn't enabled, and
+    /// without jobs that are switched off, for which Compose doesn't wait either.
     fn dependencies(&self) -> impl Iterator<Item = (&'a String, &'a Node)> {
         self.node.entries("depends_on").filter(|(name, dependency)| {
             let is_awaited = condition_of(dependency) == Condition::Completed;
@@ -103,7 +103,8 @@ impl<'a> ServiceReader<'_, 'a> {
         let mut conditions = Vec::new();
         let owner = self.network_owner();
         for (name, dependency) in self.dependencies() {
-            // The owner isn't ready until this service listens on its ports, so the node waits for its check instead.
+            // The owner isn't ready until this service listens on its ports, so the node waits for
+            // its check instead.
             let condition = if Some(name.as_str()) == owner {
                 Condition::Started
             } else {
@@ -119,7 +120,8 @@ impl<'a> ServiceReader<'_, 'a> {
         conditions
     }
 
-    /// Whether the owner of its network has to be healthy first, as when that's a VPN whose tunnel must be up.
+    /// Whether the owner of its network has to be healthy first, as when that's a VPN whose tunnel
+    /// must be up.
     pub(super) fn waits_for_network(&self) -> bool {
         let dependency =
             self.network_owner().and_then(|owner| self.node.get("depends_on")?.get(owner));

@@ -1,5 +1,5 @@
-//! Gives each service the settings of the volumes and paths that it mounts: the `x-warren` of a top-level volume, or a
-//! map in `x-warren.paths`.
+//! Gives each service the settings of the volumes and paths that it mounts: the `x-warren` of a
+//! top-level volume, or a map in `x-warren.paths`.
 
 use super::paths::Storage;
 use super::reader::ServiceReader;

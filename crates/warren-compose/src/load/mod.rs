@@ -27,7 +27,8 @@ const OVERRIDE_NAMES: [&str; 4] = [
 const BYTES_MAX: usize = 64 << 20;
 /// The maximum length of a chain of `extends` or `include`.
 const CHAIN_MAX: usize = 32;
-/// What a file costs on top of its content. Without it, a few empty files could include each other a billion times.
+/// What a file costs on top of its content. Without it, a few empty files could include each other
+/// a billion times.
 const FILE_OVERHEAD_BYTES: usize = 4096;
 /// A rough estimate of the memory that a node takes for each byte of its JSON.
 const BYTES_PER_JSON_BYTE: usize = 20;
@@ -41,18 +42,20 @@ pub(crate) type Variables = BTreeMap<String, String>;
 pub struct Options {
     /// The absolute working directory.
     pub directory: PathBuf,
-    /// The files to merge. By default `COMPOSE_FILE`, or the nearest `compose.yaml` with its override file.
+    /// The files to merge. By default `COMPOSE_FILE`, or the nearest `compose.yaml` with its
+    /// override file.
     pub files: Vec<PathBuf>,
     /// The files with variables. By default, `.env` next to the first file.
     pub env_files: Vec<PathBuf>,
     /// The enabled profiles, or `*` for all. By default `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
-    /// The project's name. By default `COMPOSE_PROJECT_NAME`, the files' `name`, or that of their directory.
+    /// The project's name. By default `COMPOSE_PROJECT_NAME`, the files' `name`, or that of their
+    /// directory.
     pub name: Option<String>,
     /// The caller's variables. They win over those in files.
     pub environment: BTreeMap<String, String>,
-    /// Whether a variable without a value or a default is empty, as in Compose. Otherwise it's an error, so that a
-    /// forgotten `.env` can't deploy empty passwords.
+    /// Whether a variable without a value or a default is empty, as in Compose. Otherwise it's an
+    /// error, so that a forgotten `.env` can't deploy empty passwords.
     pub allow_unset: bool,
 }
 
@@ -77,7 +80,8 @@ impl Project {
         self.root.entries("services").map(|(name, _)| name.as_str())
     }
 
-    /// The project in the shape of `docker compose config`, with sizes in bytes and durations in milliseconds.
+    /// The project in the shape of `docker compose config`, with sizes in bytes and durations in
+    /// milliseconds.
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {
         self.root.to_json()
@@ -180,8 +184,8 @@ impl Loader<'_> {
         let profiles = if options.profiles.is_empty() { &env_profiles } else { &options.profiles };
         let external_volumes = resolve::external_volumes(&root);
 
-        // Don't resolve if a file is missing or broken (a problem without a key), because every reference into it
-        // would be reported too.
+        // Don't resolve if a file is missing or broken (a problem without a key), because every
+        // reference into it would be reported too.
         let are_files_intact = self.problems.iter().all(|problem| !problem.key.is_empty());
         if are_files_intact {
             resolve::resolve(self, &mut root, profiles, &variables);
@@ -279,7 +283,8 @@ impl Loader<'_> {
         true
     }
 
-    /// Reads a file that is named at `origin`. It's a problem if that fails, unless it's optional and doesn't exist.
+    /// Reads a file that is named at `origin`. It's a problem if that fails, unless it's optional
+    /// and doesn't exist.
     pub(crate) fn read_file(
         &mut self,
         file: &Path,
@@ -333,7 +338,8 @@ impl Loader<'_> {
         }
     }
 
-    /// Adds the variables in `files`, or else in the directory's `.env`. Existing ones stay, and a later file wins.
+    /// Adds the variables in `files`, or else in the directory's `.env`. Existing ones stay, and a
+    /// later file wins.
     fn add_variables(
         &mut self,
         variables: &mut Variables,
@@ -435,7 +441,8 @@ impl Loader<'_> {
         node.is_private = uses_variable.get();
         node.value = match result {
             Ok(text) if is_complete => Value::Text(text),
-            // Drop the text, so that a missing variable isn't reported again as, say, an invalid port.
+            // Drop the text, so that a missing variable isn't reported again as, say, an invalid
+            // port.
             Ok(_) => Value::Null,
             Err(why) => {
                 self.problems.push(node.at.problem(path, why));
@@ -485,7 +492,8 @@ impl Loader<'_> {
         root
     }
 
-    /// Runs `work` unless `link` is already on the way here, which would be a cycle, or the way is too long.
+    /// Runs `work` unless `link` is already on the way here, which would be a cycle, or the way is
+    /// too long.
     fn with_cycle_check(
         &mut self,
         link: String,
@@ -566,7 +574,8 @@ impl Loader<'_> {
         base
     }
 
-    /// The service that `extends` names, with everything that it extends in turn. Problems are reported at `key`.
+    /// The service that `extends` names, with everything that it extends in turn. Problems are
+    /// reported at `key`.
     fn base_service(
         &mut self,
         extends: &Node,

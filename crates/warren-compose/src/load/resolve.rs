@@ -1,4 +1,5 @@
-//! The last step of loading: profiles, environment files, defaults, and checks that span several keys.
+//! The last step of loading: profiles, environment files, defaults, and checks that span several
+//! keys.
 
 use crate::load::{Loader, Variables};
 use crate::node::{Map, Node, Problem, Value};
@@ -36,7 +37,8 @@ pub(crate) fn resolve(
         keep_used(root, kind, &services, &mut problems);
     }
 
-    // Skip keys that already have a problem: their values were removed, so they would be reported again as missing.
+    // Skip keys that already have a problem: their values were removed, so they would be reported
+    // again as missing.
     let reported_keys: Vec<String> =
         loader.problems.iter().map(|problem| problem.key.clone()).collect();
     loader
@@ -284,8 +286,9 @@ fn check_dependency(
     Ok(())
 }
 
-/// The services that are in a dependency cycle or depend on one, given what each service is `waiting` for. As in a
-/// topological sort, those that could start are removed until only the blocked ones are left.
+/// The services that are in a dependency cycle or depend on one, given what each service is
+/// `waiting` for. As in a topological sort, those that could start are removed until only the
+/// blocked ones are left.
 fn blocked_by_cycles<'a>(mut waiting: BTreeMap<&'a str, Vec<&'a str>>) -> Vec<&'a str> {
     loop {
         let startable = waiting
@@ -322,7 +325,8 @@ fn keep_used(root: &mut Node, kind: &str, services: &Map, problems: &mut Vec<Pro
     }
 }
 
-/// The networks, volumes, secrets or configs that a service refers to, each with the node that names it.
+/// The networks, volumes, secrets or configs that a service refers to, each with the node that
+/// names it.
 fn references<'a>(service: &'a Node, kind: &str) -> Vec<(&'a str, &'a Node)> {
     let mut references = Vec::new();
     for mount in service.items(kind).iter().chain(service.items(&format!("build.{kind}"))) {
@@ -341,7 +345,8 @@ fn references<'a>(service: &'a Node, kind: &str) -> Vec<(&'a str, &'a Node)> {
     references
 }
 
-/// The names of the volumes that are declared as external. Call this before [`resolve`] removes the unused ones.
+/// The names of the volumes that are declared as external. Call this before [`resolve`] removes the
+/// unused ones.
 pub(super) fn external_volumes(root: &Node) -> Vec<String> {
     let external = root.entries("volumes").filter(|(_, volume)| volume.is_true("external"));
     external.map(|(key, volume)| volume.str_at("name").unwrap_or(key).to_owned()).collect()

@@ -1,5 +1,5 @@
-//! Brings a file into long form: short forms expanded, values of their declared types, and paths absolute. Files in
-//! long form can be merged without knowing how each was written.
+//! Brings a file into long form: short forms expanded, values of their declared types, and paths
+//! absolute. Files in long form can be merged without knowing how each was written.
 
 mod short_form;
 
@@ -118,12 +118,14 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Refuses `x-warren` where nothing reads it. Its author may be counting on a backup or a route.
+    /// Refuses `x-warren` where nothing reads it. Its author may be counting on a backup or a
+    /// route.
     fn check_extension(&mut self, node: &Node, keys: &[Key], path: &str) {
         let Some(extension) = node.get("x-warren") else { return };
         let path = child(path, "x-warren");
 
-        // Only a project has `services`, and only a service `depends_on`. The converter checks the keys.
+        // Only a project has `services`, and only a service `depends_on`. The converter checks the
+        // keys.
         let has_key = |name| keys.iter().any(|key| key.name == name);
         if !has_key("services") && !has_key("depends_on") && !path.starts_with("volumes.") {
             let why = "has no effect here: remove it, or move it directly under a service or a top-level volume";

@@ -10,7 +10,8 @@ use std::path::Path;
 /// The maximum number of a service's ports. Each port of a range counts.
 const PORTS_MAX: usize = 20_000;
 
-/// Replaces a short form with the long one. A long form only gets the defaults that tell its items apart.
+/// Replaces a short form with the long one. A long form only gets the defaults that tell its items
+/// apart.
 pub(crate) fn expand(form: Form, node: &mut Node, reader: &Reader<'_>) -> Result<(), String> {
     node.value = long_form(form, node, reader)?.value;
 
@@ -89,7 +90,8 @@ fn dependencies(names: &[Node]) -> Result<Map, String> {
     Ok(pairs(names)?.into_iter().map(|(key, name)| (key, started(name))).collect())
 }
 
-/// Splits a command like a shell. As in Compose, `#` starts no comment, and an operator such as `&&` ends the command.
+/// Splits a command like a shell. As in Compose, `#` starts no comment, and an operator such as
+/// `&&` ends the command.
 pub(crate) fn split_command(line: &str) -> Option<Vec<String>> {
     let words = shlex::split(&before_operator(line).replace('#', "\0"))?;
     Some(words.iter().map(|word| word.replace('\0', "#")).collect())

@@ -61,7 +61,8 @@ proptest! {
         for (op, position, noise) in ops {
             let mut batch = rmp_serde::to_vec(&op).unwrap();
             if let Some(byte) = batch.get_mut(usize::from(position)) {
-                // A slash could make a path absolute, and a broken receiver would then damage this machine.
+                // A slash could make a path absolute, and a broken receiver would then damage this
+                // machine.
                 *byte = if noise == b'/' { 0 } else { noise };
             }
             let _ = job.sink.receiver.apply(&batch);

@@ -1,4 +1,5 @@
-//! Tests that need root and a filesystem of their own, since any other `sync` would hide the trap of shared mappings.
+//! Tests that need root and a filesystem of their own, since any other `sync` would hide the trap
+//! of shared mappings.
 
 use super::Job;
 use crate::Error;

@@ -1,4 +1,5 @@
-//! The live traffic of one service, aggregated from what the proxies of all nodes report every few seconds.
+//! The live traffic of one service, aggregated from what the proxies of all nodes report every few
+//! seconds.
 
 use crate::analysis::request_counts::{Histogram, ServiceCounts};
 use crate::id::{NodeId, RevisionNumber};
@@ -6,8 +7,8 @@ use crate::time::ClusterTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The window over which latencies are collected. A 99th percentile needs more requests than a service may get between
-/// two reports.
+/// The window over which latencies are collected. A 99th percentile needs more requests than a
+/// service may get between two reports.
 const LATENCY_SPAN: Duration = Duration::from_secs(10);
 
 /// What the proxies last reported about one service.
@@ -68,8 +69,8 @@ impl Rate {
 }
 
 impl LiveTraffic {
-    /// Adds a report of `node` that arrived at `now`. A report with many tasks comes in several parts, right after each
-    /// other.
+    /// Adds a report of `node` that arrived at `now`. A report with many tasks comes in several
+    /// parts, right after each other.
     pub fn add(&mut self, node: NodeId, counts: &ServiceCounts, now: ClusterTime) {
         self.begin_span(now);
 
@@ -93,8 +94,8 @@ impl LiveTraffic {
         self.past.insert(node, per_second);
     }
 
-    /// The number of nodes that have reported how many requests they forwarded in the last half hour, and the sum of
-    /// these requests per second.
+    /// The number of nodes that have reported how many requests they forwarded in the last half
+    /// hour, and the sum of these requests per second.
     #[must_use]
     pub fn past(&self) -> (usize, f64) {
         (self.past.len(), self.past.values().sum())
@@ -143,7 +144,8 @@ mod tests {
     const OLD: RevisionNumber = RevisionNumber(1);
     const NEW: RevisionNumber = RevisionNumber(2);
 
-    /// A two-second report with each revision's number of requests and errors. All requests take `ms`.
+    /// A two-second report with each revision's number of requests and errors. All requests take
+    /// `ms`.
     fn report(ms: u64, revisions: &[(RevisionNumber, u64, u64)]) -> ServiceCounts {
         let tasks = revisions.iter().map(|(revision, requests, errors)| {
             let mut counts = Counts::default();

@@ -1,4 +1,5 @@
-//! Whether a new revision is worse than the stable one: request counts, the statistical judge, and metric checks.
+//! Whether a new revision is worse than the stable one: request counts, the statistical judge, and
+//! metric checks.
 
 pub mod checks;
 pub mod judge;

@@ -12,7 +12,8 @@ pub struct AuditAction {
     pub action: String,
     /// The name of the target.
     pub target: String,
-    /// Details. They never contain values that may be secret, such as environment variables and files.
+    /// Details. They never contain values that may be secret, such as environment variables and
+    /// files.
     pub detail: String,
 }
 
@@ -38,7 +39,8 @@ impl AuditAction {
     }
 }
 
-/// ` key="text"`, or nothing if there's no text. It doesn't use `{:?}`, whose escapes depend on the Rust version.
+/// ` key="text"`, or nothing if there's no text. It doesn't use `{:?}`, whose escapes depend on the
+/// Rust version.
 pub(super) fn quoted(key: &str, text: &str) -> String {
     if text.is_empty() {
         return String::new();

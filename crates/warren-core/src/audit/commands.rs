@@ -1,8 +1,9 @@
 //! Decides which commands are actions for the audit log, and how it names them.
 //!
-//! Every manager computes these texts itself and hashes them into the audit chain, so two releases must produce the
-//! same bytes. They consist of codes, `key=value` pairs and text from the command, never of sentences that somebody
-//! might reword. The golden state in `test/tests/formats` pins them.
+//! Every manager computes these texts itself and hashes them into the audit chain, so two releases
+//! must produce the same bytes. They consist of codes, `key=value` pairs and text from the command,
+//! never of sentences that somebody might reword. The golden state in `test/tests/formats` pins
+//! them.
 
 use super::AuditAction;
 use super::action::quoted;
@@ -31,14 +32,14 @@ impl AuditAction {
         Self::new(by, "advance", service).with(format!("to={to}{}", quoted("reason", cause)))
     }
 
-    /// Whether Warren itself acts. Its actions are only recorded if they succeed, because it retries those that were
-    /// based on stale state.
+    /// Whether Warren itself acts. Its actions are only recorded if they succeed, because it
+    /// retries those that were based on stale state.
     pub(crate) fn is_own(&self) -> bool {
         !self.by.is_person()
     }
 
-    /// The action that `command` is in `state`, before it is applied. `None` for reports of tasks and nodes, and for
-    /// what the planner does with tasks.
+    /// The action that `command` is in `state`, before it is applied. `None` for reports of tasks
+    /// and nodes, and for what the planner does with tasks.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the last function of the chain names every command"
@@ -225,7 +226,8 @@ fn of_the_rest(command: &Command) -> Option<AuditAction> {
         Command::Witness { by, action, target, detail } => {
             AuditAction::new(by, action.action_name(), target).with(detail.clone())
         }
-        // Reports, plans and bookkeeping are not actions. For a request, the command inside it is recorded.
+        // Reports, plans and bookkeeping are not actions. For a request, the command inside it is
+        // recorded.
         Command::Checkpoint
         | Command::Once { .. }
         | Command::Accepting { .. }

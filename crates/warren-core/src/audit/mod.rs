@@ -1,5 +1,6 @@
-//! The audit log: who did what, when and from where. Its size is bounded, but a busy author can't evict the entries of
-//! quieter ones. Each author's entries form a hash chain, which makes changes, insertions and omissions evident.
+//! The audit log: who did what, when and from where. Its size is bounded, but a busy author can't
+//! evict the entries of quieter ones. Each author's entries form a hash chain, which makes changes,
+//! insertions and omissions evident.
 
 mod action;
 mod commands;
@@ -17,16 +18,18 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The number of entries in the replicated state. At a few hundred bytes each, they take two megabytes and cover months
-/// of a busy team. When the log is full, the author with the most entries loses their oldest. So a script that makes
-/// changes all day shortens only its own history.
+/// The number of entries in the replicated state. At a few hundred bytes each, they take two
+/// megabytes and cover months of a busy team. When the log is full, the author with the most
+/// entries loses their oldest. So a script that makes changes all day shortens only its own
+/// history.
 pub const AUDIT_KEPT: usize = 10_000;
 
-/// The common author of everything that nodes do. Any number of workers can join, so all nodes share one part of the
-/// log.
+/// The common author of everything that nodes do. Any number of workers can join, so all nodes
+/// share one part of the log.
 const NODES: &str = "nodes";
 
-/// The maximum length of a field. Reasons have a lower limit of their own, so only lists get truncated.
+/// The maximum length of a field. Reasons have a lower limit of their own, so only lists get
+/// truncated.
 const TEXT_BYTES_MAX: usize = 1_024;
 
 /// One action and its result.
@@ -58,8 +61,9 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    /// Calculates the hash that this entry must have: SHA-256 of [`Self::before`] and then of each field. Numbers are 8
-    /// bytes, big-endian. Strings are their length in bytes, followed by their bytes.
+    /// Calculates the hash that this entry must have: SHA-256 of [`Self::before`] and then of each
+    /// field. Numbers are 8 bytes, big-endian. Strings are their length in bytes, followed by their
+    /// bytes.
     #[must_use]
     pub fn compute_hash(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
@@ -76,7 +80,8 @@ impl AuditEntry {
         hash.finalize().into()
     }
 
-    /// The author whose chain contains the entry: a person, a script, `warren`, or `nodes` for all nodes together.
+    /// The author whose chain contains the entry: a person, a script, `warren`, or `nodes` for all
+    /// nodes together.
     #[must_use]
     pub fn author(&self) -> &str {
         if self.by.is_node() { NODES } else { &self.by.name }
@@ -171,8 +176,8 @@ fn truncate_line(text: String) -> String {
     text
 }
 
-/// The number of the first entry that was changed, or that does not continue its author's chain. `entries` are sorted,
-/// oldest first. `None` if all entries are intact.
+/// The number of the first entry that was changed, or that does not continue its author's chain.
+/// `entries` are sorted, oldest first. `None` if all entries are intact.
 #[must_use]
 pub fn first_broken_entry<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Option<u64> {
     let mut last_hashes = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Measures the load of one service. Each target gives a *need*: the total usage, divided by the target for one task.
+//! Measures the load of one service. Each target gives a *need*: the total usage, divided by the
+//! target for one task.
 
 use crate::analysis::checks::{Sample, Source as _, TaskMetrics, TaskWindow, Track, Window};
 use crate::analysis::judge::CELL;
@@ -17,7 +18,8 @@ use strum::IntoEnumIterator as _;
 
 /// The age at which a report no longer counts.
 pub(super) const STALE: Duration = Duration::from_secs(30);
-/// The fraction of its CPU limit at which a task is throttled, so that its usage hides the real demand.
+/// The fraction of its CPU limit at which a task is throttled, so that its usage hides the real
+/// demand.
 const SATURATED: f64 = 0.95;
 
 /// The load of a service at one moment.
@@ -88,7 +90,8 @@ pub(super) struct MetricResponse {
     pub(super) sample: Sample,
 }
 
-/// What a task used in the ten seconds before `at`. CPU and memory are fractions of what the target refers to.
+/// What a task used in the ten seconds before `at`. CPU and memory are fractions of what the target
+/// refers to.
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     at: ClusterTime,
@@ -100,7 +103,8 @@ struct Reading {
 #[derive(Clone, Copy, Debug, Default)]
 struct Flow {
     at: ClusterTime,
-    /// Requests per second that arrived. Finished requests would stop rising just when the service is overloaded.
+    /// Requests per second that arrived. Finished requests would stop rising just when the service
+    /// is overloaded.
     arrivals: f64,
     open: f64,
 }
@@ -171,7 +175,8 @@ impl Meter {
     ) -> Load {
         let now = view.now;
         self.tasks.retain(|_, reading| now.since(reading.at) <= STALE);
-        // Expire a flow after two missed reports, because a proxy leaves out services that have had no requests.
+        // Expire a flow after two missed reports, because a proxy leaves out services that have had
+        // no requests.
         self.proxies.retain(|_, flow| now.since(flow.at) < CELL * 5 / 2);
 
         let mut load = Load::default();
@@ -321,7 +326,8 @@ fn measure_usage(
         }
     }
 
-    // Cap the need by what the warm tasks would use for all of the traffic, so that a warm-up doesn't add tasks.
+    // Cap the need by what the warm tasks would use for all of the traffic, so that a warm-up
+    // doesn't add tasks.
     let need =
         if warm_weight > 0.0 { f64::min(total_need, warm_need / warm_weight) } else { total_need };
     if targets.cpu.is_some() && max_weight > 0.0 {
@@ -333,7 +339,8 @@ fn measure_usage(
 struct GroupUsage {
     cpu: f64,
     memory: f64,
-    /// How many tasks shared the load while the readings were taken. One that joined midway counts in part.
+    /// How many tasks shared the load while the readings were taken. One that joined midway counts
+    /// in part.
     active_tasks: f64,
     /// Whether the readings are from tasks that have warmed up.
     is_warm: bool,
@@ -342,8 +349,8 @@ struct GroupUsage {
 impl GroupUsage {
     /// `None` if no task has a reading.
     fn of(tasks: &[ReadyTask], now: ClusterTime, warm_up: Duration) -> Option<Self> {
-        // Young tasks are left out unless there are no others, because a JIT compiler or a cold cache would look like
-        // load.
+        // Young tasks are left out unless there are no others, because a JIT compiler or a cold
+        // cache would look like load.
         let warm = tasks.iter().filter(|task| now.since(task.since) >= warm_up);
         let mut readings: Vec<Reading> = warm.filter_map(|task| task.reading).collect();
         let is_warm = !readings.is_empty();
@@ -354,7 +361,8 @@ impl GroupUsage {
             return None;
         }
 
-        // The readings must be multiplied by the tasks that shared the load back then, or every step would overshoot.
+        // The readings must be multiplied by the tasks that shared the load back then, or every
+        // step would overshoot.
         let age = mean(readings.iter().map(|reading| now.since(reading.at).as_secs_f64()));
         let overlap = |task: &ReadyTask| {
             let ready_for = now.since(task.since).as_secs_f64() - age;
@@ -369,7 +377,8 @@ impl GroupUsage {
         })
     }
 
-    /// How many tasks would bring the CPU usage to its target. Throttled tasks are at least doubled.
+    /// How many tasks would bring the CPU usage to its target. Throttled tasks are at least
+    /// doubled.
     fn cpu_need(&self, service: &Service, targets: &Autoscale) -> f64 {
         let is_throttled = self.cpu >= SATURATED && service.spec.template.resources.cpus.is_some();
         let ratio = targets.cpu.map_or(0.0, |target| self.cpu * 100.0 / f64::from(target));

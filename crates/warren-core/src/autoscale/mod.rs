@@ -1,5 +1,6 @@
-//! Autoscaling (ADR-036). `load` turns the reports of nodes into a need, counted in tasks, and `rule` decides what to
-//! do about it. Both live in the leader's memory. The planner checks for room, and proposes the change.
+//! Autoscaling (ADR-036). `load` turns the reports of nodes into a need, counted in tasks, and
+//! `rule` decides what to do about it. Both live in the leader's memory. The planner checks for
+//! room, and proposes the change.
 
 mod load;
 mod rule;

@@ -1,4 +1,5 @@
-//! The rule that turns a series of loads into a number of tasks: fast on the way up, and slow on the way down.
+//! The rule that turns a series of loads into a number of tasks: fast on the way up, and slow on
+//! the way down.
 
 use super::load::{Load, STALE, mean};
 use crate::objects::scaling::{Cause, Decision};
@@ -8,9 +9,11 @@ use crate::time::ClusterTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A need of this many times the tasks, over a sixth of the window, is acted on without waiting for the whole window.
+/// A need of this many times the tasks, over a sixth of the window, is acted on without waiting for
+/// the whole window.
 const BURST: f64 = 1.3;
-/// After a step down, tasks are at most at this fraction of their target, so that noise doesn't undo it.
+/// After a step down, tasks are at most at this fraction of their target, so that noise doesn't
+/// undo it.
 const HEADROOM: f64 = 0.9;
 /// How many windows an added task has to lower the memory usage.
 const MEMORY_TRIAL_WINDOWS: u32 = 5;
@@ -24,9 +27,11 @@ pub(super) struct Rule {
     last_replicas: u32,
     /// The needs during the last window.
     samples: VecDeque<NeedSample>,
-    /// The window's mean during the last `down_after`, as a monotonic queue: the first one is the maximum.
+    /// The window's mean during the last `down_after`, as a monotonic queue: the first one is the
+    /// maximum.
     peaks: VecDeque<Peak>,
-    /// The last time at which tasks were added or data was missing. A new leader starts with the current time.
+    /// The last time at which tasks were added or data was missing. A new leader starts with the
+    /// current time.
     cooldown_since: ClusterTime,
     /// When the number of tasks last changed, if it fell.
     scaled_down_at: Option<ClusterTime>,
@@ -222,7 +227,8 @@ impl Rule {
         MemoryCheck::NeedsAtLeast(needed.min(service.scaling.memory_floor).max(targets.min))
     }
 
-    /// Waits for a trial that hasn't helped yet. When its time is up, the task goes, unless the load needs it.
+    /// Waits for a trial that hasn't helped yet. When its time is up, the task goes, unless the
+    /// load needs it.
     fn await_trial(&self, input: &Input<'_>, trial: MemoryTrial) -> MemoryCheck {
         let Input { targets, load, replicas, now, window, .. } = *input;
         if !input.may_scale_down() || now.since(trial.started_at) < window * MEMORY_TRIAL_WINDOWS {
@@ -256,7 +262,8 @@ impl Rule {
         mean(self.samples.iter().map(|sample| sample.overall))
     }
 
-    /// How many tasks would have carried the highest load of the last `down_after`, with [`HEADROOM`].
+    /// How many tasks would have carried the highest load of the last `down_after`, with
+    /// [`HEADROOM`].
     fn replicas_for_peak(&self) -> u32 {
         let peak = self.peaks.front().map_or(0.0, |peak| peak.need);
         ceil(peak / HEADROOM)

@@ -1,9 +1,9 @@
 //! Checks on startup whether a manager may take part in Raft with the data on its disk.
 //!
-//! The other managers rely on every entry that a manager has acknowledged, and on every vote that it has cast. If a
-//! manager returned with less, it could elect a leader that lacks an acknowledged change, or vote twice in one term. So
-//! it must not start. Another manager takes its place. That one starts with an empty log, and can't vote until it has
-//! received the log.
+//! The other managers rely on every entry that a manager has acknowledged, and on every vote that
+//! it has cast. If a manager returned with less, it could elect a leader that lacks an acknowledged
+//! change, or vote twice in one term. So it must not start. Another manager takes its place. That
+//! one starts with an empty log, and can't vote until it has received the log.
 
 /// What a manager knows about its log from other files.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -19,7 +19,8 @@ pub struct Known<V> {
 /// What a manager finds on its disk.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Found<V> {
-    /// The last entry that was purged from the beginning of the log. A snapshot must contain everything up to it.
+    /// The last entry that was purged from the beginning of the log. A snapshot must contain
+    /// everything up to it.
     pub purged: Option<u64>,
     /// The last entry that the newest snapshot covers.
     pub snapshot: Option<u64>,
@@ -78,8 +79,8 @@ pub fn check<V: PartialOrd>(known: &Known<V>, found: Option<&Found<V>>) -> Resul
     Ok(())
 }
 
-/// Whether a manager whose log ends at `last` may vote. Without a log, it does not know what was committed, or whether
-/// it has voted before.
+/// Whether a manager whose log ends at `last` may vote. Without a log, it does not know what was
+/// committed, or whether it has voted before.
 #[must_use]
 pub const fn may_vote(last: Option<u64>) -> bool {
     last.is_some()

@@ -1,8 +1,9 @@
 //! Decides which managers nodes and clients trust, and when that changes.
 //!
-//! A node or client pins the managers' keys and connects to no one else. While it's connected, the leader tells it
-//! about every change. If it was offline it has missed changes, and a known manager may have been compromised and
-//! removed since. So it asks all managers that it knows, and trusts the majority.
+//! A node or client pins the managers' keys and connects to no one else. While it's connected, the
+//! leader tells it about every change. If it was offline it has missed changes, and a known manager
+//! may have been compromised and removed since. So it asks all managers that it knows, and trusts
+//! the majority.
 
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -46,8 +47,8 @@ pub struct ManagerReport {
 /// What a node or client concludes from the managers' responses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Conclusion {
-    /// Too few managers responded to change anything, and none reported another CA. The remembered managers remain
-    /// valid.
+    /// Too few managers responded to change anything, and none reported another CA. The remembered
+    /// managers remain valid.
     Unchanged,
     /// A majority agrees on the managers and the CA, which may also be the remembered ones.
     Changed {
@@ -60,17 +61,19 @@ pub enum Conclusion {
     Unconfirmed {
         /// How many of the known managers reported it.
         named_by: usize,
-        /// How many of them must report it. Absent if the cluster had fewer than three voting managers. One compromised
-        /// manager could then be the majority, so an operator has to confirm the CA.
+        /// How many of them must report it. Absent if the cluster had fewer than three voting
+        /// managers. One compromised manager could then be the majority, so an operator has to
+        /// confirm the CA.
         needed: Option<usize>,
     },
 }
 
-/// Decides from `reports` who the managers are. `known` are the remembered managers. `ca` is the SHA-256 of the
-/// remembered CA certificate.
+/// Decides from `reports` who the managers are. `known` are the remembered managers. `ca` is the
+/// SHA-256 of the remembered CA certificate.
 ///
-/// Only responses from known managers count, once each, and if any of them are voters, only those from voters. A change
-/// needs identical responses from a majority. A new CA also requires that there are at least three of them.
+/// Only responses from known managers count, once each, and if any of them are voters, only those
+/// from voters. A change needs identical responses from a majority. A new CA also requires that
+/// there are at least three of them.
 #[must_use]
 pub fn conclude(known: &[KnownManager], ca: &[u8; 32], reports: &[ManagerReport]) -> Conclusion {
     let has_voters = known.iter().any(|manager| manager.votes);
@@ -109,7 +112,8 @@ pub fn conclude(known: &[KnownManager], ca: &[u8; 32], reports: &[ManagerReport]
     }
 }
 
-/// The managers by their keys, with addresses and votes. A manager that lies about these could cut a node off.
+/// The managers by their keys, with addresses and votes. A manager that lies about these could cut
+/// a node off.
 fn managers_by_key(report: &ManagerReport) -> BTreeMap<&str, &KnownManager> {
     report.managers.iter().map(|manager| (manager.key.as_str(), manager)).collect()
 }

@@ -24,7 +24,8 @@ pub enum Applied {
         revision: RevisionNumber,
         /// Whether anything has changed.
         changed: bool,
-        /// The rollout that replaces the tasks. If nothing has changed, the current one. Absent if there is none.
+        /// The rollout that replaces the tasks. If nothing has changed, the current one. Absent if
+        /// there is none.
         rollout: Option<RolloutId>,
     },
     /// A node joined or changed.

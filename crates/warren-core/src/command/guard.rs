@@ -7,15 +7,16 @@ use std::iter::successors;
 
 /// A compare-and-swap on the `seq` of a rollout or a release.
 ///
-/// A plan may hold several transitions, each of which is only valid after the one before it. If they simply counted
-/// up, a user's rollback could take the place of the first, and the second would still apply. So each one leaves a
-/// number that only its own plan knows.
+/// A plan may hold several transitions, each of which is only valid after the one before it. If
+/// they simply counted up, a user's rollback could take the place of the first, and the second
+/// would still apply. So each one leaves a number that only its own plan knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Guard {
     /// The transition is refused unless `seq` has this value.
     pub expected: u64,
-    /// The value of `seq` afterwards. It's below 2⁶³, which leaves room for other changes to increment it.
+    /// The value of `seq` afterwards. It's below 2⁶³, which leaves room for other changes to
+    /// increment it.
     pub next: u64,
 }
 

@@ -1,5 +1,6 @@
-//! The commands that change the replicated state. A command says what its author wants and which state they based it
-//! on. [`crate::State::apply`] checks this again, and refuses the command if it no longer holds.
+//! The commands that change the replicated state. A command says what its author wants and which
+//! state they based it on. [`crate::State::apply`] checks this again, and refuses the command if it
+//! no longer holds.
 
 mod applied;
 mod consent;
@@ -84,7 +85,8 @@ pub enum Command {
     },
     /// Advances cluster time, and changes nothing else.
     Checkpoint,
-    /// Applies a command idempotently: if the same request was applied before, returns the earlier result.
+    /// Applies a command idempotently: if the same request was applied before, returns the earlier
+    /// result.
     Once {
         /// The idempotency key.
         request: request::Request,
@@ -272,7 +274,8 @@ pub enum Command {
         node: NodeId,
         /// The new availability.
         availability: Availability,
-        /// For a drain: how long services may keep tasks there that they still need. No limit if absent.
+        /// For a drain: how long services may keep tasks there that they still need. No limit if
+        /// absent.
         within: Option<Duration>,
         /// Who sent the command.
         by: Actor,
@@ -303,7 +306,8 @@ pub enum Command {
     SteerRollout {
         /// The service.
         service: ServiceId,
-        /// The rollout that it's about. If another one has started since, nothing changes. Absent: the latest.
+        /// The rollout that it's about. If another one has started since, nothing changes. Absent:
+        /// the latest.
         rollout: Option<RolloutId>,
         /// The decision.
         steer: RolloutAction,
@@ -314,7 +318,8 @@ pub enum Command {
     RollbackService {
         /// The service.
         service: ServiceId,
-        /// The rollout to undo. If it's already undone, nothing changes. Absent: the latest that can be.
+        /// The rollout to undo. If it's already undone, nothing changes. Absent: the latest that
+        /// can be.
         rollout: Option<RolloutId>,
         /// The revision to return to. If absent, the previous stable revision.
         to: Option<RevisionNumber>,
@@ -423,14 +428,15 @@ pub enum Command {
         /// Who sent the command.
         by: Actor,
     },
-    /// Continues the cluster with a single manager, from a backup or after the loss of the others. It applies to a
-    /// state that no manager serves, and removes all other managers.
+    /// Continues the cluster with a single manager, from a backup or after the loss of the others.
+    /// It applies to a state that no manager serves, and removes all other managers.
     BeginEpoch {
         /// The epoch that ends.
         expect: u32,
         /// The manager that continues.
         manager: NodeId,
-        /// The key fingerprint of the machine that is this manager from now on, if the machine has changed.
+        /// The key fingerprint of the machine that is this manager from now on, if the machine has
+        /// changed.
         key: Option<String>,
         /// Who sent the command.
         by: Actor,
@@ -526,7 +532,8 @@ pub enum Command {
         /// Who sent the command.
         by: Actor,
     },
-    /// Changes the certificate of a hostname, or the account at the ACME server that issues certificates.
+    /// Changes the certificate of a hostname, or the account at the ACME server that issues
+    /// certificates.
     ChangeCertificate(CertificateChange),
     /// Starts, places or stops a run, or pauses a schedule.
     ChangeRuns {

@@ -11,7 +11,8 @@ use crate::spec::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Why a command changed nothing. This is normal: its author had a stale view, or asked for something impossible.
+/// Why a command changed nothing. This is normal: its author had a stale view, or asked for
+/// something impossible.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Rejection {
@@ -304,8 +305,8 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Identifies the reason in the audit log. Codes are hashed into the audit chain, so unlike messages, they must
-    /// never change.
+    /// Identifies the reason in the audit log. Codes are hashed into the audit chain, so unlike
+    /// messages, they must never change.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -358,8 +359,8 @@ impl Rejection {
         }
     }
 
-    /// Whether the author acted on stale state. They re-read and retry, and the audit log only records the result of
-    /// the retry.
+    /// Whether the author acted on stale state. They re-read and retry, and the audit log only
+    /// records the result of the retry.
     #[must_use]
     pub const fn is_outdated(&self) -> bool {
         matches!(self, Self::Conflict { .. } | Self::Deleting(_) | Self::Stale(_))

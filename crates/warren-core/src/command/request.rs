@@ -1,5 +1,5 @@
-//! Idempotent requests. A caller that got no response can retry with the same request ID, which acts as an idempotency
-//! key: Warren applies the request only once.
+//! Idempotent requests. A caller that got no response can retry with the same request ID, which
+//! acts as an idempotency key: Warren applies the request only once.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

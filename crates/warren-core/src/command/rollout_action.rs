@@ -22,8 +22,9 @@ pub enum RolloutAction {
     Promote {
         /// How far.
         how: Promotion,
-        /// The step that they want to end, as [`Rollout::step_number`](crate::rollout::Rollout::step_number) has it. If
-        /// absent, whichever is current.
+        /// The step that they want to end, as
+        /// [`Rollout::step_number`](crate::rollout::Rollout::step_number) has it. If absent,
+        /// whichever is current.
         step: Option<u32>,
         /// The reason.
         reason: String,
@@ -39,8 +40,8 @@ pub enum RolloutAction {
         roles: Vec<RoleName>,
         /// Their comment.
         comment: String,
-        /// The step that they want to approve, 0 for the start. If another step is waiting by now, the approval has no
-        /// effect. If absent, they approve whichever step is waiting.
+        /// The step that they want to approve, 0 for the start. If another step is waiting by now,
+        /// the approval has no effect. If absent, they approve whichever step is waiting.
         step: Option<u32>,
     },
 }

@@ -31,13 +31,15 @@ impl Cause {
     pub(super) fn of(exit: &Exit, failed_check: Option<String>) -> Self {
         let Exit { code, out_of_memory, interruption, .. } = *exit;
 
-        // This outranks a failed health check, because probes fail once the runtime has stopped the container.
+        // This outranks a failed health check, because probes fail once the runtime has stopped the
+        // container.
         if interruption == Some(Interruption::Restart) && !out_of_memory {
             let message = "interrupted by a restart of Docker or of the machine".to_owned();
             return Self { code, out_of_memory, kind: ExitKind::Interrupted, message };
         }
 
-        // Any other signal is no excuse: a watchdog such as autoheal sends one in response to the task's own fault.
+        // Any other signal is no excuse: a watchdog such as autoheal sends one in response to the
+        // task's own fault.
         let was_signalled = interruption == Some(Interruption::Signal);
         let has_failed =
             failed_check.is_some() || out_of_memory || was_signalled || code != Some(0);
@@ -89,7 +91,8 @@ pub(super) fn code_message(code: i32) -> String {
 /// Explains that a task was stopped because its health check failed with `detail`.
 pub(super) fn unhealthy_message(detail: &str, checks: &Results, had_oom_kill: bool) -> String {
     if had_oom_kill {
-        // A probe can notice the death of a process before the runtime reports it. The kill is the real cause.
+        // A probe can notice the death of a process before the runtime reports it. The kill is the
+        // real cause.
         format!(
             "unhealthy after a process was killed for using more memory than its limit: {detail}"
         )

@@ -48,11 +48,12 @@ impl Results {
         *self = Self { image: self.image.take(), ..Self::default() };
     }
 
-    /// The checks that the task needs now. Unless the template says otherwise, these are the health check of the image,
-    /// or else a connection to each named TCP port.
+    /// The checks that the task needs now. Unless the template says otherwise, these are the health
+    /// check of the image, or else a connection to each named TCP port.
     ///
-    /// A check without a start period gets `healthy_deadline`, and so does the image's unless its own is longer: Docker
-    /// doesn't restart unhealthy containers, so image authors have no reason to choose theirs with care.
+    /// A check without a start period gets `healthy_deadline`, and so does the image's unless its
+    /// own is longer: Docker doesn't restart unhealthy containers, so image authors have no reason
+    /// to choose theirs with care.
     pub(super) fn needed(
         &self,
         template: &Template,
@@ -84,8 +85,8 @@ impl Results {
         probing(template.health.as_ref().or(self.image.as_ref()))
     }
 
-    /// The next port that must accept a connection before the task is ready. An open port is not probed again, because
-    /// some servers block clients that connect without sending anything.
+    /// The next port that must accept a connection before the task is ready. An open port is not
+    /// probed again, because some servers block clients that connect without sending anything.
     fn closed_port(&self, template: &Template) -> Option<u16> {
         let checks = [&template.health, &template.readiness, &self.image];
         if self.readiness == Some(true) || checks.into_iter().any(Option::is_some) {
@@ -146,12 +147,14 @@ impl Results {
         self.health_check(template).is_some() || probing(template.readiness.as_ref()).is_some()
     }
 
-    /// Whether the task would be ready but for failed health probes that aren't enough for a restart.
+    /// Whether the task would be ready but for failed health probes that aren't enough for a
+    /// restart.
     pub(super) fn is_suspect(&self, template: &Template) -> bool {
         template.readiness.is_none() && self.health == Some(true) && self.failing
     }
 
-    /// Whether the last health probe succeeded. Absent without a health check, or before its first result.
+    /// Whether the last health probe succeeded. Absent without a health check, or before its first
+    /// result.
     pub(super) fn healthy(&self, template: &Template) -> Option<bool> {
         match self.health {
             Some(passes) if self.health_check(template).is_some() => Some(passes && !self.failing),

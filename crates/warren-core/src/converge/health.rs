@@ -1,17 +1,18 @@
-//! Health checks: what the results of several probes say about a task, and when the next probe is due.
+//! Health checks: what the results of several probes say about a task, and when the next probe is
+//! due.
 
 use crate::spec::HealthCheck;
 use crate::time::Tick;
 use std::time::Duration;
 
-/// The longest interval between probes while a task is starting, and after a failure. It makes sure that a task which
-/// responds gets traffic within a second, whatever the check's interval.
+/// The longest interval between probes while a task is starting, and after a failure. It makes sure
+/// that a task which responds gets traffic within a second, whatever the check's interval.
 pub const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval right after the start. It grows with the age of the task, so that a task which starts fast gets traffic
-/// fast.
+/// The interval right after the start. It grows with the age of the task, so that a task which
+/// starts fast gets traffic fast.
 const START_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// How many probes in a row a stall of the agent may excuse. Without a limit, a node that's always overloaded would
-/// keep a hung task in traffic for ever.
+/// How many probes in a row a stall of the agent may excuse. Without a limit, a node that's always
+/// overloaded would keep a hung task in traffic for ever.
 const EXCUSED_MAX: u32 = 10;
 
 /// The health of a task according to one check.
@@ -28,14 +29,15 @@ pub enum HealthStatus {
     Unhealthy,
 }
 
-/// Derives the status of one check from its probes during one run of a task. After a restart, use a new one.
+/// Derives the status of one check from its probes during one run of a task. After a restart, use a
+/// new one.
 ///
-/// During the start period, failures do not count. As soon as the task is healthy for the first time, the start period
-/// is over and every failure counts.
+/// During the start period, failures do not count. As soon as the task is healthy for the first
+/// time, the start period is over and every failure counts.
 ///
-/// While a task is starting and after a failure, probes run more often, at least every [`SHORT_INTERVAL`]. So a
-/// transient failure costs a second of traffic. These additional probes never cause a restart: only one failure for
-/// each interval of the check counts.
+/// While a task is starting and after a failure, probes run more often, at least every
+/// [`SHORT_INTERVAL`]. So a transient failure costs a second of traffic. These additional probes
+/// never cause a restart: only one failure for each interval of the check counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HealthFold {
     status: HealthStatus,
@@ -56,8 +58,9 @@ impl HealthFold {
         self.status
     }
 
-    /// Decides whether to repeat a failed probe instead of counting it, because the agent itself was `stalled` for more
-    /// than a quarter of its timeout. The task may then have responded in time, or never have got the request.
+    /// Decides whether to repeat a failed probe instead of counting it, because the agent itself
+    /// was `stalled` for more than a quarter of its timeout. The task may then have responded in
+    /// time, or never have got the request.
     pub fn try_excuse(&mut self, check: &HealthCheck, stalled: Duration) -> bool {
         if stalled <= check.timeout / 4 || self.excused >= EXCUSED_MAX {
             return false;
@@ -66,8 +69,8 @@ impl HealthFold {
         true
     }
 
-    /// Adds the result of a probe that ended at `now`, for a task that has been running since `started`. Returns the
-    /// new status if it has changed.
+    /// Adds the result of a probe that ended at `now`, for a task that has been running since
+    /// `started`. Returns the new status if it has changed.
     pub fn observe(
         &mut self,
         check: &HealthCheck,
@@ -115,7 +118,8 @@ impl HealthFold {
         let soon = match self.status {
             HealthStatus::Unknown => self.is_starting(check, started, now),
             HealthStatus::Healthy => false,
-            // A task that has been failing for longer is unlikely to recover within the next second.
+            // A task that has been failing for longer is unlikely to recover within the next
+            // second.
             HealthStatus::Failing | HealthStatus::Unhealthy => self.failures <= check.retries,
         };
         let age = now.since(started).max(START_INTERVAL_MIN);
@@ -202,7 +206,8 @@ mod tests {
             }
         }
 
-        /// A healthy task is unhealthy after as many intervals as its check has retries. More probes change nothing.
+        /// A healthy task is unhealthy after as many intervals as its check has retries. More
+        /// probes change nothing.
         #[test]
         fn only_sustained_failure_causes_a_restart(check in checks()) {
             let mut probes = vec![true; check.successes as usize];
@@ -215,7 +220,8 @@ mod tests {
             prop_assert!(took <= least + SHORT_INTERVAL * check.retries);
         }
 
-        /// A task that never passes is not called unhealthy within its start period, and is soon after it.
+        /// A task that never passes is not called unhealthy within its start period, and is soon
+        /// after it.
         #[test]
         fn failures_are_ignored_during_start_period(check in checks()) {
             let at = first(&run(&check, &[false; 400]), HealthStatus::Unhealthy);
@@ -225,7 +231,8 @@ mod tests {
             prop_assert!(since <= check.start_period.unwrap() + slack);
         }
 
-        /// A task that passes from its start is healthy after as many probes as required, a second apart at most.
+        /// A task that passes from its start is healthy after as many probes as required, a second
+        /// apart at most.
         #[test]
         fn healthy_start_is_detected_promptly(check in checks()) {
             let seen = run(&check, &[true; 5]);

@@ -1,9 +1,10 @@
 //! Decides what a node must start, stop and remove, so that it runs its assignments.
 //!
-//! [`converge`] compares the assignments with the containers of the runtime and returns jobs. It's idempotent and can
-//! be called at any time: lost, repeated and incomplete jobs converge on the same result. [`TaskState`] keeps what is
-//! needed between calls (restarts, backoff, results of checks). After a restart of the agent it is empty, and running
-//! containers are adopted as they are.
+//! [`converge`] compares the assignments with the containers of the runtime and returns jobs. It's
+//! idempotent and can be called at any time: lost, repeated and incomplete jobs converge on the
+//! same result. [`TaskState`] keeps what is needed between calls (restarts, backoff, results of
+//! checks). After a restart of the agent it is empty, and running containers are adopted as they
+//! are.
 
 mod cause;
 mod checks;
@@ -48,14 +49,15 @@ impl fmt::Display for ContainerKey {
 /// How a container exited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Exit {
-    /// When the container exited, in nanoseconds of the runtime's clock. It only distinguishes one exit from the next.
+    /// When the container exited, in nanoseconds of the runtime's clock. It only distinguishes one
+    /// exit from the next.
     pub at: u64,
     /// The exit code, or 128 + n after signal n. Absent if it is unknown.
     pub code: Option<i32>,
     /// Whether the container was OOM-killed.
     pub out_of_memory: bool,
-    /// What stopped the container from outside, if anything did. An exit code of 0 then doesn't show that the work is
-    /// done, because most servers exit with 0 on SIGTERM.
+    /// What stopped the container from outside, if anything did. An exit code of 0 then doesn't
+    /// show that the work is done, because most servers exit with 0 on SIGTERM.
     pub interruption: Option<Interruption>,
 }
 
@@ -64,7 +66,8 @@ pub struct Exit {
 pub enum Interruption {
     /// The runtime sent it a signal, for Warren or for somebody else, as with `docker stop`.
     Signal,
-    /// The runtime or the machine has restarted since it last ran. It may have exited by itself just before.
+    /// The runtime or the machine has restarted since it last ran. It may have exited by itself
+    /// just before.
     Restart,
 }
 
@@ -73,13 +76,15 @@ pub enum Interruption {
 pub enum ContainerState {
     /// Created but never started.
     Created,
-    /// Running since this time of the runtime's clock, in nanoseconds. The time distinguishes one run from the next.
+    /// Running since this time of the runtime's clock, in nanoseconds. The time distinguishes one
+    /// run from the next.
     Running(u64),
     /// The container has exited.
     Exited(Exit),
 }
 
-/// A container of this node and cluster. Other containers are never listed here, so Warren never touches them.
+/// A container of this node and cluster. Other containers are never listed here, so Warren never
+/// touches them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Container {
     /// The runtime's name for the container.
@@ -100,7 +105,8 @@ pub struct Container {
     pub health: Option<HealthCheck>,
     /// How many processes of the current run were OOM-killed. 0 if the runtime doesn't know.
     pub oom_kills: u32,
-    /// How long it had been running when it was listed. A restarted agent needs that for the timeout of a run.
+    /// How long it had been running when it was listed. A restarted agent needs that for the
+    /// timeout of a run.
     pub age: Duration,
 }
 
@@ -144,12 +150,13 @@ pub enum RuntimeStep {
 pub enum OrphanPolicy {
     /// Orphans stay, because the node has not yet received its assignments.
     Hold,
-    /// Orphans may be removed. At most this many running ones stop at once, or [`stop_limit`] if absent.
+    /// Orphans may be removed. At most this many running ones stop at once, or [`stop_limit`] if
+    /// absent.
     AtMost(Option<u32>),
 }
 
-/// How many of `running` tasks may stop at once without an explicit request for each. A wrong or truncated list of
-/// assignments must not empty a node.
+/// How many of `running` tasks may stop at once without an explicit request for each. A wrong or
+/// truncated list of assignments must not empty a node.
 #[must_use]
 pub fn stop_limit(running: usize) -> usize {
     (running * 3 / 10).max(2)
@@ -160,25 +167,26 @@ pub fn stop_limit(running: usize) -> usize {
 pub struct Inputs<'a> {
     /// The assignments of the node.
     pub assignments: &'a Assignments,
-    /// All containers of this node and cluster. They must be listed after the last job of every task outside of `busy`
-    /// ended.
+    /// All containers of this node and cluster. They must be listed after the last job of every
+    /// task outside of `busy` ended.
     pub containers: &'a [Container],
     /// Tasks with a running job. They are skipped.
     pub busy: &'a BTreeSet<TaskId>,
-    /// The cluster epoch. Running containers of another epoch are adopted if they are assigned, and otherwise left
-    /// alone.
+    /// The cluster epoch. Running containers of another epoch are adopted if they are assigned, and
+    /// otherwise left alone.
     pub epoch: u32,
     /// Whether orphans may be removed.
     pub sweep: OrphanPolicy,
-    /// The node lease, as last received from a leader. It determines how long clients may still reach a task that the
-    /// cluster has given up on.
+    /// The node lease, as last received from a leader. It determines how long clients may still
+    /// reach a task that the cluster has given up on.
     pub lease: Duration,
 }
 
 /// The result of [`converge`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ConvergeResult {
-    /// The steps to run, by task. The steps of a task run in order, and each requires that the previous one succeeded.
+    /// The steps to run, by task. The steps of a task run in order, and each requires that the
+    /// previous one succeeded.
     pub jobs: BTreeMap<TaskId, Vec<RuntimeStep>>,
     /// The status of each assigned task.
     pub statuses: BTreeMap<TaskId, TaskStatus>,
@@ -233,7 +241,8 @@ pub fn converge(
     result
 }
 
-/// The status of each assigned task while the runtime is unresponsive: the last known status, with the reason.
+/// The status of each assigned task while the runtime is unresponsive: the last known status, with
+/// the reason.
 #[must_use]
 pub fn last_known_statuses(
     assignments: &Assignments,
@@ -280,7 +289,8 @@ fn sweep(
 ) {
     let OrphanPolicy::AtMost(allowance) = inputs.sweep else { return };
 
-    // Exited containers of another epoch can be removed too. An adopted task leaves one behind when it stops.
+    // Exited containers of another epoch can be removed too. An adopted task leaves one behind when
+    // it stops.
     let is_removable = |orphan: &Container| orphan.epoch == inputs.epoch || !orphan.is_running();
     let removable = || orphans.iter().filter(|orphan| is_removable(orphan));
     let foreign_count = orphans.len() - removable().count();
@@ -320,8 +330,8 @@ fn sweep(
     }
 }
 
-/// Whether to keep a container running for now although the cluster has given up on it. Its task was considered lost,
-/// or has no record any more, but no one requested a stop.
+/// Whether to keep a container running for now although the cluster has given up on it. Its task
+/// was considered lost, or has no record any more, but no one requested a stop.
 fn lingers(
     inputs: Inputs<'_>,
     container: &Container,
@@ -335,7 +345,8 @@ fn lingers(
     given_up && container.is_running() && task_state.linger(forgotten_within(inputs.lease), now)
 }
 
-/// The next steps of an assigned task. `has_orphan` says that another container of the task is still in the way.
+/// The next steps of an assigned task. `has_orphan` says that another container of the task is
+/// still in the way.
 fn task_steps(
     inputs: Inputs<'_>,
     assignment: &Assignment,
@@ -345,8 +356,8 @@ fn task_steps(
     task_state: &mut TaskState,
     now: Tick,
 ) -> Vec<RuntimeStep> {
-    // Scan the mounts before observing an exit. The leader must learn of both together, because changed mounts decide
-    // whether it may roll back.
+    // Scan the mounts before observing an exit. The leader must learn of both together, because
+    // changed mounts decide whether it may roll back.
     if let Some(container) = container
         && task_state.needs_scan(assignment, container, now)
     {

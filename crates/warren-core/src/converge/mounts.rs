@@ -1,5 +1,5 @@
-//! Decides when a node scans the mounts of a new image, and what the scans say: whether its data has changed, whether
-//! it's still at work, and whether anyone but the node has talked to it.
+//! Decides when a node scans the mounts of a new image, and what the scans say: whether its data
+//! has changed, whether it's still at work, and whether anyone but the node has talked to it.
 
 use crate::time::Tick;
 use crate::units::MilliCpu;
@@ -8,16 +8,18 @@ use std::time::Duration;
 
 /// The pause between scans while the task runs.
 const SCAN_EVERY: Duration = Duration::from_secs(3);
-/// A task is at work while it uses more than one part in this many of a core, or of its limit if that's lower. Serving
-/// the smoke test takes less.
+/// A task is at work while it uses more than one part in this many of a core, or of its limit if
+/// that's lower. Serving the smoke test takes less.
 const BUSY_CPU_DIVISOR: u32 = 5;
 
 /// The state of all files in a task's writable mounts. It's only comparable within one process.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fingerprint {
-    /// A hash of the path, size, owner and modification time of each file and directory, in ascending order.
+    /// A hash of the path, size, owner and modification time of each file and directory, in
+    /// ascending order.
     pub entries: Arc<[u64]>,
-    /// A hash of all entries but log files, to which a broken app writes for as long as it gets requests.
+    /// A hash of all entries but log files, to which a broken app writes for as long as it gets
+    /// requests.
     pub without_logs: u64,
     /// Whether a file looks like a part of a database or its journal.
     pub has_database: bool,
@@ -74,7 +76,8 @@ struct Sample {
     cpu: Option<Duration>,
 }
 
-/// The scan between a task's start and its first traffic. It separates what the image did from what visitors do.
+/// The scan between a task's start and its first traffic. It separates what the image did from what
+/// visitors do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum PreTrafficScan {
     #[default]
@@ -90,7 +93,8 @@ impl MountWatch {
         self.has_changed
     }
 
-    /// Whether the old image is known to be able to use the mounts. That includes a task that never started.
+    /// Whether the old image is known to be able to use the mounts. That includes a task that never
+    /// started.
     pub(super) const fn is_unchanged(&self) -> bool {
         !self.has_changed && !self.is_stale
     }
@@ -121,7 +125,8 @@ impl MountWatch {
         self.is_stale = true;
     }
 
-    /// Whether a task that's otherwise ready may get traffic. The first call asks for the scan that has to come before.
+    /// Whether a task that's otherwise ready may get traffic. The first call asks for the scan that
+    /// has to come before.
     pub(super) fn request_traffic(&mut self, now: Tick) -> bool {
         if self.has_changed || self.before.is_none() {
             return true;
@@ -133,7 +138,8 @@ impl MountWatch {
         self.pre_traffic == PreTrafficScan::Done
     }
 
-    /// Returns whether a container that has been started needs a scan now, and expects its result if so.
+    /// Returns whether a container that has been started needs a scan now, and expects its result
+    /// if so.
     pub(super) fn plan_scan(&mut self, has_exited: bool, now: Tick) -> bool {
         // An agent that has restarted has nothing to compare with.
         if self.before.is_none() {
@@ -200,8 +206,8 @@ impl Sample {
 }
 
 impl Fingerprint {
-    /// Whether every earlier file is as it was. Beside a database, even a new file can be a conversion, as SQLite's
-    /// `-wal` is.
+    /// Whether every earlier file is as it was. Beside a database, even a new file can be a
+    /// conversion, as SQLite's `-wal` is.
     fn only_adds_to(&self, earlier: &Self) -> bool {
         !self.has_database
             && earlier.entries.iter().all(|entry| self.entries.binary_search(entry).is_ok())
@@ -218,7 +224,8 @@ mod tests {
         Scan { files: Some(files), cpu: Some(Duration::ZERO), cpu_limit: None, is_isolated: true }
     }
 
-    /// Whether the mounts count as changed after these scans: the first before any traffic, and the second after some.
+    /// Whether the mounts count as changed after these scans: the first before any traffic, and the
+    /// second after some.
     fn has_changed(at_opening: Scan, later: Scan) -> bool {
         let mut watch = MountWatch::default();
         watch.record(scan(&[1, 2]), Tick::from_ms(0));

@@ -1,5 +1,5 @@
-//! Decides how long a new task may fail its smoke test: patiently while the old version serves, and quickly while
-//! visitors wait, but never at the price of interrupting a migration (ADR-057).
+//! Decides how long a new task may fail its smoke test: patiently while the old version serves, and
+//! quickly while visitors wait, but never at the price of interrupting a migration (ADR-057).
 
 use super::mounts::MountActivity;
 use crate::smoke::{Finding, Outcome, Report, Speed, Trial};
@@ -81,7 +81,8 @@ struct Limits {
     idle: Duration,
     /// 15s without work, for a task that has written.
     idle_after_writes: Duration,
-    /// 30s of failing and writing, after which the writes may well be caused by the smoke test itself.
+    /// 30s of failing and writing, after which the writes may well be caused by the smoke test
+    /// itself.
     silence_after: Duration,
     /// 25s without attempts, which is enough for scans to find a task idle.
     silence: Duration,
@@ -109,7 +110,8 @@ pub(super) struct Trouble {
     silence: Silence,
 }
 
-/// A pause in the attempts. A broken app may store a session or an error for each one, and would never seem idle.
+/// A pause in the attempts. A broken app may store a session or an error for each one, and would
+/// never seem idle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Silence {
     /// There is none, and the last one ended at this time.
@@ -123,7 +125,8 @@ enum Silence {
 }
 
 impl Trouble {
-    /// The trouble of a task that has this `fault` now. A task that has only just opened its port gets its full time.
+    /// The trouble of a task that has this `fault` now. A task that has only just opened its port
+    /// gets its full time.
     pub(super) fn continued(earlier: Option<Self>, fault: Fault, now: Tick) -> Self {
         let is_port = |fault| fault == Fault::WrongPort;
         match earlier.filter(|earlier| is_port(earlier.fault) == is_port(fault)) {
@@ -164,7 +167,8 @@ impl Trouble {
             Silence::Confirmed => Activity::Idle,
         };
 
-        // A failure doesn't stop a task that's the only choice, and its visitors may be what keeps it writing.
+        // A failure doesn't stop a task that's the only choice, and its visitors may be what keeps
+        // it writing.
         let failure_would_interrupt = trial.withholds || self.fault == Fault::ServerError;
         if activity == Activity::Migrating && failure_would_interrupt {
             return false;

@@ -1,10 +1,12 @@
-//! Keeps traffic away from an older version that fails a page which a newer one serves, as after a migration (ADR-057).
+//! Keeps traffic away from an older version that fails a page which a newer one serves, as after a
+//! migration (ADR-057).
 
 use crate::smoke::{Outcome, Report, Rival};
 use crate::time::Tick;
 use std::sync::Arc;
 
-/// Compares one run of a task with the newer version. It makes one attempt, and more only while the task fails.
+/// Compares one run of a task with the newer version. It makes one attempt, and more only while the
+/// task fails.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct RivalCheck {
     rival: Option<Rival>,

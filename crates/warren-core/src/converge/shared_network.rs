@@ -1,7 +1,7 @@
 //! Keeps a task with `network_mode: service:OWNER` in the network namespace of its owner (ADR-047).
 //!
-//! Docker gives a container a new namespace at each start, and leaves those that joined the old one without a network.
-//! So the task gets a new container for each start of the owner.
+//! Docker gives a container a new namespace at each start, and leaves those that joined the old one
+//! without a network. So the task gets a new container for each start of the owner.
 
 use super::task_state::TaskState;
 use super::{Container, ContainerKey, ContainerState};
@@ -24,7 +24,8 @@ pub(super) enum Action {
 pub(super) struct Owner {
     /// In nanoseconds of the runtime's clock. This identifies its namespace.
     started_at: u64,
-    /// Whether it passes its own checks. Its smoke test doesn't count, because that waits for the joining tasks' ports.
+    /// Whether it passes its own checks. Its smoke test doesn't count, because that waits for the
+    /// joining tasks' ports.
     is_healthy: bool,
 }
 
@@ -71,7 +72,8 @@ pub(super) fn follow_owner(
         return Action::Proceed;
     };
 
-    // A restarted agent has lost `owner_start`. Assume that a container that started after the owner has joined it.
+    // A restarted agent has lost `owner_start`. Assume that a container that started after the
+    // owner has joined it.
     if let (Some(owner), ContainerState::Running(since)) = (owner, container.state)
         && since > owner.started_at
     {

@@ -7,8 +7,8 @@ use crate::smoke::{Finding, Outcome, PortRule, Report, SmokeStatus, SmokeTest, S
 use crate::time::Tick;
 use std::sync::Arc;
 
-/// A task that listens elsewhere has one part in this many of the trial's timeout to open its web port too. Gitea, for
-/// example, starts its SSH server first.
+/// A task that listens elsewhere has one part in this many of the trial's timeout to open its web
+/// port too. Gitea, for example, starts its SSH server first.
 const WEB_PORT_GRACE: u32 = 4;
 
 /// The smoke test of one run.
@@ -29,12 +29,14 @@ pub(super) struct SmokeGate {
     rival: RivalCheck,
 }
 
-/// Notices that a task has stopped listening after it passed. Without a health check, nothing else would.
+/// Notices that a task has stopped listening after it passed. Without a health check, nothing else
+/// would.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct PortWatch {
     previous: Option<Sockets>,
     latest: Option<Sockets>,
-    /// Which port is closed, if that was so in both readings. One alone may have caught a server's reload.
+    /// Which port is closed, if that was so in both readings. One alone may have caught a server's
+    /// reload.
     problem: Option<String>,
 }
 
@@ -133,8 +135,8 @@ impl SmokeGate {
         self.report = Some(report);
     }
 
-    /// Judges the latest attempt. `is_healthy` says whether the task has a check of its own, and passes it. `mounts` is
-    /// absent if they aren't watched.
+    /// Judges the latest attempt. `is_healthy` says whether the task has a check of its own, and
+    /// passes it. `mounts` is absent if they aren't watched.
     pub(super) fn update(
         &mut self,
         test: &SmokeTest,
@@ -201,7 +203,8 @@ impl SmokeGate {
                 why
             }
             Finding::Unavailable(why) => {
-                // Stay closed during a migration: requests would fail, and count against the new version.
+                // Stay closed during a migration: requests would fail, and count against the new
+                // version.
                 self.is_open |= is_only_choice && !test.may_migrate();
                 why
             }
@@ -230,7 +233,8 @@ impl SmokeGate {
 mod tests {
     use super::*;
 
-    /// Has the gate judge a reading with these open ports, and returns whether the task has stopped listening.
+    /// Has the gate judge a reading with these open ports, and returns whether the task has stopped
+    /// listening.
     fn read(gate: &mut SmokeGate, test: &SmokeTest, open: &[u16]) -> bool {
         let sockets = Sockets { open: open.iter().copied().collect(), ..Sockets::default() };
         gate.record(Report { sockets: Some(sockets), ..Report::default() });

@@ -11,19 +11,22 @@ pub struct TaskStatus {
     pub phase: TaskPhase,
     /// Whether the task may get traffic.
     pub ready: bool,
-    /// Whether the task is only unready because it has stopped listening, or because of failed health probes, too few
-    /// to fail its check. It then still gets traffic if no other task can take it.
+    /// Whether the task is only unready because it has stopped listening, or because of failed
+    /// health probes, too few to fail its check. It then still gets traffic if no other task can
+    /// take it.
     pub is_suspect: bool,
-    /// Whether the last health probe succeeded. Absent without a health check, or before its first result.
+    /// Whether the last health probe succeeded. Absent without a health check, or before its first
+    /// result.
     pub healthy: Option<bool>,
-    /// Whether its node is stopping it because that check has failed, or last stopped it for that. A probe that only
-    /// fails because the task is crashing doesn't count.
+    /// Whether its node is stopping it because that check has failed, or last stopped it for that.
+    /// A probe that only fails because the task is crashing doesn't count.
     pub was_unhealthy: bool,
     /// How far its smoke test is.
     pub smoke: SmokeStatus,
     /// Whether its watched mounts have changed, or its node can't tell.
     pub has_changed_mounts: bool,
-    /// Whether a task with watched mounts has had a connection with anyone but its node, or the node can't tell.
+    /// Whether a task with watched mounts has had a connection with anyone but its node, or the
+    /// node can't tell.
     pub is_exposed: bool,
     /// How far its node is with the image of its successor, if it was asked for that.
     pub prefetch: Option<Prefetch>,

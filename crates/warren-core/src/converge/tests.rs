@@ -362,7 +362,8 @@ proptest! {
         let after = node.memories.clone();
         prop_assert_eq!(&node.converge(), &first, "a lost round is planned again");
         prop_assert_eq!(&node.memories, &after);
-        // An agent that crashes between rounds loses its state, but ends up with the same containers running.
+        // An agent that crashes between rounds loses its state, but ends up with the same
+        // containers running.
         node.memories = before;
         prop_assert_eq!(node.converge(), first);
     }
@@ -742,8 +743,8 @@ fn stopped_tasks_keep_their_container_until_the_assignment_goes() {
     assert_eq!(node.containers, []);
 }
 
-/// How long an abandoned task keeps running in a small cluster: 3s for the traffic lease to expire and 5s of DNS TTL,
-/// plus 1s of slack for each.
+/// How long an abandoned task keeps running in a small cluster: 3s for the traffic lease to expire
+/// and 5s of DNS TTL, plus 1s of slack for each.
 const RUNS_ON: Duration = Duration::from_secs(10);
 
 /// Checks that task 1 runs for `RUNS_ON` after it was abandoned, and that these steps then stop it.
@@ -758,8 +759,8 @@ fn runs_on(node: &mut Node, ends: impl Fn(&[RuntimeStep]) -> bool) {
     assert!(ends(&round.jobs[&TaskId(1)]), "{:?}", round.jobs);
 }
 
-// Regression test from a busy machine: a node that was presumed lost came back a second later and stopped a task that
-// clients were still routed to.
+// Regression test from a busy machine: a node that was presumed lost came back a second later and
+// stopped a task that clients were still routed to.
 #[test]
 fn lost_task_keeps_running_until_dns_caches_expire() {
     let mut node = Node::new([1]);
@@ -931,7 +932,8 @@ fn only_a_writer_of_the_same_volume_delays_a_task() {
         (vec![read_only], false),
         (vec![mount("data")], true),
     ] {
-        // The earlier task is of another service. It's stopping, was given up, or has no record any more.
+        // The earlier task is of another service. It's stopping, was given up, or has no record any
+        // more.
         for want in [Some(Want::Stop), Some(Want::Keep), None] {
             for is_busy in [false, true] {
                 let mut node = Node::new([1]);

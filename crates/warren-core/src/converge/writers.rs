@@ -1,7 +1,9 @@
-//! Keeps a task from starting while one that the cluster has stopped or given up can still write to its volume.
+//! Keeps a task from starting while one that the cluster has stopped or given up can still write to
+//! its volume.
 //!
-//! The planner only knows the tasks in its state. A node that was considered lost may still run others, even of a
-//! service that has since been deleted. So this goes by the volume, whichever service or epoch a container is from.
+//! The planner only knows the tasks in its state. A node that was considered lost may still run
+//! others, even of a service that has since been deleted. So this goes by the volume, whichever
+//! service or epoch a container is from.
 
 use super::Inputs;
 use crate::assignment::{Assignment, Want};
@@ -29,8 +31,8 @@ pub(super) fn find_earlier(inputs: Inputs<'_>, assignment: &Assignment) -> Optio
     inputs.busy.iter().copied().find(|task| may_start_writing(inputs, *task, &volumes))
 }
 
-/// Whether the job of a busy task could start an unwanted container on one of `volumes`. It may have been cancelled too
-/// late.
+/// Whether the job of a busy task could start an unwanted container on one of `volumes`. It may
+/// have been cancelled too late.
 fn may_start_writing(inputs: Inputs<'_>, task: TaskId, volumes: &[VolumeName]) -> bool {
     if let Some(assigned) = inputs.assignments.get(&task) {
         let mut its_volumes = assigned.template.writable_volumes(assigned.slot);

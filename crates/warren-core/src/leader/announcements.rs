@@ -5,13 +5,16 @@ use crate::node_problem::{NodeProblemKind, Subject};
 use crate::objects::notification::{self, OpenProblems};
 use crate::problems::{Problem, ProblemKind, Urgency, with_cause};
 
-// Prefixes of keys. A message only has room for its first problems, and the digits sort these before all others.
+// Prefixes of keys. A message only has room for its first problems, and the digits sort these
+// before all others.
 const NODE: &str = "1 node/";
 const OUTAGE: &str = "2 outage/";
-/// A service that lacks tasks or fails requests. Any visitor can cause that, so it must not stand in for an outage.
+/// A service that lacks tasks or fails requests. Any visitor can cause that, so it must not stand
+/// in for an outage.
 const DEGRADED: &str = "3 degraded/";
 
-/// The `problems` that are worth a message. `open` has those that were announced, and `cause` explains a service's.
+/// The `problems` that are worth a message. `open` has those that were announced, and `cause`
+/// explains a service's.
 pub fn observe(
     problems: &[Problem],
     open: &OpenProblems,
@@ -28,7 +31,8 @@ pub fn observe(
         let is_explained = lacks_tasks(found.kind) || found.kind == ProblemKind::FailingRequests;
         let why = if is_explained { cause(&found.name).unwrap_or_default() } else { String::new() };
 
-        // A key can have several problems. The first describes it, and the most urgent one times its message.
+        // A key can have several problems. The first describes it, and the most urgent one times
+        // its message.
         let text = with_cause(&found.text, &why);
         let problem = notification::Problem::new(&found.subject, &text, found.command());
         let entry = seen.present.entry(key(found)).or_insert(Present { problem, urgency });
@@ -66,7 +70,8 @@ const fn lacks_tasks(kind: ProblemKind) -> bool {
     matches!(kind, ProblemKind::CrashLooping | ProblemKind::TasksFailed | ProblemKind::TasksMissing)
 }
 
-/// What identifies a problem for as long as it lasts. Kinds share a key if a change between them is no news.
+/// What identifies a problem for as long as it lasts. Kinds share a key if a change between them is
+/// no news.
 fn key(problem: &Problem) -> String {
     let Problem { kind, name, urgency, .. } = problem;
     if let (ProblemKind::NodeReported, Some(reported)) = (kind, &problem.node_problem) {

@@ -1,7 +1,9 @@
-//! Decides when a problem has lasted long enough for a notification, and when it has been gone long enough for another.
+//! Decides when a problem has lasted long enough for a notification, and when it has been gone long
+//! enough for another.
 //!
-//! A problem that keeps returning has to stay away for longer each time, as in BGP's route flap damping (RFC 2439).
-//! A new leader starts these timers again, which delays a message but can't lose it: what was announced is replicated.
+//! A problem that keeps returning has to stay away for longer each time, as in BGP's route flap
+//! damping (RFC 2439). A new leader starts these timers again, which delays a message but can't
+//! lose it: what was announced is replicated.
 
 use crate::objects::notification::{NotificationChange, OpenProblems, Problem, Problems};
 use crate::time::ClusterTime;
@@ -14,9 +16,11 @@ const LOW_URGENCY_FACTOR: u32 = 4;
 const CLEAR_FACTOR: u32 = 2;
 /// Each relapse multiplies that time by this much.
 const RELAPSE_FACTOR: u32 = 5;
-/// The longest that a problem must be gone. One that stays away for this long after clearing starts afresh.
+/// The longest that a problem must be gone. One that stays away for this long after clearing starts
+/// afresh.
 const CLEAR_DELAY_MAX: Duration = Duration::from_secs(3_600);
-/// The maximum number of problems per change, so that it fits in a log entry. The rest follow in the next round.
+/// The maximum number of problems per change, so that it fits in a log entry. The rest follow in
+/// the next round.
 const CHANGES_MAX: usize = 500;
 
 /// How soon a problem is worth a message.
@@ -24,7 +28,8 @@ const CHANGES_MAX: usize = 500;
 pub enum Urgency {
     /// After the usual delay.
     High,
-    /// Only after a while, because it's normal for a short time: a silent node, or a service that's restarting.
+    /// Only after a while, because it's normal for a short time: a silent node, or a service that's
+    /// restarting.
     Low,
 }
 
@@ -78,8 +83,9 @@ impl History {
 }
 
 impl Damper {
-    /// Adds a round, and returns what to announce. `open` has the problems that were announced, and `delay` is how long
-    /// a problem must usually last. A change that isn't committed is returned again in the next round.
+    /// Adds a round, and returns what to announce. `open` has the problems that were announced, and
+    /// `delay` is how long a problem must usually last. A change that isn't committed is returned
+    /// again in the next round.
     pub fn round(
         &mut self,
         seen: &Observation,
@@ -102,7 +108,8 @@ impl Damper {
         changes
     }
 
-    /// Catches up with the problems that were opened or cleared since the last round, also by an earlier leader.
+    /// Catches up with the problems that were opened or cleared since the last round, also by an
+    /// earlier leader.
     fn follow_announcements(&mut self, open: &OpenProblems, delay: Duration, now: ClusterTime) {
         for key in open.keys() {
             self.tracked.entry(key.clone()).or_insert_with(|| History::new(now));
@@ -140,7 +147,8 @@ impl Damper {
                 history.last_seen = now;
             }
 
-            // Short gaps don't reset the count, because a crash loop looks healthy between its crashes.
+            // Short gaps don't reset the count, because a crash loop looks healthy between its
+            // crashes.
             let gone_for = now.since(history.last_seen);
             if history.was_open || gone_for >= delay * CLEAR_FACTOR {
                 history.present_for = Duration::ZERO;
@@ -155,8 +163,9 @@ impl Damper {
         });
     }
 
-    /// Once one problem is due, those that are halfway there join its message. So the services that a dead node takes
-    /// with it don't get messages of their own, and those that have simply moved aren't mentioned.
+    /// Once one problem is due, those that are halfway there join its message. So the services that
+    /// a dead node takes with it don't get messages of their own, and those that have simply moved
+    /// aren't mentioned.
     fn due_to_raise(&self, seen: &Observation, delay: Duration) -> Problems {
         let mut is_due = false;
         let mut problems = Problems::new();

@@ -1,4 +1,5 @@
-//! What the leader keeps in memory and does each round, without I/O. The manager and the simulator both drive it.
+//! What the leader keeps in memory and does each round, without I/O. The manager and the simulator
+//! both drive it.
 
 pub mod announcements;
 pub(crate) mod check_runner;

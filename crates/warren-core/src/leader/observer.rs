@@ -1,5 +1,5 @@
-//! Collects what the leader hears from agents. The dispatcher owns the only observer, as does each manager in the
-//! simulator. The reconciler and the API get copies of [`Observed`].
+//! Collects what the leader hears from agents. The dispatcher owns the only observer, as does each
+//! manager in the simulator. The reconciler and the API get copies of [`Observed`].
 
 use crate::analysis::checks::{MetricQuery, Sample, TaskMetrics};
 use crate::analysis::judge::History;
@@ -26,8 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const PROBLEMS_MAX: usize = 16;
 /// The maximum length of one problem: enough for two addresses and an error message.
 const PROBLEM_BYTES_MAX: usize = 512;
-/// The maximum number of drained tasks kept per node, as many as one message has. Further tasks stop a little later,
-/// when caches have expired.
+/// The maximum number of drained tasks kept per node, as many as one message has. Further tasks
+/// stop a little later, when caches have expired.
 const DRAINED_KEPT: usize = 1_000;
 
 /// Everything that the leader has heard in one term, and which parts are new.
@@ -46,7 +46,8 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Starts listening at `since`. The leader will inform DNS servers by `publishes_from` at the latest.
+    /// Starts listening at `since`. The leader will inform DNS servers by `publishes_from` at the
+    /// latest.
     #[must_use]
     pub fn new(since: ClusterTime, publishes_from: ClusterTime) -> Self {
         let observed = Observed { since, publishes_from, ..Observed::default() };
@@ -97,7 +98,8 @@ impl Observer {
         self.changed = true;
     }
 
-    /// Records whether a peer reaches a silent node, as the leader asked at `asked`. Returns whether the result counts.
+    /// Records whether a peer reaches a silent node, as the leader asked at `asked`. Returns
+    /// whether the result counts.
     pub fn record_probe_result(
         &mut self,
         suspect: NodeId,
@@ -115,7 +117,8 @@ impl Observer {
         let node = self.observed.nodes.entry(node).or_default();
         if node.connected != connected {
             node.connected = connected;
-            // A node that was restarted may route clients to these tasks again, until it has the newest traffic view.
+            // A node that was restarted may route clients to these tasks again, until it has the
+            // newest traffic view.
             node.drained = OrdSet::new();
             node.certificates = Vec::new();
             if connected {
@@ -133,8 +136,8 @@ impl Observer {
         self.changed |= acks.newest() != before;
     }
 
-    /// Records that no client of the node uses `tasks` any longer, although some may have until `epoch`. Tasks that
-    /// were still in traffic then do not count.
+    /// Records that no client of the node uses `tasks` any longer, although some may have until
+    /// `epoch`. Tasks that were still in traffic then do not count.
     pub fn drained(&mut self, state: &State, node: NodeId, epoch: u64, tasks: &[TaskId]) {
         if tasks.is_empty() {
             return;
@@ -157,8 +160,8 @@ impl Observer {
         }
     }
 
-    /// Records what the proxy of a node has counted since its last report. It only matters for autoscaling, and
-    /// during a rollout whose requests are analysed.
+    /// Records what the proxy of a node has counted since its last report. It only matters for
+    /// autoscaling, and during a rollout whose requests are analysed.
     pub fn record_requests(
         &mut self,
         state: &State,
@@ -180,7 +183,8 @@ impl Observer {
         }
     }
 
-    /// Records what a node has read from one of its tasks. It only matters for autoscaling and for rollouts.
+    /// Records what a node has read from one of its tasks. It only matters for autoscaling and for
+    /// rollouts.
     pub fn record_task_metrics(
         &mut self,
         state: &State,
@@ -196,8 +200,8 @@ impl Observer {
         }
     }
 
-    /// The queries to metrics servers that are due now, most urgent first. Send each once, and pass the responses to
-    /// [`Observer::record_response`].
+    /// The queries to metrics servers that are due now, most urgent first. Send each once, and pass
+    /// the responses to [`Observer::record_response`].
     #[must_use]
     pub fn due_queries(&self, state: &State, now: ClusterTime) -> Vec<MetricQuery> {
         let view = LeaderView { state, observed: &self.observed, now };
@@ -219,8 +223,8 @@ impl Observer {
         }
     }
 
-    /// Records a proxy's request history for a service. It only matters at the start of a rollout whose requests are
-    /// analysed.
+    /// Records a proxy's request history for a service. It only matters at the start of a rollout
+    /// whose requests are analysed.
     pub fn record_history(
         &mut self,
         state: &State,
@@ -240,8 +244,8 @@ impl Observer {
         }
     }
 
-    /// Judges new revisions by what proxies have counted, measures their metrics, and autoscales. Call this every
-    /// [`CELL`](crate::analysis::judge::CELL), also without counts.
+    /// Judges new revisions by what proxies have counted, measures their metrics, and autoscales.
+    /// Call this every [`CELL`](crate::analysis::judge::CELL), also without counts.
     pub fn judge(&mut self, state: &State, now: ClusterTime) {
         let nodes: Vec<_> = self.observed.nodes.keys().copied().collect();
         for node in nodes {
@@ -296,7 +300,8 @@ impl Observer {
         self.changed |= !self.observed.scaling().eq(before);
     }
 
-    /// Records since when a node has had a network fault, which also depends on the state of its peers.
+    /// Records since when a node has had a network fault, which also depends on the state of its
+    /// peers.
     fn note_network_fault(&mut self, node: NodeId) {
         let has_fault = self.observed.has_network_fault(node);
         if has_fault == self.observed.network_faults.contains_key(&node) {
@@ -319,7 +324,8 @@ impl Observer {
         self.note_network_fault(id);
     }
 
-    /// Records the problems that a node reports. Their texts are only for display, so long ones are truncated.
+    /// Records the problems that a node reports. Their texts are only for display, so long ones are
+    /// truncated.
     pub fn record_problems(&mut self, id: NodeId, problems: Vec<NodeProblem>, runtime_down: bool) {
         let problems = problems.into_iter().take(PROBLEMS_MAX);
         let problems: Vec<NodeProblem> = problems.map(truncate).collect();
@@ -340,7 +346,8 @@ impl Observer {
         node.shutdown_since.get_or_insert(now);
     }
 
-    /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as news.
+    /// Records what a node and its tasks use. No decision depends on it, so it doesn't count as
+    /// news.
     pub fn record_usage(&mut self, node: NodeId, usage: Usage, tasks: BTreeMap<TaskId, Usage>) {
         let node = self.observed.nodes.entry(node).or_default();
         node.usage = usage;
@@ -364,7 +371,8 @@ impl Observer {
         node.certificates = digest;
     }
 
-    /// Records the status of a task that a node reported at `now`. Returns whether the task belongs to that node.
+    /// Records the status of a task that a node reported at `now`. Returns whether the task belongs
+    /// to that node.
     pub fn report(
         &mut self,
         state: &State,
@@ -451,7 +459,8 @@ impl Observer {
             return exits;
         };
 
-        // `restarts` stays the same if an older one leaves the window at that moment, but the task starts to wait.
+        // `restarts` stays the same if an older one leaves the window at that moment, but the task
+        // starts to wait.
         let was_waiting = self.observed.runs.get(&task.id).is_some_and(|run| run.waiting);
         let starts_to_wait =
             status.waiting && !was_waiting && status.interruptions <= old.interruptions;

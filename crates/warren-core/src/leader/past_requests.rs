@@ -1,4 +1,5 @@
-//! Adds up what the proxies remember about a service, for its [`Baseline`](crate::objects::baseline::Baseline).
+//! Adds up what the proxies remember about a service, for its
+//! [`Baseline`](crate::objects::baseline::Baseline).
 
 use crate::analysis::judge::History;
 use crate::id::{NodeId, ServiceId};
@@ -11,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of cells in a minute.
 const RECENT_CELLS: usize = 30;
-/// With this many errors in the last minute, an incident is in progress. A release isn't to blame if that continues.
+/// With this many errors in the last minute, an incident is in progress. A release isn't to blame
+/// if that continues.
 const INCIDENT_ERRORS_MIN: u64 = 5;
 
 /// The sums so far, by service and the time at which its baseline began.

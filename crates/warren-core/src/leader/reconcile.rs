@@ -8,8 +8,8 @@ use crate::state::State;
 use crate::time::ClusterTime;
 use std::time::Duration;
 
-/// The maximum interval between checkpoints of cluster time while something is waiting on it. A failover may lengthen a
-/// wait by this much.
+/// The maximum interval between checkpoints of cluster time while something is waiting on it. A
+/// failover may lengthen a wait by this much.
 pub const CHECKPOINT: Duration = Duration::from_secs(5);
 
 /// The result of one round.
@@ -27,15 +27,15 @@ pub struct Reconciliation {
 #[must_use]
 pub fn decide(state: &State, observed: &Observed, now: ClusterTime) -> Reconciliation {
     let changes = lease::check_leases(state, observed, now, state.leases());
-    // The plan already considers which nodes go up or down in this round. So a lost node gets no tasks, and its tasks
-    // do not count as running when the plan decides which others may stop.
+    // The plan already considers which nodes go up or down in this round. So a lost node gets no
+    // tasks, and its tasks do not count as running when the plan decides which others may stop.
     let after = state.predict(&changes.commands, now);
     let plan = plan(after.as_ref().unwrap_or(state), observed, now);
     Reconciliation { now, changes, plan }
 }
 
-/// Runs another round for the same state, shortly after `last`. Planning looks at every task. If nodes have only sent
-/// heartbeats since then, the last plan is still valid.
+/// Runs another round for the same state, shortly after `last`. Planning looks at every task. If
+/// nodes have only sent heartbeats since then, the last plan is still valid.
 #[must_use]
 pub fn decide_again(
     last: (&Observed, &Reconciliation),
@@ -55,16 +55,16 @@ pub fn decide_again(
 }
 
 impl Reconciliation {
-    /// Whether there was nothing to do and nothing to wait for, neither a time nor a person. In that case, the plan
-    /// stays the same at any later time.
+    /// Whether there was nothing to do and nothing to wait for, neither a time nor a person. In
+    /// that case, the plan stays the same at any later time.
     fn is_at_rest(&self) -> bool {
         let plan = &self.plan;
         let waits = plan.report.services.values().any(|service| !service.waits.is_empty());
         plan.commands.is_empty() && plan.wake_at.is_none() && !waits
     }
 
-    /// The commands to propose, leases first. If cluster time has to advance for a wait and nothing else advances it,
-    /// this is a checkpoint, unless the last rounds `failed`.
+    /// The commands to propose, leases first. If cluster time has to advance for a wait and nothing
+    /// else advances it, this is a checkpoint, unless the last rounds `failed`.
     #[must_use]
     pub fn commands(&self, state: &State, failed: bool) -> Vec<Command> {
         let mut commands = self.changes.commands.clone();
@@ -77,8 +77,8 @@ impl Reconciliation {
         commands
     }
 
-    /// When to run the next round if nothing else happens. The plan or a lease may ask for it, or time has to be
-    /// recorded for the plan.
+    /// When to run the next round if nothing else happens. The plan or a lease may ask for it, or
+    /// time has to be recorded for the plan.
     #[must_use]
     pub fn wake_at(&self, state: &State) -> Option<ClusterTime> {
         let checkpoint = self.plan.wake_at.map(|_| state.time().after(CHECKPOINT));

@@ -6,10 +6,12 @@ use crate::objects::service::Service;
 use crate::state::State;
 use crate::time::{WallTime, millis};
 
-/// Missed times are counted up to this number, which bounds the work after a clock has jumped by years.
+/// Missed times are counted up to this number, which bounds the work after a clock has jumped by
+/// years.
 const MISSED_MAX: usize = 10_000;
 
-/// The commands for all jobs that have a scheduled time between their last one and `now`, the leader's wall clock.
+/// The commands for all jobs that have a scheduled time between their last one and `now`, the
+/// leader's wall clock.
 #[must_use]
 pub fn due(state: &State, now: WallTime) -> Vec<Command> {
     let commands = state.services().filter_map(|service| {

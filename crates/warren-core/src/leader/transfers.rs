@@ -12,12 +12,12 @@ use crate::time::WallTime;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How many transfers a node takes part in at once. More would only share its disk, and lengthen each other's pauses.
-/// With a single one, a long move would hold up an urgent restore.
+/// How many transfers a node takes part in at once. More would only share its disk, and lengthen
+/// each other's pauses. With a single one, a long move would hold up an urgent restore.
 pub const TRANSFERS_PER_NODE: usize = 2;
 
-/// The queued transfers that may begin and those that wait for their exchange, besides those that this leader is
-/// `running`.
+/// The queued transfers that may begin and those that wait for their exchange, besides those that
+/// this leader is `running`.
 #[must_use]
 pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Transfer>> {
     let mut busy: Vec<_> = running.iter().filter_map(|id| state.transfer(*id)).collect();
@@ -44,8 +44,8 @@ pub fn due<'s>(state: &'s State, running: &BTreeSet<CopyId>) -> Vec<&'s Arc<Tran
                 on_node.retain(|other| other.phase != TransferPhase::Uploading);
             }
 
-            // A task can drag out the copy of its volume, so a user gets one transfer per node, unless something
-            // is waiting for the second.
+            // A task can drag out the copy of its volume, so a user gets one transfer per node,
+            // unless something is waiting for the second.
             let is_second = transfer.by.is_person()
                 && on_node.iter().any(|other| other.by.name == transfer.by.name);
             on_node.len() < TRANSFERS_PER_NODE && (!is_second || is_urgent(transfer))
@@ -62,8 +62,8 @@ fn is_urgent(transfer: &Transfer) -> bool {
     transfer.kind == TransferKind::Restore || transfer.parent.is_some()
 }
 
-/// The commands that fail the transfers that nobody is running. They can't be resumed, because the sender's hashes were
-/// only in its memory.
+/// The commands that fail the transfers that nobody is running. They can't be resumed, because the
+/// sender's hashes were only in its memory.
 #[must_use]
 pub fn fail_orphans(state: &State, running: &BTreeSet<CopyId>) -> Vec<Command> {
     const WHY: &str = "the cluster's leader changed or restarted: try again";
@@ -74,13 +74,14 @@ pub fn fail_orphans(state: &State, running: &BTreeSet<CopyId>) -> Vec<Command> {
         .collect()
 }
 
-/// The commands for the copies whose retention has ended, and for those that no node can delete any longer.
+/// The commands for the copies whose retention has ended, and for those that no node can delete any
+/// longer.
 #[must_use]
 pub fn expire_copies(state: &State, now: WallTime) -> Vec<Command> {
     let mut commands = Vec::new();
     for copy in state.copies() {
-        // The record of a copy with the volume's own name stays as a tombstone, so that a new volume avoids that name
-        // in case the machine rejoins.
+        // The record of a copy with the volume's own name stays as a tombstone, so that a new
+        // volume avoids that name in case the machine rejoins.
         let is_abandoned =
             !copy.is_kept() && state.node(copy.node).is_none() && !copy.location.storage.is_named();
 

@@ -1,18 +1,20 @@
-//! Decides which nodes are up or down. A node that is silent for one lease is *suspect*. After [`Leases::grace`] leases
-//! it is *down*, and its tasks are placed elsewhere. This is the only place that marks a silent node as down, or up
-//! again.
+//! Decides which nodes are up or down. A node that is silent for one lease is *suspect*. After
+//! [`Leases::grace`] leases it is *down*, and its tasks are placed elsewhere. This is the only
+//! place that marks a silent node as down, or up again.
 //!
 //! # The brake
-//! The brake is a circuit breaker for mass failures. When many nodes fall silent at once, the cause is more likely on
-//! the leader's side: a network partition, a stalled disk, a paused process. Moving all tasks would make it worse. So
-//! no node is marked as down if more than [`AT_ONCE_PERCENT_MAX`] of them would go down within [`AT_ONCE`], or if no
-//! node would be left. To override the brake, an operator drains the nodes that are really gone. Drained nodes do not
+//! The brake is a circuit breaker for mass failures. When many nodes fall silent at once, the cause
+//! is more likely on the leader's side: a network partition, a stalled disk, a paused process.
+//! Moving all tasks would make it worse. So no node is marked as down if more than
+//! [`AT_ONCE_PERCENT_MAX`] of them would go down within [`AT_ONCE`], or if no node would be left.
+//! To override the brake, an operator drains the nodes that are really gone. Drained nodes do not
 //! count.
 //!
 //! # Probes
-//! Meanwhile, the leader asks other nodes to probe the suspect ([`probe`]). If they reach it, only the connection
-//! between the suspect and this leader is broken, and nothing is lost. The node then stays suspect for longer. The
-//! brake applies to the remaining nodes. An operator can override this, too, by draining the node.
+//! Meanwhile, the leader asks other nodes to probe the suspect ([`probe`]). If they reach it, only
+//! the connection between the suspect and this leader is broken, and nothing is lost. The node then
+//! stays suspect for longer. The brake applies to the remaining nodes. An operator can override
+//! this, too, by draining the node.
 
 pub mod probe;
 mod suspect;
@@ -32,7 +34,8 @@ use std::time::Duration;
 
 /// The percentage of nodes that may go down together. One node always may.
 pub const AT_ONCE_PERCENT_MAX: usize = 30;
-/// The time within which failures count as simultaneous: as long as a switch or a rack takes to fail or come back.
+/// The time within which failures count as simultaneous: as long as a switch or a rack takes to
+/// fail or come back.
 pub const AT_ONCE: Duration = Duration::from_secs(60);
 
 /// The result of checking all leases once.
@@ -127,8 +130,8 @@ pub fn check_leases(
     changes
 }
 
-/// How long a silent node stays up because other nodes reach it. `None` if no node does. This ends when the first of
-/// its tasks stops by itself because it has no leader.
+/// How long a silent node stays up because other nodes reach it. `None` if no node does. This ends
+/// when the first of its tasks stops by itself because it has no leader.
 fn kept_until(
     state: &State,
     observed: &Observed,
@@ -149,7 +152,8 @@ pub(crate) fn is_suspect(view: LeaderView<'_>, node: NodeId) -> bool {
     view.now.since(last_heard(view.observed, node)) >= view.state.leases().lease
 }
 
-/// When the leader last heard from a node. For a new leader, this is at least the time when it started to listen.
+/// When the leader last heard from a node. For a new leader, this is at least the time when it
+/// started to listen.
 pub(crate) fn last_heard(observed: &Observed, node: NodeId) -> ClusterTime {
     observed.nodes.get(&node).map_or(observed.since, |node| node.heard.max(observed.since))
 }
@@ -158,7 +162,8 @@ fn is_back(observed: &Observed, node: NodeId, silence: Duration, leases: Leases)
     observed.nodes.get(&node).is_some_and(|node| node.connected) && silence < leases.lease
 }
 
-/// Whether the brake counts a node. It does not count drained nodes, because an operator has allowed them to go.
+/// Whether the brake counts a node. It does not count drained nodes, because an operator has
+/// allowed them to go.
 fn counts_for_brake(node: &Node) -> bool {
     node.availability == Availability::Active
 }
@@ -172,7 +177,8 @@ impl LeaseChanges {
         self.commands.extend(nodes.into_iter().map(|node| Command::SetNodeUp { node, up: false }));
     }
 
-    /// Marks the silent nodes as down, unless there are too many of them. The two counts exclude drained nodes.
+    /// Marks the silent nodes as down, unless there are too many of them. The two counts exclude
+    /// drained nodes.
     fn brake(&mut self, silent: Vec<Suspect>, up: usize, recently_down: usize) {
         let share = (up + recently_down) * AT_ONCE_PERCENT_MAX / 100;
         let all_but_one = up.saturating_sub(1);

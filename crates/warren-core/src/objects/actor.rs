@@ -12,8 +12,8 @@ const NODE_PREFIX: &str = "node ";
 pub struct Actor {
     /// Their name.
     pub name: String,
-    /// Where the request came from, as far as the connection proves it: an address, or the socket of a node. Empty for
-    /// parts of Warren.
+    /// Where the request came from, as far as the connection proves it: an address, or the socket
+    /// of a node. Empty for parts of Warren.
     pub from: String,
 }
 

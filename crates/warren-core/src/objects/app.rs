@@ -22,7 +22,8 @@ use strum::{Display, EnumString, VariantNames};
 pub const RELEASES_KEPT: usize = 10;
 /// The maximum number of services in an app. A release is one log entry.
 pub const MEMBERS_MAX: usize = 100;
-/// The label of the secrets and configs that were uploaded with an app's releases. Its value is the app's name.
+/// The label of the secrets and configs that were uploaded with an app's releases. Its value is the
+/// app's name.
 pub const APP_LABEL: &str = "warren.app";
 
 /// A group of services with a history of releases.
@@ -52,13 +53,16 @@ pub struct Member {
     pub runs: bool,
     /// Whether an existing service keeps its number of replicas.
     pub keeps_replicas: bool,
-    /// Volumes that the app doesn't own, and that aren't deleted with it. Those that it mounts must exist.
+    /// Volumes that the app doesn't own, and that aren't deleted with it. Those that it mounts must
+    /// exist.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub external_volumes: Vec<VolumeName>,
-    /// The routes of its spec that came from `--route`, as they were given. Clients repeat them in the next release.
+    /// The routes of its spec that came from `--route`, as they were given. Clients repeat them in
+    /// the next release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added_routes: Vec<IngressRoute>,
-    /// The node for its new volumes, as [`choose_homes`](crate::scheduler::choose_homes) proposes it.
+    /// The node for its new volumes, as [`choose_homes`](crate::scheduler::choose_homes) proposes
+    /// it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<NodeId>,
     /// The dependencies that it doesn't wait for unless the release changes them.
@@ -67,11 +71,12 @@ pub struct Member {
     /// The dependencies whose update restarts it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restarts_with: Vec<ServiceName>,
-    /// The hostname that it had under Compose, unless its file has one. RabbitMQ and others file their data under it.
+    /// The hostname that it had under Compose, unless its file has one. RabbitMQ and others file
+    /// their data under it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted_hostname: Option<String>,
-    /// Whether its spec's `command` is a compose file's `entrypoint`, which also wraps one-off commands. In a manifest,
-    /// that's usually the whole program.
+    /// Whether its spec's `command` is a compose file's `entrypoint`, which also wraps one-off
+    /// commands. In a manifest, that's usually the whole program.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_entrypoint: bool,
 }
@@ -206,7 +211,8 @@ pub enum Outcome {
     RolledBack,
     /// It failed, and some services were [kept](Progress::Kept).
     PartlyRolledBack,
-    /// It failed, and everything was left as it is: it was the first, or a job's `failure_action` is `pause`.
+    /// It failed, and everything was left as it is: it was the first, or a job's `failure_action`
+    /// is `pause`.
     Failed,
     /// Another release replaced it, or somebody updated one of its services.
     Superseded,
@@ -218,7 +224,8 @@ pub enum Outcome {
 pub enum AppChange {
     /// Starts a release, unless the app already is like that. It replaces one that's in progress.
     Release {
-        /// The number of the app's last release as the author saw it, or 0 if it had none. Absent: any.
+        /// The number of the app's last release as the author saw it, or 0 if it had none. Absent:
+        /// any.
         expect: Option<u32>,
         /// All services of the app, in any order.
         members: Vec<Member>,
@@ -233,7 +240,8 @@ pub enum AppChange {
     },
     /// Starts a release with the members of an earlier one, and runs no jobs.
     Rollback {
-        /// The number of the app's last release as the author saw it, or 0 if it had none. Absent: any.
+        /// The number of the app's last release as the author saw it, or 0 if it had none. Absent:
+        /// any.
         expect: Option<u32>,
         /// That release. By default, the one that succeeded before the current one.
         to: Option<u32>,
@@ -305,8 +313,8 @@ impl App {
         self.releases.last().filter(|release| release.end.is_none())
     }
 
-    /// The release that a rollback returns to: `to`, or the one that succeeded before the current one. A second
-    /// rollback goes further back, rather than undoing the first.
+    /// The release that a rollback returns to: `to`, or the one that succeeded before the current
+    /// one. A second rollback goes further back, rather than undoing the first.
     #[must_use]
     pub fn previous(&self, to: Option<u32>) -> Option<&Arc<Release>> {
         if let Some(to) = to {
@@ -344,7 +352,8 @@ impl Release {
             || self.outage.is_some()
     }
 
-    /// Whether it wants the same as `old`, apart from `advance` and from numbers of replicas that it doesn't set.
+    /// Whether it wants the same as `old`, apart from `advance` and from numbers of replicas that
+    /// it doesn't set.
     #[must_use]
     pub fn has_members_of(&self, old: &Self) -> bool {
         let is_same = |step: &Step| {
@@ -365,7 +374,8 @@ impl Release {
         self.external_volumes().any(|external| external == volume)
     }
 
-    /// The index of the step that has most likely broken `front`, among those that `is_candidate` accepts.
+    /// The index of the step that has most likely broken `front`, among those that `is_candidate`
+    /// accepts.
     pub(crate) fn suspect_for(
         &self,
         front: &ServiceName,
@@ -373,7 +383,8 @@ impl Release {
     ) -> Option<usize> {
         let (_, front) = self.step(front)?;
 
-        // In order of priority: it got new tasks, is the front itself, is its dependency, can be undone safely.
+        // In order of priority: it got new tasks, is the front itself, is its dependency, can be
+        // undone safely.
         let likelihood = |step: &Step| {
             let name = &step.member.spec.name;
             let is_front = *name == front.member.spec.name;
@@ -414,8 +425,8 @@ impl Member {
         }
     }
 
-    /// Whether both look like members of one replicated store, such as etcd: they have the same image and separate
-    /// data, and neither waits for the other.
+    /// Whether both look like members of one replicated store, such as etcd: they have the same
+    /// image and separate data, and neither waits for the other.
     #[must_use]
     pub fn is_peer_of(&self, other: &Self) -> bool {
         self.spec.template.image == other.spec.template.image
@@ -423,7 +434,8 @@ impl Member {
             && other.is_independent_of(self)
     }
 
-    /// Whether it's a long-running service that doesn't wait for `other`, and has data that `other` doesn't mount.
+    /// Whether it's a long-running service that doesn't wait for `other`, and has data that `other`
+    /// doesn't mount.
     fn is_independent_of(&self, other: &Self) -> bool {
         let other_mounts = &other.spec.template.mounts;
         // A web server and its worker each get a per-task volume if their image has a `VOLUME`.
@@ -458,7 +470,8 @@ impl Member {
 }
 
 impl Step {
-    /// Whether the service has data, and gets another image. That may convert its files to another format.
+    /// Whether the service has data, and gets another image. That may convert its files to another
+    /// format.
     #[must_use]
     pub fn changes_image_of_data(&self) -> bool {
         let new = &self.member.spec.template;
@@ -474,12 +487,14 @@ impl Step {
             .is_none_or(|old| old.publish != new.publish || old.routes != new.routes)
     }
 
-    /// Whether it stops the tasks that `service` has now, which may be those of an unfinished release.
+    /// Whether it stops the tasks that `service` has now, which may be those of an unfinished
+    /// release.
     pub(crate) fn replaces_tasks_of(&self, service: &Service) -> bool {
         self.is_restart || service.spec.loses_tasks_to(&self.member.spec)
     }
 
-    /// Whether the service has to stop before `job` runs, because it can't run beside its successor.
+    /// Whether the service has to stop before `job` runs, because it can't run beside its
+    /// successor.
     pub(crate) fn stops_for(&self, job: &Self) -> bool {
         let update = &self.member.spec.update;
         self.member.depends_on(&job.member.spec.name)

@@ -1,4 +1,5 @@
-//! Off-site backups (ADR-049). The bucket has a restic repository for each volume, and one for the cluster's state.
+//! Off-site backups (ADR-049). The bucket has a restic repository for each volume, and one for the
+//! cluster's state.
 
 use crate::id::{CopyId, LogIndex};
 use crate::objects::secret::StoredContent;
@@ -16,7 +17,8 @@ pub const RESTIC_IMAGE: &str = "restic/restic:0.18.1";
 /// The maximum length of a [`Bucket`], which leaves room for restic's paths in an S3 key.
 const BUCKET_BYTES_MAX: usize = 512;
 
-/// Where backups go: `s3:URL`, or a directory that every node has mounted. It has no credentials or trailing slash.
+/// Where backups go: `s3:URL`, or a directory that every node has mounted. It has no credentials or
+/// trailing slash.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Bucket(String);
 
@@ -29,7 +31,8 @@ pub enum Repository {
     Volume(VolumeName),
 }
 
-/// The ID of a restic repository or snapshot: 64 hex digits. Nodes report them, and they become arguments on others.
+/// The ID of a restic repository or snapshot: 64 hex digits. Nodes report them, and they become
+/// arguments on others.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ResticId(String);
@@ -72,18 +75,21 @@ pub struct Catalog {
     pub failure: Option<BackupFailure>,
     /// When the repository last passed a check that reads data.
     pub checked: Option<WallTime>,
-    /// Why it may be damaged. New backups share data with old ones, so only a full check clears this.
+    /// Why it may be damaged. New backups share data with old ones, so only a full check clears
+    /// this.
     pub damage: Option<String>,
     /// Why the last backup couldn't delete the expired ones, if it couldn't.
     pub cleanup_failure: Option<String>,
     /// What a user should know about the latest backup.
     pub caveat: Option<Caveat>,
-    /// The snapshots that the node of the latest backup hasn't found in the repository, or claims so.
+    /// The snapshots that the node of the latest backup hasn't found in the repository, or claims
+    /// so.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<ResticId>,
     /// A recent sharp drop in size, from which the volume hasn't recovered.
     pub size_drop: Option<SizeDrop>,
-    /// Whether the latest backup was small and its pause short, counting all volumes that shared it.
+    /// Whether the latest backup was small and its pause short, counting all volumes that shared
+    /// it.
     pub is_cheap: bool,
     /// When extra backups have given up since the latest backup.
     pub give_ups: Vec<WallTime>,
@@ -142,7 +148,8 @@ pub struct BackupFailure {
     pub why: String,
 }
 
-/// How many missing snapshots one upload reports. That's enough to show that something is deleting them.
+/// How many missing snapshots one upload reports. That's enough to show that something is deleting
+/// them.
 pub const MISSING_MAX: usize = 8;
 
 /// What a node reports about a successful upload.
@@ -155,14 +162,15 @@ pub struct Upload {
     pub snapshot: ResticId,
     /// The size of its files.
     pub size: Bytes,
-    /// The check that the repository has passed since, or why it has failed. Absent if the repository was locked.
+    /// The check that the repository has passed since, or why it has failed. Absent if the
+    /// repository was locked.
     pub check: Option<Result<CheckDepth, String>>,
     /// How many of [`Catalog::expired`] it has forgotten, from the first on.
     pub cleanup: Result<usize, String>,
     /// The writer of the snapshot before it, if that was asked for and has one.
     pub previous_writer: Option<String>,
-    /// Some of the catalog's snapshots that the repository doesn't have, at most [`MISSING_MAX`]. Absent if the
-    /// repository couldn't be listed.
+    /// Some of the catalog's snapshots that the repository doesn't have, at most [`MISSING_MAX`].
+    /// Absent if the repository couldn't be listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<ResticId>>,
 }
@@ -184,9 +192,11 @@ pub enum CheckDepth {
 pub enum BackupChange {
     /// Sets the bucket. If it's another one, the backups in the old one are no longer listed.
     SetUp(BackupTarget),
-    /// The cluster was restored from this bucket. Backups, scheduled jobs and sources pause until its data is back.
+    /// The cluster was restored from this bucket. Backups, scheduled jobs and sources pause until
+    /// its data is back.
     Restored(BackupTarget),
-    /// The cluster was restored for practice. It never writes to the bucket, and forgets its notification channels.
+    /// The cluster was restored for practice. It never writes to the bucket, and forgets its
+    /// notification channels.
     BeginDrill,
     /// Stops starting backups.
     Pause,

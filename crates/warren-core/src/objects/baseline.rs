@@ -1,7 +1,8 @@
 //! How a service did before its app was changed (ADR-043).
 //!
-//! A broken backend often only shows in the web server in front of it, which the release hasn't touched. So every
-//! service with clients gets a baseline when a release or an update begins, and keeps it until that's decided.
+//! A broken backend often only shows in the web server in front of it, which the release hasn't
+//! touched. So every service with clients gets a baseline when a release or an update begins, and
+//! keeps it until that's decided.
 
 use crate::smoke::Report;
 use crate::time::ClusterTime;
@@ -36,7 +37,8 @@ pub enum BaselineChange {
     Recheck,
     /// Stops the recheck, and keeps the baseline for the next release.
     Suspend,
-    /// Ends the check of the app's pages that a restart of the service has begun. It needs no baseline of its own.
+    /// Ends the check of the app's pages that a restart of the service has begun. It needs no
+    /// baseline of its own.
     EndCheck,
     /// Deletes the baseline.
     Remove,

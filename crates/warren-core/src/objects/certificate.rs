@@ -1,4 +1,5 @@
-//! The certificates that Warren orders from an ACME server for the hostnames of routes, and when it orders them.
+//! The certificates that Warren orders from an ACME server for the hostnames of routes, and when it
+//! orders them.
 //!
 //! Private keys arrive sealed, and core never sees the key that opens them.
 
@@ -9,9 +10,11 @@ use crate::time::{ClusterTime, WallTime};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The maximum number of hostnames with a certificate from an ACME server. Each takes about 6 KiB on every entry point.
+/// The maximum number of hostnames with a certificate from an ACME server. Each takes about 6 KiB
+/// on every entry point.
 pub const HOSTS_MAX: usize = 1_000;
-/// The maximum size of a certificate chain. Public CAs send three certificates with up to 2 KiB each.
+/// The maximum size of a certificate chain. Public CAs send three certificates with up to 2 KiB
+/// each.
 pub const CHAIN_BYTES_MAX: usize = 32 * 1024;
 /// The backoff after a failed order. Let's Encrypt allows five failures an hour for each hostname.
 pub const BACK_OFF: Duration = Duration::from_secs(3_600);
@@ -33,7 +36,8 @@ pub struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
-    /// The purpose for which the private key is sealed. A key sealed for another hostname won't unseal.
+    /// The purpose for which the private key is sealed. A key sealed for another hostname won't
+    /// unseal.
     #[must_use]
     pub fn purpose(host: &RouteHost) -> String {
         format!("certificate {host}")
@@ -80,7 +84,8 @@ impl OrderFailure {
 }
 
 impl HostCertificate {
-    /// Whether to order a certificate now. After a failure, Warren backs off, unless a user requests a new certificate.
+    /// Whether to order a certificate now. After a failure, Warren backs off, unless a user
+    /// requests a new certificate.
     #[must_use]
     pub fn is_due(&self, now: ClusterTime, wall: WallTime) -> bool {
         let is_recent = |failure: &OrderFailure| now.since(failure.at) < failure.backoff();

@@ -10,15 +10,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The maximum number of join tokens, for both roles together: a few for each way of creating machines.
+/// The maximum number of join tokens, for both roles together: a few for each way of creating
+/// machines.
 pub const JOIN_TOKENS_MAX: usize = 32;
 
-/// The maximum clock skew between a joining machine and the manager. Certificates, tokens and freezes depend on wall
-/// clocks, and people compare the times of both in one table. A machine that synchronizes its clock is within a second.
+/// The maximum clock skew between a joining machine and the manager. Certificates, tokens and
+/// freezes depend on wall clocks, and people compare the times of both in one table. A machine that
+/// synchronizes its clock is within a second.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
-/// Why a manager refuses a joining machine because of clock skew. `None` if the clocks agree well enough. `joins` is
-/// the time on the machine, `manager` the time on the manager, and `show` formats a time for people.
+/// Why a manager refuses a joining machine because of clock skew. `None` if the clocks agree well
+/// enough. `joins` is the time on the machine, `manager` the time on the manager, and `show`
+/// formats a time for people.
 #[must_use]
 pub fn clock_skew_error(
     joins: WallTime,
@@ -52,8 +55,8 @@ pub struct Trust {
     /// The key of the CA, sealed with the cluster's seal key, so that only managers can open it.
     #[serde(with = "serde_bytes")]
     pub sealed_key: Vec<u8>,
-    /// The cluster's seal key, sealed with the previous one. Managers that have the previous key can learn the new one
-    /// from it. Empty if the key was never replaced.
+    /// The cluster's seal key, sealed with the previous one. Managers that have the previous key
+    /// can learn the new one from it. Empty if the key was never replaced.
     #[serde(with = "serde_bytes")]
     pub seal_key: Vec<u8>,
 }

@@ -5,8 +5,8 @@ use crate::spec::{Image, ServiceName, Template};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The number of writers that a history keeps of each service. That's beyond the revisions and releases that can be
-/// rolled back to.
+/// The number of writers that a history keeps of each service. That's beyond the revisions and
+/// releases that can be rolled back to.
 const WRITERS_KEPT: usize = 24;
 /// The same for all services together, whose names can change.
 const WRITERS_MAX: usize = 256;
@@ -15,8 +15,9 @@ const VERSION_DIGITS_MAX: usize = 4;
 
 /// The images that have changed some data, or may have, oldest first.
 ///
-/// Warren can't read a version from an image, so "older" means "ran earlier in the same service". Only an image that
-/// the service hasn't run is placed by the version in its tag. Unrelated images may share data, and are never compared.
+/// Warren can't read a version from an image, so "older" means "ran earlier in the same service".
+/// Only an image that the service hasn't run is placed by the version in its tag. Unrelated images
+/// may share data, and are never compared.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataHistory {
@@ -28,7 +29,8 @@ pub struct DataHistory {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Writer {
-    /// The name rather than the ID, because data outlives a service that's deleted and created again.
+    /// The name rather than the ID, because data outlives a service that's deleted and created
+    /// again.
     service: ServiceName,
     image: ResolvedImage,
     /// Whether its writes still count. If not, the entry only remembers its place among the images.
@@ -55,7 +57,8 @@ impl DataHistory {
         Some(&newer.image)
     }
 
-    /// The same for data of an unknown age, such as a backup: any later image may have written to that.
+    /// The same for data of an unknown age, such as a backup: any later image may have written to
+    /// that.
     pub(crate) fn successor_of(
         &self,
         service: &ServiceName,
@@ -91,7 +94,8 @@ impl DataHistory {
         self.writers.iter().any(|writer| writer.has_written && writer.image.is_image_of(template))
     }
 
-    /// Records that `service` has written with the image of `template`. A known writer keeps its place.
+    /// Records that `service` has written with the image of `template`. A known writer keeps its
+    /// place.
     pub(crate) fn record(&mut self, service: &ServiceName, template: &Template) {
         self.record_as(service, template, false);
     }
@@ -101,8 +105,9 @@ impl DataHistory {
         self.record_as(service, template, true);
     }
 
-    /// Forgets the failed attempts at a service's first version. Their order says nothing about their age: whoever
-    /// tries `postgres:17` on the data of 16 goes on with 16, and upgrades later.
+    /// Forgets the failed attempts at a service's first version. Their order says nothing about
+    /// their age: whoever tries `postgres:17` on the data of 16 goes on with 16, and upgrades
+    /// later.
     pub(crate) fn forget_tentative(&mut self, service: &ServiceName) {
         self.writers.retain(|writer| !writer.is_tentative || writer.service != *service);
     }
@@ -129,7 +134,8 @@ impl DataHistory {
         }
     }
 
-    /// Takes over who has written from the history of a restored `copy`. The order of the images stays known.
+    /// Takes over who has written from the history of a restored `copy`. The order of the images
+    /// stays known.
     pub(crate) fn restore(&mut self, copy: &Self) {
         for writer in &mut self.writers {
             writer.has_written = false;
@@ -169,14 +175,15 @@ impl DataHistory {
         self.writers[next..].iter().filter(move |writer| writer.service == *service)
     }
 
-    /// Where the successors of an image begin. With a tag such as `latest`, which names no version, an unknown image
-    /// is the newest.
+    /// Where the successors of an image begin. With a tag such as `latest`, which names no version,
+    /// an unknown image is the newest.
     fn index_after(&self, service: &ServiceName, template: &Template) -> usize {
         if let Some(position) = self.position(service, template) {
             return position + 1;
         }
 
-        // Tags such as `postgres:16` are rebuilt every few weeks, so an image follows the last one with its tag.
+        // Tags such as `postgres:16` are rebuilt every few weeks, so an image follows the last one
+        // with its tag.
         let name = template.image.as_str().rsplit('/').next().unwrap_or_default();
         let names_version =
             name.split_once(':').is_some_and(|(_, tag)| tag.contains(|c: char| c.is_ascii_digit()));
@@ -189,7 +196,8 @@ impl DataHistory {
         self.first_higher_version(service, &template.image).unwrap_or(self.writers.len())
     }
 
-    /// Where the latest writers of `service` begin whose tags all have a higher version than that of `image`.
+    /// Where the latest writers of `service` begin whose tags all have a higher version than that
+    /// of `image`.
     fn first_higher_version(&self, service: &ServiceName, image: &Image) -> Option<usize> {
         let version = TagVersion::of(image)?;
 

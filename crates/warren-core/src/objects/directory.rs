@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 /// The only entry of a copy whose source is a single file.
 pub const FILE_ENTRY: &str = ".warren-file";
 
-/// The name of the directory on each filesystem that has its [staged](super::volume_copy::Storage::Staged) copies.
+/// The name of the directory on each filesystem that has its
+/// [staged](super::volume_copy::Storage::Staged) copies.
 pub const STAGING_ENTRY: &str = ".warren-copies";
 
 /// A request about paths.
@@ -52,7 +53,8 @@ pub struct Room {
     pub bytes: Bytes,
 }
 
-/// Tells a node to put the new copies of a transfer at their paths: all of them, or none. It may be repeated.
+/// Tells a node to put the new copies of a transfer at their paths: all of them, or none. It may be
+/// repeated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExchangeOrder {
@@ -74,7 +76,8 @@ pub struct Exchange {
     pub nested: Vec<String>,
     /// The same for volumes that nothing mounts any longer. They stay if the new data lacks them.
     pub formerly_nested: Vec<String>,
-    /// The node's other paths that services mount. A symlink may have made one of them nested since the last release.
+    /// The node's other paths that services mount. A symlink may have made one of them nested since
+    /// the last release.
     pub neighbors: Vec<String>,
     /// Whether it must be missing or empty, because Warren doesn't know whose data it would be.
     pub must_be_vacant: bool,
@@ -84,7 +87,8 @@ pub struct Exchange {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum Exchanged {
-    /// Every path has its new data. For each item, this says where the old data is, if there was any.
+    /// Every path has its new data. For each item, this says where the old data is, if there was
+    /// any.
     Done(Vec<Option<String>>),
     /// Every path is as it was, for this reason.
     Refused(String),

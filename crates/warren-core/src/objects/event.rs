@@ -21,8 +21,8 @@ use std::fmt;
 use std::time::Duration;
 use strum::Display;
 
-/// The number of events in the replicated state. All events of the newest entry are kept, even if there are more. A
-/// watcher that reconnects within this many events misses none.
+/// The number of events in the replicated state. All events of the newest entry are kept, even if
+/// there are more. A watcher that reconnects within this many events misses none.
 pub const EVENTS_KEPT: usize = 2_000;
 
 /// One event.
@@ -250,7 +250,8 @@ pub enum ServiceChange {
     Verified(String),
     /// Its tasks will be replaced by identical ones.
     Restarted,
-    /// The same, by Warren and for this reason, because it may not have reconnected to its database.
+    /// The same, by Warren and for this reason, because it may not have reconnected to its
+    /// database.
     RestartedToReconnect(String),
     /// It was stopped with its app.
     Stopped,
@@ -331,7 +332,8 @@ pub enum NodeChange {
     Up,
     /// It no longer responds.
     Down,
-    /// An operator changed its availability. For a drain, the duration is how long services may take.
+    /// An operator changed its availability. For a drain, the duration is how long services may
+    /// take.
     Availability(Availability, Option<Duration>),
     /// An operator changed its labels.
     Labels,
@@ -459,13 +461,15 @@ impl fmt::Display for EventKind {
 }
 
 impl EventKind {
-    /// Describes the event to users. `host` gives the names of nodes, which an event does not store.
+    /// Describes the event to users. `host` gives the names of nodes, which an event does not
+    /// store.
     #[must_use]
     pub fn text(&self, host: impl Fn(NodeId) -> String) -> String {
         fmt::from_fn(|f| self.write(f, &host)).to_string()
     }
 
-    /// Whether it's only a step on a task's way to running or stopping, each of which has an event of its own.
+    /// Whether it's only a step on a task's way to running or stopping, each of which has an event
+    /// of its own.
     #[must_use]
     pub fn is_routine(&self) -> bool {
         let Self::Task { change, .. } = self else { return false };

@@ -1,5 +1,6 @@
-//! The outbox: webhook calls that the leader still has to make. They are part of the replicated state, so a new leader
-//! makes the calls that the old one did not. Each call is made at least once.
+//! The outbox: webhook calls that the leader still has to make. They are part of the replicated
+//! state, so a new leader makes the calls that the old one did not. Each call is made at least
+//! once.
 
 use crate::id::{HookCallId, RevisionNumber, RolloutId, ServiceId};
 use crate::rollout::{Phase, RolloutEvent, TimelineEntry};
@@ -7,8 +8,8 @@ use crate::spec::{Hook, Image, PinnedImage, ServiceName, Strategy};
 use crate::units::Weight;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of waiting calls. Beyond it, the oldest notifications are dropped. So a receiver that was down
-/// for this many changes still gets the newest ones.
+/// The maximum number of waiting calls. Beyond it, the oldest notifications are dropped. So a
+/// receiver that was down for this many changes still gets the newest ones.
 pub const NOTICES_MAX: usize = 1_000;
 
 /// One webhook call, with all data that it contains.
@@ -48,8 +49,8 @@ pub struct HookCall {
 }
 
 impl RolloutEvent {
-    /// The event in one word, for scripts that parse events. If the rollout entered a phase or ended, this is the name
-    /// of the phase or the outcome.
+    /// The event in one word, for scripts that parse events. If the rollout entered a phase or
+    /// ended, this is the name of the phase or the outcome.
     #[must_use]
     pub fn code(&self) -> String {
         let word = match self {

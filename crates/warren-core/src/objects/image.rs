@@ -1,4 +1,5 @@
-//! What the cluster knows of images. Managers keep the layers of pushed ones in files, outside of the log (ADR-035).
+//! What the cluster knows of images. Managers keep the layers of pushed ones in files, outside of
+//! the log (ADR-035).
 
 use crate::id::NodeId;
 use crate::objects::actor::Actor;
@@ -10,14 +11,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// The prefix of the names of pushed images. Without it, a deployer could replace `postgres:17` for everybody.
+/// The prefix of the names of pushed images. Without it, a deployer could replace `postgres:17` for
+/// everybody.
 pub const PUSHED: &str = "warren.internal/";
 /// The maximum number of layers, as in Docker.
 pub const LAYERS_MAX: usize = 127;
 /// The maximum number of pushed images.
 pub const IMAGES_MAX: usize = 2_000;
 
-/// The SHA-256 of a blob's uncompressed content: for a layer, its diff ID. It's written as `sha256:HEX`.
+/// The SHA-256 of a blob's uncompressed content: for a layer, its diff ID. It's written as
+/// `sha256:HEX`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Digest(String);
 
@@ -53,7 +56,8 @@ pub struct PushedImage {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImageFacts {
-    /// The platforms that it's built for, such as `linux/amd64`. Empty if nobody has looked them up.
+    /// The platforms that it's built for, such as `linux/amd64`. Empty if nobody has looked them
+    /// up.
     pub platforms: BTreeSet<String>,
     /// The nodes that have started it, and so probably still have it.
     pub nodes: BTreeSet<NodeId>,
@@ -81,13 +85,15 @@ impl Image {
         self.as_str().starts_with(PUSHED)
     }
 
-    /// Whether two pushed images have the same first path component: their app, or without one their repository.
+    /// Whether two pushed images have the same first path component: their app, or without one
+    /// their repository.
     pub(crate) fn has_owner_of(&self, other: &Self) -> bool {
         self.repository_and_tag().0.split('/').nth(1)
             == other.repository_and_tag().0.split('/').nth(1)
     }
 
-    /// Whether both are the same reference, however they're spelled: `redis` is `library/redis:latest`.
+    /// Whether both are the same reference, however they're spelled: `redis` is
+    /// `library/redis:latest`.
     #[must_use]
     pub fn is_same_reference(&self, other: &Self) -> bool {
         if self.is_exact() || other.is_exact() {

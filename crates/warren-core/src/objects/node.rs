@@ -20,8 +20,8 @@ pub const LOOPBACK_PREFIX_LEN: u8 = 22;
 
 /// The virtual addresses of services. Each node with containers serves all of them itself.
 pub const VIRTUAL_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 211, 0, 0), 16);
-/// The loopback addresses that stand for [`VIRTUAL_POOL`] on nodes whose tasks are processes. It's divided among the
-/// nodes like [`LOOPBACK_POOL`].
+/// The loopback addresses that stand for [`VIRTUAL_POOL`] on nodes whose tasks are processes. It's
+/// divided among the nodes like [`LOOPBACK_POOL`].
 pub const VIRTUAL_LOOPBACK_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 128, 0, 0), 10);
 
 /// What a node does in the cluster besides running tasks.
@@ -70,8 +70,8 @@ pub struct NodeFacts {
     pub level: FeatureLevel,
     /// Whether and how it encrypts traffic between its containers and those of other nodes.
     pub encryption: Encryption,
-    /// The port on which it responds to other nodes' liveness probes. For a manager, this is its only port. 0 if there
-    /// is none.
+    /// The port on which it responds to other nodes' liveness probes. For a manager, this is its
+    /// only port. 0 if there is none.
     pub probe_port: u16,
 }
 
@@ -95,7 +95,8 @@ pub struct WireGuard {
     pub port: u16,
 }
 
-/// A public WireGuard key. It is not a secret, but debug output shows only enough to tell two keys apart.
+/// A public WireGuard key. It is not a secret, but debug output shows only enough to tell two keys
+/// apart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WireGuardKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
@@ -125,7 +126,8 @@ impl NodeFacts {
         }
     }
 
-    /// Whether its tasks are containers, with host ports and mounts. Tasks that run as processes have neither.
+    /// Whether its tasks are containers, with host ports and mounts. Tasks that run as processes
+    /// have neither.
     #[must_use]
     pub fn has_containers(&self) -> bool {
         self.runtime.split(' ').next() != Some("process")
@@ -138,30 +140,36 @@ impl NodeFacts {
 pub struct Node {
     /// Its ID, which is never reused.
     pub id: NodeId,
-    /// The fingerprint of a key that the machine keeps on disk. It identifies the node and contains no secret.
+    /// The fingerprint of a key that the machine keeps on disk. It identifies the node and contains
+    /// no secret.
     pub key: String,
     /// What it last reported about itself.
     pub facts: NodeFacts,
     /// Its role.
     pub role: Role,
-    /// Labels for constraints and spread. Administrators set them, on the node or on its join token.
+    /// Labels for constraints and spread. Administrators set them, on the node or on its join
+    /// token.
     pub labels: BTreeMap<LabelKey, String>,
     /// Labels that the node sets for itself: `node.self.KEY` in constraints. They're unverified.
     pub own_labels: BTreeMap<LabelKey, String>,
     /// Whether the operator wants tasks on it.
     pub availability: Availability,
-    /// The deadline of a drain. Tasks that are still on the node then have to go, even if their services cannot spare
-    /// them. Absent for a drain without a deadline, and for a node that accepts tasks.
+    /// The deadline of a drain. Tasks that are still on the node then have to go, even if their
+    /// services cannot spare them. Absent for a drain without a deadline, and for a node that
+    /// accepts tasks.
     pub drain_until: Option<ClusterTime>,
     /// Whether its lease is valid.
     pub up: bool,
     /// When `up` last changed.
     pub since: ClusterTime,
-    /// The managers when it last went down. It trusts no others until a majority of these vouches for them.
+    /// The managers when it last went down. It trusts no others until a majority of these vouches
+    /// for them.
     pub known_managers: BTreeSet<NodeId>,
-    /// The addresses of its tasks. The first host address belongs to the node itself, as gateway and DNS server.
+    /// The addresses of its tasks. The first host address belongs to the node itself, as gateway
+    /// and DNS server.
     pub subnet: Ipv4Net,
-    /// The last assigned address. The next task gets the next free one, so that an address is not reused immediately.
+    /// The last assigned address. The next task gets the next free one, so that an address is not
+    /// reused immediately.
     pub cursor: u32,
 }
 
@@ -172,8 +180,8 @@ impl Node {
         self.drain_until.is_some_and(|until| until <= now)
     }
 
-    /// Whether it may have the routes' TLS private keys. Administrators forbid it with the label `ingress=off`, because
-    /// a compromised machine can claim anything about itself.
+    /// Whether it may have the routes' TLS private keys. Administrators forbid it with the label
+    /// `ingress=off`, because a compromised machine can claim anything about itself.
     #[must_use]
     pub fn may_be_entry_point(&self) -> bool {
         !self.labels.iter().any(|(key, value)| key.as_str() == "ingress" && value == "off")
@@ -185,13 +193,15 @@ impl Node {
         self.up && self.availability == Availability::Active
     }
 
-    /// The node's own address in its subnet. It is the gateway of its tasks, and its DNS server listens there.
+    /// The node's own address in its subnet. It is the gateway of its tasks, and its DNS server
+    /// listens there.
     #[must_use]
     pub fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.subnet.network()) + 1)
     }
 
-    /// The number of tasks for which its subnet has addresses. The first and the last host address are the node's.
+    /// The number of tasks for which its subnet has addresses. The first and the last host address
+    /// are the node's.
     #[must_use]
     pub fn address_capacity(&self) -> u32 {
         let all = 1_u32.checked_shl(u32::from(32 - self.subnet.prefix_len())).unwrap_or(u32::MAX);

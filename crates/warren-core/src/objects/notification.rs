@@ -16,7 +16,8 @@ pub const CHANNELS_MAX: usize = 16;
 pub const QUEUED_MAX: usize = 50;
 /// The maximum number of problems in one message. The rest are only counted.
 pub const PROBLEMS_LISTED: usize = 20;
-/// The maximum length of a problem's description, which is enough for a cause and a firewall command.
+/// The maximum length of a problem's description, which is enough for a cause and a firewall
+/// command.
 const TEXT_BYTES_MAX: usize = 700;
 
 /// The protocol of a channel.
@@ -32,7 +33,8 @@ pub enum ChannelKind {
     Json,
     /// An SMTP server.
     Email,
-    /// A dead man's switch. It gets no messages, only a request every minute while the cluster works.
+    /// A dead man's switch. It gets no messages, only a request every minute while the cluster
+    /// works.
     Heartbeat,
 }
 
@@ -85,8 +87,8 @@ impl Problem {
     }
 }
 
-/// Problems by a key that stays the same while each lasts, however its description changes. Messages list them in this
-/// order.
+/// Problems by a key that stays the same while each lasts, however its description changes.
+/// Messages list them in this order.
 pub type Problems = BTreeMap<String, Problem>;
 
 /// The problems that were announced and haven't cleared, by key.

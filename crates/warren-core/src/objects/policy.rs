@@ -1,4 +1,5 @@
-//! The image policy: which images new revisions may run, and what their signatures have to show (ADR-037).
+//! The image policy: which images new revisions may run, and what their signatures have to show
+//! (ADR-037).
 
 use crate::objects::actor::Actor;
 use crate::objects::registry::{full_name, full_name_of};
@@ -147,7 +148,8 @@ impl<'a> Subject<'a> {
         Some(digest)
     }
 
-    /// Identifies it among the results: its full name and its digest, or else whatever nodes will run.
+    /// Identifies it among the results: its full name and its digest, or else whatever nodes will
+    /// run.
     #[must_use]
     pub fn key(self) -> String {
         let exact = self.digest().or_else(|| self.pinned.map(|pinned| pinned.0.as_str()));
@@ -198,7 +200,8 @@ impl ImagePolicy {
 }
 
 impl Image {
-    /// Whether an engine may read it as (a prefix of) an image's ID, or it's a tag that Warren gives to other images.
+    /// Whether an engine may read it as (a prefix of) an image's ID, or it's a tag that Warren
+    /// gives to other images.
     #[must_use]
     pub fn is_engine_name(&self) -> bool {
         let name = self.as_str();

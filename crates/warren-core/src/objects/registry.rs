@@ -1,5 +1,5 @@
-//! Logins for container registries. Unlike a secret, a login can't be mounted, so a deployer can use it but not read
-//! it.
+//! Logins for container registries. Unlike a secret, a login can't be mounted, so a deployer can
+//! use it but not read it.
 
 use crate::objects::actor::Actor;
 use crate::objects::secret::StoredContent;
@@ -24,7 +24,8 @@ pub fn registry_of(image: &str) -> &str {
     }
 }
 
-/// An image's registry and repository, as in `docker.io/library/nginx`. A binary's name is its path.
+/// An image's registry and repository, as in `docker.io/library/nginx`. A binary's name is its
+/// path.
 #[must_use]
 pub fn full_name(image: &Image) -> String {
     full_name_of(image.as_str())
@@ -44,7 +45,8 @@ pub(super) fn full_name_of(name: &str) -> String {
     format!("{host}/{library}{path}")
 }
 
-/// The images that a login is for: a registry such as `registry.example:5000`, optionally with a path.
+/// The images that a login is for: a registry such as `registry.example:5000`, optionally with a
+/// path.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct RegistryPrefix(String);
 
@@ -58,7 +60,8 @@ impl RegistryPrefix {
     /// Whether `image` is below it. Only whole path segments match.
     #[must_use]
     pub fn covers(&self, image: &Image) -> bool {
-        // Normalize the prefix like an image name. Two placeholder segments keep Docker Hub's `library/` out of it.
+        // Normalize the prefix like an image name. Two placeholder segments keep Docker Hub's
+        // `library/` out of it.
         let own = full_name_of(&format!("{self}/x/x"));
         format!("{}/", full_name(image)).starts_with(own.strip_suffix("x/x").unwrap_or("?"))
     }

@@ -27,14 +27,16 @@ pub struct ResticOrder {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum ResticAction {
-    /// Creates it if necessary, and checks that it can be written and that no other cluster uses it.
+    /// Creates it if necessary, and checks that it can be written and that no other cluster uses
+    /// it.
     Claim {
         /// The cluster's ID.
         cluster: String,
     },
     /// Checks that an upload could begin.
     Prepare,
-    /// Makes a snapshot. Only if that succeeds, it checks the repository, and only if that does too, it cleans up.
+    /// Makes a snapshot. Only if that succeeds, it checks the repository, and only if that does
+    /// too, it cleans up.
     Upload {
         /// The cluster's ID, which is the hostname of its snapshots.
         cluster: String,

@@ -38,7 +38,8 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Whether the run does the work of a job. Only such runs overlap, are retried, and count as its last success.
+    /// Whether the run does the work of a job. Only such runs overlap, are retried, and count as
+    /// its last success.
     #[must_use]
     pub const fn is_job(&self) -> bool {
         matches!(self, Self::Schedule(_) | Self::Person(_))
@@ -163,7 +164,8 @@ pub struct Run {
     pub cause: Cause,
     /// How it differs from that template.
     pub spec: RunSpec,
-    /// Set if a client is connected to it. It then has no timeout by default, but stops when the client is gone.
+    /// Set if a client is connected to it. It then has no timeout by default, but stops when the
+    /// client is gone.
     pub attach: Option<Attach>,
     /// The number of failed runs that it repeats.
     pub retry: u32,
@@ -215,8 +217,8 @@ impl Run {
 pub struct Runs {
     /// The runs in progress and the recent ones, oldest first. The newest is always kept.
     pub kept: Vec<Arc<Run>>,
-    /// Every scheduled time up to this one is accounted for. A clock that goes back by up to an hour doesn't change
-    /// it, and so repeats nothing.
+    /// Every scheduled time up to this one is accounted for. A clock that goes back by up to an
+    /// hour doesn't change it, and so repeats nothing.
     pub scheduled: WallTime,
     /// Who paused the schedule, if it's paused.
     pub paused_by: Option<Actor>,
@@ -285,9 +287,11 @@ pub enum RunChange {
         /// Who asks for it.
         by: Actor,
     },
-    /// Accounts for scheduled times. The leader computes them, so that `apply` doesn't depend on time zone rules.
+    /// Accounts for scheduled times. The leader computes them, so that `apply` doesn't depend on
+    /// time zone rules.
     Due {
-        /// The value of [`Runs::scheduled`] that the leader saw. It's the key that makes each time start at most once.
+        /// The value of [`Runs::scheduled`] that the leader saw. It's the key that makes each time
+        /// start at most once.
         after: WallTime,
         /// The first and the number of the times that are too late to run.
         missed: Option<(WallTime, u32)>,

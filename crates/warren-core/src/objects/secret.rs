@@ -10,16 +10,19 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum size of a secret: enough for keys, certificate chains and passwords. Anything larger is data, not a
-/// secret.
+/// The maximum size of a secret: enough for keys, certificate chains and passwords. Anything larger
+/// is data, not a secret.
 pub const SECRET_BYTES_MAX: usize = 64 * 1024;
-/// The maximum size of a config. With everything around it, it fits into one log entry of at most 1 MiB.
+/// The maximum size of a config. With everything around it, it fits into one log entry of at most 1
+/// MiB.
 pub const CONFIG_BYTES_MAX: usize = 500 * 1024;
 /// The maximum number of secrets, and of configs, in a cluster: ten for each of a hundred services.
 pub const ITEMS_MAX: usize = 1_000;
-/// The number of versions kept of each, in addition to those that a kept revision of a service uses.
+/// The number of versions kept of each, in addition to those that a kept revision of a service
+/// uses.
 pub const VERSIONS_KEPT: usize = 10;
-/// The maximum size of all contents together. They're held in every manager's memory, and in every snapshot.
+/// The maximum size of all contents together. They're held in every manager's memory, and in every
+/// snapshot.
 pub const CONTENT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The stored content. Debug output never shows it.
@@ -91,8 +94,8 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
-    /// The purpose for which a version of a secret is sealed. Content that's moved to another secret or version won't
-    /// unseal.
+    /// The purpose for which a version of a secret is sealed. Content that's moved to another
+    /// secret or version won't unseal.
     #[must_use]
     pub fn purpose(name: &FileName, version: FileVersion) -> String {
         format!("secret {name} {version}")

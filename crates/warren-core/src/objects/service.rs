@@ -32,8 +32,8 @@ pub struct Revision {
     pub number: RevisionNumber,
     /// What its tasks run.
     pub template: Template,
-    /// Where its tasks run. An update only sets this for its new revision, so a rollback restores it. A change without
-    /// a rollout applies to all revisions.
+    /// Where its tasks run. An update only sets this for its new revision, so a rollback restores
+    /// it. A change without a rollout applies to all revisions.
     #[serde(default, skip_serializing_if = "Placement::is_unrestricted")]
     pub placement: Placement,
     /// When it was created.
@@ -51,9 +51,11 @@ pub struct Revision {
     /// What the image policy found when the revision was rolled out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Arc<Verified>>,
-    /// What the smoke test last saw of one of its tasks: when it was rolled out, or when a successor was.
+    /// What the smoke test last saw of one of its tasks: when it was rolled out, or when a
+    /// successor was.
     pub smoke: Option<Arc<Report>>,
-    /// The published ports that it didn't listen on when it was rolled out. Its successor needn't either.
+    /// The published ports that it didn't listen on when it was rolled out. Its successor needn't
+    /// either.
     pub unused_ports: BTreeSet<u16>,
     /// How long its first task ran before it passed the smoke test. Zero until then.
     pub start_time: Duration,
@@ -72,7 +74,8 @@ pub struct Split {
 }
 
 impl Split {
-    /// The weight of one revision. `None` if there's no split, so that all tasks have an equal share.
+    /// The weight of one revision. `None` if there's no split, so that all tasks have an equal
+    /// share.
     #[must_use]
     pub fn weight_of(&self, revision: RevisionNumber) -> Option<Weight> {
         let found = self.weights.iter().find(|(number, _)| *number == revision);
@@ -103,8 +106,8 @@ pub struct QueuedUpdate {
     pub id: RolloutId,
     /// The new spec.
     pub spec: ServiceSpec,
-    /// The service's spec when the update was written. Settings that the update did not change get their newest value
-    /// when it starts.
+    /// The service's spec when the update was written. Settings that the update did not change get
+    /// their newest value when it starts.
     pub base: Box<ServiceSpec>,
     /// Who wrote it.
     pub by: Actor,
@@ -117,7 +120,8 @@ pub struct QueuedUpdate {
     pub since: ClusterTime,
 }
 
-/// A queued update that has ended without a rollout. Whoever waits for its ID learns the outcome from this.
+/// A queued update that has ended without a rollout. Whoever waits for its ID learns the outcome
+/// from this.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnstartedUpdate {
@@ -127,7 +131,8 @@ pub struct UnstartedUpdate {
     pub by: Actor,
     /// Its image.
     pub image: Image,
-    /// How it has ended. It has only completed if the service already had its template as the stable revision.
+    /// How it has ended. It has only completed if the service already had its template as the
+    /// stable revision.
     pub end: End,
 }
 
@@ -172,28 +177,32 @@ pub struct Service {
     pub current: RevisionNumber,
     /// The last accepted revision. Absent until one has been accepted.
     pub stable: Option<RevisionNumber>,
-    /// The accepted revisions, for rollbacks. The last one is the stable one. A rollback removes the revisions that it
-    /// skips.
+    /// The accepted revisions, for rollbacks. The last one is the stable one. A rollback removes
+    /// the revisions that it skips.
     pub accepted: Vec<RevisionNumber>,
     /// The current rollout.
     pub rollout: Option<Arc<Rollout>>,
     /// Ended rollouts, oldest first, at most [`ROLLOUTS_KEPT`](crate::rollout::ROLLOUTS_KEPT).
     pub past: Vec<Arc<Rollout>>,
-    /// How it did before the change that's being judged, of itself or of another service of its app.
+    /// How it did before the change that's being judged, of itself or of another service of its
+    /// app.
     pub baseline: Option<Baseline>,
     /// The queued update.
     pub queued: Option<Box<QueuedUpdate>>,
-    /// The queued updates that never started, oldest first, at most [`ROLLOUTS_KEPT`](crate::rollout::ROLLOUTS_KEPT).
+    /// The queued updates that never started, oldest first, at most
+    /// [`ROLLOUTS_KEPT`](crate::rollout::ROLLOUTS_KEPT).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unstarted: Vec<UnstartedUpdate>,
     /// The freeze of this service's rollouts, if any.
     pub frozen: Option<Freeze>,
-    /// Counts its restarts, and its starts after `app stop`. Tasks of an earlier round are replaced.
+    /// Counts its restarts, and its starts after `app stop`. Tasks of an earlier round are
+    /// replaced.
     pub round: u32,
     /// When it last lost a task with its node, or had its data restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset_at: Option<ClusterTime>,
-    /// When a user has restarted, restored or moved it. Absent once its app's pages have been seen to work again.
+    /// When a user has restarted, restored or moved it. Absent once its app's pages have been seen
+    /// to work again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchecked_since: Option<ClusterTime>,
     /// Whether `warren app stop` has stopped it. It then has no tasks, whatever its spec says.
@@ -209,7 +218,8 @@ pub struct Service {
     pub moves: BTreeMap<Slot, TaskMove>,
     /// Its virtual address, unless it has always had `address: tasks`.
     pub virtual_address: Option<Ipv4Addr>,
-    /// A stable revision, and the number of replicas it had before an update changed that. A rollback restores it.
+    /// A stable revision, and the number of replicas it had before an update changed that. A
+    /// rollback restores it.
     pub last_replicas: Option<(RevisionNumber, u32)>,
     /// What its autoscaler must remember.
     pub scaling: Scaling,
@@ -228,8 +238,8 @@ pub struct Service {
 pub const REVISIONS_KEPT: usize = 10;
 
 impl Service {
-    /// The revision of jobs and commands. It's the stable one, so that a paused rollout never stops a nightly backup.
-    /// Only the new image may touch mounts that it has changed, though.
+    /// The revision of jobs and commands. It's the stable one, so that a paused rollout never stops
+    /// a nightly backup. Only the new image may touch mounts that it has changed, though.
     #[must_use]
     pub fn revision_for_runs(&self) -> RevisionNumber {
         match &self.rollout {
@@ -238,7 +248,8 @@ impl Service {
         }
     }
 
-    /// The last run of its job that has succeeded or failed, if that still says something about the job.
+    /// The last run of its job that has succeeded or failed, if that still says something about the
+    /// job.
     #[must_use]
     pub fn last_result(&self) -> Option<&Run> {
         self.runs.kept.iter().map(AsRef::as_ref).rfind(|run: &&Run| {
@@ -248,14 +259,15 @@ impl Service {
         })
     }
 
-    /// The run with which its job has failed since its last success, if that still says something about the job.
+    /// The run with which its job has failed since its last success, if that still says something
+    /// about the job.
     #[must_use]
     pub fn failing_run(&self) -> Option<&Run> {
         self.runs.failing().map(AsRef::as_ref).filter(|run| self.is_relevant(run))
     }
 
-    /// Without a schedule, nothing would ever clear the failure of a version that's gone, such as the migration of a
-    /// release that was rolled back.
+    /// Without a schedule, nothing would ever clear the failure of a version that's gone, such as
+    /// the migration of a release that was rolled back.
     fn is_relevant(&self, run: &Run) -> bool {
         run.revision == self.current || self.spec.job.schedule.is_some()
     }
@@ -300,8 +312,8 @@ impl Service {
         Some((*steps_done, template.pre_start.get(*steps_done as usize)?))
     }
 
-    /// Whether it's a new service that must start no task, because a hook or a `pre_start` step has stopped its first
-    /// rollout.
+    /// Whether it's a new service that must start no task, because a hook or a `pre_start` step has
+    /// stopped its first rollout.
     pub(crate) fn is_held_back(&self) -> bool {
         let ended_at_start = self
             .latest_rollout()
@@ -325,8 +337,9 @@ impl Service {
         self.moves.get(&slot).filter(|moving| moving.task == task).map(|moving| moving.to)
     }
 
-    /// Whether an update to `revision`, or to a new one, has to be tried even if the service has no replicas: because
-    /// it was rolled back before, or builds on a revision that's still being tried.
+    /// Whether an update to `revision`, or to a new one, has to be tried even if the service has no
+    /// replicas: because it was rolled back before, or builds on a revision that's still being
+    /// tried.
     pub(crate) fn is_in_doubt(&self, revision: Option<RevisionNumber>) -> bool {
         let mut rollouts = self.rollout.iter().chain(&self.past);
         let was_rolled_back =
@@ -334,12 +347,14 @@ impl Service {
         was_rolled_back || self.rollout.as_ref().is_some_and(|rollout| rollout.needs_replicas())
     }
 
-    /// The number of replicas that the service gets back, because the update that lowered it was rolled back.
+    /// The number of replicas that the service gets back, because the update that lowered it was
+    /// rolled back.
     pub(crate) fn replicas_to_restore(&self) -> Option<u32> {
         if self.stable == Some(self.current) { self.replicas_before_update() } else { None }
     }
 
-    /// The number of replicas that the current revision had before an update lowered it, if its rollback restores that.
+    /// The number of replicas that the current revision had before an update lowered it, if its
+    /// rollback restores that.
     pub(crate) fn replicas_before_update(&self) -> Option<u32> {
         let Mode::Replicated { replicas } = self.spec.mode else { return None };
         let (revision, last) = self.last_replicas?;
@@ -347,8 +362,9 @@ impl Service {
         (was_lowered && self.spec.autoscale.is_none()).then_some(last)
     }
 
-    /// Adapts a new spec to the service: with `autoscale`, it keeps the current number of tasks. Lists that were
-    /// only reordered keep their order, so that tidying a file doesn't restart a database.
+    /// Adapts a new spec to the service: with `autoscale`, it keeps the current number of tasks.
+    /// Lists that were only reordered keep their order, so that tidying a file doesn't restart a
+    /// database.
     pub fn adapt(&self, spec: &mut ServiceSpec) {
         spec.keep_replicas(self.spec.mode.replicas(), self.scaling.fixed_until.is_some());
 
@@ -384,7 +400,8 @@ impl Service {
         (is_in_progress && is_judged).then_some(rollout)
     }
 
-    /// The current rollout, while it rolls back gradually and the requests to both revisions are watched.
+    /// The current rollout, while it rolls back gradually and the requests to both revisions are
+    /// watched.
     pub(crate) fn judged_rollback(&self) -> Option<&Arc<Rollout>> {
         self.rollout.as_ref().filter(|rollout| {
             rollout.is_gradual_rollback()
@@ -408,7 +425,8 @@ impl Service {
             .then_some(rollout)
     }
 
-    /// The current rollout, while it controls the tasks. One on probation only watches them, and holds nothing up.
+    /// The current rollout, while it controls the tasks. One on probation only watches them, and
+    /// holds nothing up.
     #[must_use]
     pub fn active_rollout(&self) -> Option<&Arc<Rollout>> {
         self.rollout.as_ref().filter(|rollout| rollout.phase != Phase::Probation)
@@ -422,14 +440,16 @@ impl Service {
             .filter(|rollout| rollout.phase.is_accepted() && rollout.has_probation())
     }
 
-    /// The current rollout during a blue-green standby, unless a user has told Warren not to judge it.
+    /// The current rollout during a blue-green standby, unless a user has told Warren not to judge
+    /// it.
     pub(crate) fn judged_standby(&self) -> Option<&Arc<Rollout>> {
         self.rollout
             .as_ref()
             .filter(|rollout| rollout.phase == Phase::Standby && rollout.is_revocable())
     }
 
-    /// The current rollout, while the judges of the probation watch it: in a probation, and during a standby.
+    /// The current rollout, while the judges of the probation watch it: in a probation, and during
+    /// a standby.
     pub(crate) fn judged_after_acceptance(&self) -> Option<&Arc<Rollout>> {
         self.on_probation().or_else(|| self.judged_standby())
     }
@@ -452,8 +472,8 @@ impl Service {
         self.unstarted.iter().find(|update| update.id == id)
     }
 
-    /// The current rollout, while Warren measures the metrics of its new revision. They also count during a gradual
-    /// rollback, which may have to become an immediate one.
+    /// The current rollout, while Warren measures the metrics of its new revision. They also count
+    /// during a gradual rollback, which may have to become an immediate one.
     #[must_use]
     pub fn measured_rollout(&self) -> Option<&Arc<Rollout>> {
         let rollout = self.rollout.as_ref().filter(|rollout| rollout.from.is_some())?;

@@ -69,7 +69,8 @@ pub struct Source {
 pub struct Hold {
     /// The reason for the rollback.
     pub why: String,
-    /// Whether its version was rolled back, rather than only its settings. Scaling it then doesn't end the hold.
+    /// Whether its version was rolled back, rather than only its settings. Scaling it then doesn't
+    /// end the hold.
     pub is_version: bool,
 }
 
@@ -79,7 +80,8 @@ pub struct Hold {
 pub struct Declaration {
     /// The commit's ID.
     pub commit: String,
-    /// Two hashes of each service and its files: without `advance`, and also without `replicas` and `autoscale`.
+    /// Two hashes of each service and its files: without `advance`, and also without `replicas` and
+    /// `autoscale`.
     pub hashes: BTreeMap<ServiceName, [String; 2]>,
     /// A hash of everything.
     pub digest: String,
@@ -116,7 +118,8 @@ pub enum SourceChange {
         members: Option<Vec<Member>>,
         /// The node that runs the whole app, if it needs one.
         node: Option<crate::spec::HostName>,
-        /// Whether a user has confirmed the deletion of services that it no longer declares, and unmounting data.
+        /// Whether a user has confirmed the deletion of services that it no longer declares, and
+        /// unmounting data.
         is_confirmed: bool,
     },
 }
@@ -227,7 +230,8 @@ impl SourceSettings {
     }
 }
 
-/// Whether `git` can't mistake `text` for an option, and it only has the characters of a plain path or of `extra`.
+/// Whether `git` can't mistake `text` for an option, and it only has the characters of a plain path
+/// or of `extra`.
 fn is_safe_argument(text: &str, extra: &str) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._/-".contains(c) || extra.contains(c);
     text.len() <= 1024 && !text.starts_with('-') && text.chars().all(is_allowed)

@@ -11,7 +11,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 use strum::{Display, EnumIter, EnumString, VariantNames};
 
-/// The progress of a task. It only moves forward, and everything from [`TaskPhase::Completed`] on is final.
+/// The progress of a task. It only moves forward, and everything from [`TaskPhase::Completed`] on
+/// is final.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[derive(Display, EnumIter, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
@@ -145,17 +146,20 @@ impl fmt::Display for Incident {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TaskEnd {
-    /// The exit code, or 128 + n after signal n. Absent if the container never ran or its code is unknown.
+    /// The exit code, or 128 + n after signal n. Absent if the container never ran or its code is
+    /// unknown.
     pub code: Option<i32>,
     /// Whether it was OOM-killed.
     pub out_of_memory: bool,
     /// Whether its node stopped it at the timeout of its run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub timed_out: bool,
-    /// Whether its node has watched its mounts, and found them as they were before it started, apart from uploads.
+    /// Whether its node has watched its mounts, and found them as they were before it started,
+    /// apart from uploads.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mounts_unchanged: bool,
-    /// Whether its node has watched its connections, and seen none but DNS queries and its own probes.
+    /// Whether its node has watched its connections, and seen none but DNS queries and its own
+    /// probes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_isolated: bool,
     /// The volume that it couldn't start without, because its data is gone from the node.
@@ -171,7 +175,8 @@ pub struct TaskEnd {
 /// The maximum length of an end message, since it is part of the replicated state.
 pub const END_MESSAGE_BYTES_MAX: usize = 512;
 
-/// One running copy of a revision, in a slot of a service. Its service, revision, slot, node and address never change.
+/// One running copy of a revision, in a slot of a service. Its service, revision, slot, node and
+/// address never change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Task {

@@ -1,5 +1,5 @@
-//! Transfers: each fills a new copy of some volumes, and then keeps it or switches to it (ADR-048). Nothing is
-//! overwritten, so a transfer that fails changes no data.
+//! Transfers: each fills a new copy of some volumes, and then keeps it or switches to it (ADR-048).
+//! Nothing is overwritten, so a transfer that fails changes no data.
 
 use crate::id::{CopyId, NodeId, RolloutId, ServiceId};
 use crate::objects::actor::Actor;
@@ -15,7 +15,8 @@ use std::fmt;
 use std::time::Duration;
 use strum::Display;
 
-/// The number of passes while tasks run. The first copies everything, and the second shows how long the last will take.
+/// The number of passes while tasks run. The first copies everything, and the second shows how long
+/// the last will take.
 pub const LIVE_PASSES: u32 = 2;
 /// The maximum number of volumes in a transfer, each of which takes file descriptors on its nodes.
 pub const ITEMS_MAX: usize = 64;
@@ -36,7 +37,8 @@ pub struct Transfer {
     pub to: NodeId,
     /// How long tasks may be paused or stopped before it fails.
     pub limit: Duration,
-    /// Whether it may replace a volume whose node is down, or separate it from the other volumes of its tasks.
+    /// Whether it may replace a volume whose node is down, or separate it from the other volumes of
+    /// its tasks.
     pub accepts_loss: bool,
     /// Whether it's an [extra backup](TransferRequest::ExtraBackup).
     pub is_extra: bool,
@@ -58,7 +60,8 @@ pub struct Transfer {
     pub unfinished_jobs: BTreeMap<VolumeName, ServiceName>,
     /// How many items a backup has tried to upload.
     pub upload_count: usize,
-    /// Why it has failed, or empty. A backup sets this when one upload fails, and continues with the rest.
+    /// Why it has failed, or empty. A backup sets this when one upload fails, and continues with
+    /// the rest.
     pub failure: String,
     /// The copies with the data that a restore or an import has replaced.
     pub replaced: BTreeMap<VolumeName, CopyId>,
@@ -105,7 +108,8 @@ pub struct TransferItem {
     /// The path that this volume stands for, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The relative paths below that one which are volumes of their own. They're neither copied nor replaced.
+    /// The relative paths below that one which are volumes of their own. They're neither copied nor
+    /// replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nested: Vec<String>,
     /// Who owns the new copy.
@@ -158,7 +162,8 @@ pub enum TransferPhase {
     Queued,
     /// The nodes are copying, and tasks run as usual.
     Copying,
-    /// A backup has its copies, and is uploading them. It only blocks other uses of its repositories.
+    /// A backup has its copies, and is uploading them. It only blocks other uses of its
+    /// repositories.
     Uploading,
     /// A rollback's restore has its copies, and waits until those on other nodes do too.
     Prepared,
@@ -166,7 +171,8 @@ pub enum TransferPhase {
     Stopping,
     /// They've exited, and a move makes its last pass.
     Finishing,
-    /// Its node is putting the new copies at their paths. It may be halfway, so only its answer ends this.
+    /// Its node is putting the new copies at their paths. It may be halfway, so only its answer
+    /// ends this.
     Exchanging,
     /// The new copies are kept or current.
     Succeeded,
@@ -223,8 +229,9 @@ pub enum TransferRequest {
     },
     /// A backup of a volume, with those that should share its pause.
     Backup(VolumeName),
-    /// The same between the nightly ones, while the app has visitors. It gives up rather than pause tasks for long, and
-    /// yields to releases and to other transfers. It only counts as a failed backup if the bucket refuses it.
+    /// The same between the nightly ones, while the app has visitors. It gives up rather than pause
+    /// tasks for long, and yields to releases and to other transfers. It only counts as a failed
+    /// backup if the bucket refuses it.
     ExtraBackup(VolumeName),
     /// A verification of a volume's latest backup.
     Verification(VolumeName),
@@ -234,14 +241,16 @@ pub enum TransferRequest {
         copies: BTreeMap<VolumeName, CopyId>,
         /// A new volume to create from the only copy, instead of replacing any data.
         new_name: Option<VolumeName>,
-        /// The volume's node afterwards. By default, its current one if that's up, or else that of the copy.
+        /// The volume's node afterwards. By default, its current one if that's up, or else that of
+        /// the copy.
         to: Option<NodeId>,
         /// See [`Transfer::accepts_loss`].
         accepts_loss: bool,
     },
     /// An import into a new or existing volume.
     Import {
-        /// The volume. It stays on its node if it has one that's up, and otherwise belongs to `from`.
+        /// The volume. It stays on its node if it has one that's up, and otherwise belongs to
+        /// `from`.
         volume: VolumeName,
         /// The node with the data.
         from: NodeId,
@@ -320,7 +329,8 @@ impl Transfer {
         matches!(self.kind, TransferKind::Restore | TransferKind::Import | TransferKind::Move)
     }
 
-    /// Whether it may yet pause or stop the tasks of its volumes. Only one transfer of a volume does at a time.
+    /// Whether it may yet pause or stop the tasks of its volumes. Only one transfer of a volume
+    /// does at a time.
     #[must_use]
     pub fn is_exclusive(&self) -> bool {
         self.is_active()
@@ -406,7 +416,8 @@ impl Transfer {
 }
 
 impl TransferKind {
-    /// How many passes precede the last. The source of a restore or an import doesn't change, so it needs none.
+    /// How many passes precede the last. The source of a restore or an import doesn't change, so it
+    /// needs none.
     #[must_use]
     pub const fn live_passes(self) -> u32 {
         match self {

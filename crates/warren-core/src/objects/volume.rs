@@ -1,4 +1,5 @@
-//! Volumes: data that outlives tasks. A volume exists on one node only, so every task that mounts it runs there.
+//! Volumes: data that outlives tasks. A volume exists on one node only, so every task that mounts
+//! it runs there.
 
 use crate::id::NodeId;
 use crate::objects::data_history::DataHistory;
@@ -9,8 +10,8 @@ use crate::units::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The maximum number of volumes in a cluster. Their records stay when services are deleted, and take about 200 bytes
-/// each.
+/// The maximum number of volumes in a cluster. Their records stay when services are deleted, and
+/// take about 200 bytes each.
 pub const VOLUMES_MAX: usize = 100_000;
 
 /// The record of a volume. The data itself is on the node.
@@ -24,24 +25,26 @@ pub struct Volume {
     /// What the path is to its project, if the volume stands for one and a release has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
-    /// Its canonical path, if that differed when its node was last asked: before a release, and about once an hour.
+    /// Its canonical path, if that differed when its node was last asked: before a release, and
+    /// about once an hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_target: Option<LinkTarget>,
     /// The node that has the data. Absent if every node can mount it, as with NFS.
     pub node: Option<NodeId>,
     /// The service whose task created it. Absent if a user did.
     pub service: Option<ServiceName>,
-    /// The app that owns it, which is the one that created it. Absent if a user created or adopted it, or if the app
-    /// has since marked it as external.
+    /// The app that owns it, which is the one that created it. Absent if a user created or adopted
+    /// it, or if the app has since marked it as external.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<AppName>,
-    /// Whether it began as a copy of another volume that needed the permission `host`, and so needs it too.
+    /// Whether it began as a copy of another volume that needed the permission `host`, and so needs
+    /// it too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_protected: bool,
     /// When it was created, by the leader's wall clock.
     pub created: WallTime,
-    /// When a task that mounts it last started. Absent if none has. From the first start on, the volume has data, and
-    /// its node does not create it again.
+    /// When a task that mounts it last started. Absent if none has. From the first start on, the
+    /// volume has data, and its node does not create it again.
     pub used: Option<WallTime>,
     /// How much data it has, as its node last reported. Absent if the node never did.
     pub size: Option<RecordedSize>,
@@ -50,8 +53,8 @@ pub struct Volume {
     pub history: DataHistory,
     /// The release that its current data is from. Absent if it has no app, or after an import.
     pub release: Option<DataRelease>,
-    /// The periods whose writes a restore or an import has discarded, oldest first. Copies from those have diverged
-    /// from its current data.
+    /// The periods whose writes a restore or an import has discarded, oldest first. Copies from
+    /// those have diverged from its current data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub discarded: Vec<Period>,
 }
@@ -60,7 +63,8 @@ pub struct Volume {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkTarget {
-    /// The node that has those symlinks. A report that arrives after the volume has left it doesn't count.
+    /// The node that has those symlinks. A report that arrives after the volume has left it doesn't
+    /// count.
     pub node: NodeId,
     /// The resolved path.
     pub path: String,
@@ -114,7 +118,8 @@ impl Volume {
         }
     }
 
-    /// The paths of `inner` relative to this volume, as written and with symlinks resolved. Empty if it isn't nested.
+    /// The paths of `inner` relative to this volume, as written and with symlinks resolved. Empty
+    /// if it isn't nested.
     pub(crate) fn relative_paths<'i>(&self, inner: &'i Self) -> BTreeSet<&'i str> {
         let mut found = BTreeSet::new();
         for (outer, inner) in
@@ -169,7 +174,8 @@ pub struct RecordedSize {
 }
 
 impl VolumeSize {
-    /// Whether the volume has changed by more than a tenth since `known`. Smaller changes are not worth a log entry.
+    /// Whether the volume has changed by more than a tenth since `known`. Smaller changes are not
+    /// worth a log entry.
     #[must_use]
     pub fn has_changed(self, known: Option<&RecordedSize>) -> bool {
         known.is_none_or(|known| {
@@ -210,7 +216,8 @@ pub fn restore_advice(location: &EngineVolume, node: &str) -> String {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum VolumeChange {
-    /// It exists from now on: on this node, or on every node if absent. If it was missing, its data is back.
+    /// It exists from now on: on this node, or on every node if absent. If it was missing, its data
+    /// is back.
     Created(Option<NodeId>),
     /// It exists on this node with data, although Warren didn't create it.
     Adopted(NodeId),

@@ -22,15 +22,16 @@ pub enum Storage {
     Named,
     /// The same, but something else has created it, so it lacks Warren's label.
     Adopted,
-    /// Adopted too, but its driver or options make the node mount something else, such as one of its own directories.
-    /// Whoever writes to it has access to the node.
+    /// Adopted too, but its driver or options make the node mount something else, such as one of
+    /// its own directories. Whoever writes to it has access to the node.
     AdoptedMount,
     /// Under the name `VOLUME.copy_ID`.
     Copy(CopyId),
-    /// At this normalized path, which tasks bind-mount (ADR-058). It may be a single file. Warren never deletes it.
+    /// At this normalized path, which tasks bind-mount (ADR-058). It may be a single file. Warren
+    /// never deletes it.
     Directory(String),
-    /// On the same filesystem as this path, so that the two can be exchanged. It has the new data until then, and the
-    /// displaced data afterwards, which Warren never deletes either.
+    /// On the same filesystem as this path, so that the two can be exchanged. It has the new data
+    /// until then, and the displaced data afterwards, which Warren never deletes either.
     Staged(String, CopyId),
 }
 
@@ -103,7 +104,8 @@ pub struct VolumeCopy {
     pub node: NodeId,
     /// Where it is on that node.
     pub location: EngineVolume,
-    /// Where its node says that it has put the data that an exchange has displaced. This is only ever shown.
+    /// Where its node says that it has put the data that an exchange has displaced. This is only
+    /// ever shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub displaced_to: Option<String>,
     /// Why it exists.
@@ -144,13 +146,15 @@ impl VolumeCopy {
         self.location.storage.path().or(self.displaced_to.as_deref())
     }
 
-    /// Whether it stays until somebody deletes it. What a move leaves behind expires, because its data lives on.
+    /// Whether it stays until somebody deletes it. What a move leaves behind expires, because its
+    /// data lives on.
     pub(crate) fn is_irreplaceable(&self) -> bool {
         self.retention == Retention::Indefinite
     }
 }
 
-/// Whose data a copy is. Each copy records it, so that reusing a deleted volume's name grants nothing.
+/// Whose data a copy is. Each copy records it, so that reusing a deleted volume's name grants
+/// nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataOwner {
@@ -163,14 +167,15 @@ pub struct DataOwner {
     pub is_protected: bool,
 }
 
-/// The last release that has succeeded on some data, and so has run its migrations there. Rollbacks run none, and don't
-/// count.
+/// The last release that has succeeded on some data, and so has run its migrations there. Rollbacks
+/// run none, and don't count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DataRelease {
     /// Its number.
     pub number: u32,
-    /// When it started. An app that's deleted and deployed again counts from 1, so the number isn't unique.
+    /// When it started. An app that's deleted and deployed again counts from 1, so the number isn't
+    /// unique.
     pub started: WallTime,
 }
 
@@ -196,9 +201,11 @@ pub enum CopyCause {
 pub enum Retention {
     /// Until somebody removes it.
     Indefinite,
-    /// At least until this time. Waiting for a cluster time would make an idle leader write checkpoints all day.
+    /// At least until this time. Waiting for a cluster time would make an idle leader write
+    /// checkpoints all day.
     Until(WallTime),
-    /// Something else has deleted it from its node. Its record stays until a user has seen that, and removes it.
+    /// Something else has deleted it from its node. Its record stays until a user has seen that,
+    /// and removes it.
     Vanished,
     /// Until its node has deleted it. This is final.
     Deleting,

@@ -1,5 +1,5 @@
-//! Looks at an app after a rollback, a restart or a restore, which has only succeeded if the pages that worked before
-//! work again (ADR-057).
+//! Looks at an app after a rollback, a restart or a restore, which has only succeeded if the pages
+//! that worked before work again (ADR-057).
 
 use super::task_view::TaskView;
 use super::{Planner, baseline};
@@ -13,7 +13,8 @@ use crate::spec::ServiceName;
 use crate::time::ClusterTime;
 use std::time::Duration;
 
-/// How long the pages are watched after a restart. If they fail for longer, that's probably how the app is meant to be.
+/// How long the pages are watched after a restart. If they fail for longer, that's probably how the
+/// app is meant to be.
 const RESTART_WATCHED_FOR: Duration = Duration::from_hours(1);
 
 /// How an app does after a change.
@@ -26,8 +27,8 @@ enum SiteHealth {
     Down(String),
 }
 
-/// The transitions that end a release which has gone back with this `outcome`. There are none while its app may yet
-/// work.
+/// The transitions that end a release which has gone back with this `outcome`. There are none while
+/// its app may yet work.
 pub(super) fn end_release(
     planner: &mut Planner<'_>,
     app: &App,
@@ -48,7 +49,8 @@ pub(super) fn end_release(
     }
 }
 
-/// Holds back the end of a rollback in `next` until its app has been looked at. A release does that for its own.
+/// Holds back the end of a rollback in `next` until its app has been looked at. A release does that
+/// for its own.
 pub(super) fn check_rollback(
     planner: &mut Planner<'_>,
     service: &Service,
@@ -67,7 +69,8 @@ pub(super) fn check_rollback(
         return next;
     }
 
-    // The pages that are requested are those of the stable revision, so its acceptance has to come first.
+    // The pages that are requested are those of the stable revision, so its acceptance has to come
+    // first.
     next.transitions.pop();
     if !next.transitions.is_empty() {
         return next;
@@ -79,13 +82,15 @@ pub(super) fn check_rollback(
     }
 }
 
-/// Looks at the app of a service that a user has restarted, restored or moved, once its tasks are back.
+/// Looks at the app of a service that a user has restarted, restored or moved, once its tasks are
+/// back.
 pub(super) fn check_restart(planner: &mut Planner<'_>, service: &Service) {
     let Some(since) = service.unchecked_since else { return };
     let end =
         Command::ChangeBaseline { service: service.id, since, change: BaselineChange::EndCheck };
 
-    // Without tasks there's nothing to check, and a rollout that may wait for days has a problem of its own.
+    // Without tasks there's nothing to check, and a rollout that may wait for days has a problem of
+    // its own.
     let until = since.after(RESTART_WATCHED_FOR);
     let rollout = service.active_rollout().filter(|rollout| !rollout.phase.is_accepted());
     let is_parked = rollout.is_some_and(|live| !live.is_rollback() || live.is_stuck());
@@ -127,7 +132,8 @@ pub(super) fn check_restart(planner: &mut Planner<'_>, service: &Service) {
     }
 }
 
-/// When the last of a service's new tasks became ready. `None` while none has, or old ones have yet to be replaced.
+/// When the last of a service's new tasks became ready. `None` while none has, or old ones have yet
+/// to be replaced.
 fn tasks_back_at(planner: &Planner<'_>, service: &Service) -> Option<ClusterTime> {
     let tasks = planner.tasks_of(service);
     if tasks.iter().any(|task| task.is_wanted() && task.round != service.round) {
@@ -152,7 +158,8 @@ fn check_pages<'s>(
         let recheck =
             if since.is_some() { Recheck::of(planner.view(), front) } else { Recheck::Unknown };
 
-        // A page that says it isn't ready, or a task that hasn't reported, gets longer than an error does.
+        // A page that says it isn't ready, or a task that hasn't reported, gets longer than an
+        // error does.
         let timeout = planner.state.timings().smoke;
         let timeout = match recheck {
             Recheck::Passed | Recheck::Slow(_) => continue,

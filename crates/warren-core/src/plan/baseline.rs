@@ -15,7 +15,8 @@ pub(super) fn plan(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskVi
     let has_rollout =
         || state.app_services(service).iter().any(|sibling| sibling.rollout.is_some());
     if !state.is_releasing(service) && !has_rollout() {
-        // The pages are being watched after a restart, or in case the service doesn't reconnect to its database.
+        // The pages are being watched after a restart, or in case the service doesn't reconnect to
+        // its database.
         let services = state.app_services(service);
         if state.is_checking_pages(service) || latest_restart(planner, &services).is_some() {
             return;
@@ -44,7 +45,8 @@ pub(super) fn plan(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskVi
     }
 }
 
-/// Until when nothing may change in the app of `service`, because a task is about to report its pages.
+/// Until when nothing may change in the app of `service`, because a task is about to report its
+/// pages.
 pub(super) fn awaited_until(planner: &Planner<'_>, service: &Service) -> Option<ClusterTime> {
     let deadline = |sibling: &Service| {
         let baseline = sibling.baseline.as_ref().filter(|baseline| baseline.pages.is_none())?;

@@ -1,5 +1,5 @@
-//! Tasks that have no part in a rollout, but that visitors still need. The rollout goes on as if they weren't there,
-//! and so leaves them running.
+//! Tasks that have no part in a rollout, but that visitors still need. The rollout goes on as if
+//! they weren't there, and so leaves them running.
 
 use super::Planner;
 use super::task_view::TaskView;
@@ -11,7 +11,8 @@ use crate::scheduler::is_met;
 use crate::spec::{Mode, Strategy};
 use crate::units::Weight;
 
-/// The revision of an earlier rollout, if it serves because the stable one can't, and the new one hasn't taken over.
+/// The revision of an earlier rollout, if it serves because the stable one can't, and the new one
+/// hasn't taken over.
 pub(super) fn serving_predecessor(
     service: &Service,
     rollout: &Rollout,
@@ -21,8 +22,8 @@ pub(super) fn serving_predecessor(
     let predecessor = rollout.predecessor?.revision;
     let has_weight = service.split.weight_of(predecessor)? > Weight::ZERO;
 
-    // While the predecessor still has a weight, it serves until the stable tasks have started, so those only count as
-    // down if they're sick.
+    // While the predecessor still has a weight, it serves until the stable tasks have started, so
+    // those only count as down if they're sick.
     let is_stable_down = facts.from.ready == 0 && (facts.from.sick > 0 || !has_weight);
     let new_serves = facts.to.ready > 0 && facts.share > Some(Weight::ZERO);
     let serves = tasks.iter().any(|task| task.revision == predecessor && task.is_serving());
@@ -31,8 +32,9 @@ pub(super) fn serving_predecessor(
     (serves && is_needed && facts.replicas > 0).then_some(predecessor)
 }
 
-/// Whether `task` belongs to a global service, on a node that only the update's own constraints exclude. It stays until
-/// that update is accepted, or else a constraint would take effect past every gate, and even if the update fails.
+/// Whether `task` belongs to a global service, on a node that only the update's own constraints
+/// exclude. It stays until that update is accepted, or else a constraint would take effect past
+/// every gate, and even if the update fails.
 pub(super) fn is_excluded_by_update(
     planner: &Planner<'_>,
     service: &Service,

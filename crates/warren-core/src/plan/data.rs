@@ -25,7 +25,8 @@ pub(super) fn sees_change(
         return true;
     }
 
-    // A sibling with the same new image may have converted a shared volume before this service's task first saw it.
+    // A sibling with the same new image may have converted a shared volume before this service's
+    // task first saw it.
     service.revisions.get(&rollout.to).is_some_and(|new| state.has_written(&new.template))
 }
 
@@ -66,8 +67,8 @@ pub(super) fn undo_step(
     let are_volumes_free = volumes.iter().all(|name| state.transfer_of(name).is_none());
 
     if undo == Undo::Wanted {
-        // Without pages, Warren can hardly tell a broken version before its first client. And visitors shouldn't wait
-        // for somebody else's transfer.
+        // Without pages, Warren can hardly tell a broken version before its first client. And
+        // visitors shouldn't wait for somebody else's transfer.
         let serves_pages = rollout.from.is_some_and(|from| service.has_served_pages(from));
         if rollout.data.is_undo_optional && !(serves_pages && are_volumes_free) {
             return Some(Transition::ForgoUndo);
@@ -78,8 +79,8 @@ pub(super) fn undo_step(
         .then_some(Transition::RestoreMounts)
 }
 
-/// Whether the snapshot has, or would have, other data than what clients have last seen. That includes a new task that
-/// only waits for its first clients until the snapshot is given up.
+/// Whether the snapshot has, or would have, other data than what clients have last seen. That
+/// includes a new task that only waits for its first clients until the snapshot is given up.
 fn must_give_up_snapshot(
     state: &State,
     service: &Service,

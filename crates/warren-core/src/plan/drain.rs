@@ -1,6 +1,6 @@
-//! Draining: how a task loses its traffic before it stops. It stops when every node has reported that no client uses it
-//! any longer. Otherwise, it stops when no DNS server returns it, all cached answers with it have expired, and its
-//! drain time has passed.
+//! Draining: how a task loses its traffic before it stops. It stops when every node has reported
+//! that no client uses it any longer. Otherwise, it stops when no DNS server returns it, all cached
+//! answers with it have expired, and its drain time has passed.
 
 use super::slots::count;
 use super::task_view::TaskView;
@@ -30,8 +30,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Stops the tasks that are fully drained. The others appear in the report, and the planner wakes up when they are
-    /// due.
+    /// Stops the tasks that are fully drained. The others appear in the report, and the planner
+    /// wakes up when they are due.
     pub(super) fn stop_drained(&mut self, tasks: &[TaskView<'_>], report: &mut ServiceReport) {
         let mut stop = Vec::new();
         for task in tasks.iter().filter(|task| task.is_live()) {
@@ -89,7 +89,8 @@ impl Planner<'_> {
         wanted + (live_count - wanted - cached).saturating_sub(allowance)
     }
 
-    /// When a draining task may stop at the latest. `None` if it may stop now, because no client uses it.
+    /// When a draining task may stop at the latest. `None` if it may stop now, because no client
+    /// uses it.
     fn stops_at(&self, task: &TaskView<'_>) -> Option<ClusterTime> {
         if self.has_no_clients(task) {
             return None;
@@ -97,8 +98,8 @@ impl Planner<'_> {
         Some(self.leaves_dns_at(task)?.after(self.drain_of(task.service)))
     }
 
-    /// Whether every node has reported that no client uses the task any longer. Nodes do not see the clients of host
-    /// ports.
+    /// Whether every node has reported that no client uses the task any longer. Nodes do not see
+    /// the clients of host ports.
     fn has_no_clients(&self, task: &TaskView<'_>) -> bool {
         let drained = self.drained.get_or_init(|| traffic::drained(self.state, self.observed));
         let service = self.state.service(task.service);
@@ -108,7 +109,8 @@ impl Planner<'_> {
                 .is_some_and(|template| template.ports.iter().all(|port| port.host.is_none()))
     }
 
-    /// When no DNS answer contains a draining task any more, not even a cached one. `None` if none ever did.
+    /// When no DNS answer contains a draining task any more, not even a cached one. `None` if none
+    /// ever did.
     fn leaves_dns_at(&self, task: &TaskView<'_>) -> Option<ClusterTime> {
         let Desired::Drain { since, epoch, .. } = task.desired else { return None };
         // A task without a report to the new leader may still have had traffic.
@@ -121,16 +123,16 @@ impl Planner<'_> {
         Some(self.caches_expired_at(task.service, settled).after(TTL_SLACK))
     }
 
-    /// When every DNS server serves `epoch`, which was created at `since`. This depends on every node, so the planner
-    /// computes it once, and not for each task or service.
+    /// When every DNS server serves `epoch`, which was created at `since`. This depends on every
+    /// node, so the planner computes it once, and not for each task or service.
     pub(super) fn settled_at(&self, epoch: u64, since: ClusterTime) -> ClusterTime {
         let compute = || traffic::settled_at(self.state, self.observed, epoch, since);
         *self.settled.borrow_mut().entry((epoch, since)).or_insert_with(compute)
     }
 
-    /// When all cached answers from before `settled` have expired. During a rollout, except in a first deployment,
-    /// answers have a short TTL. Answers from before the rollout still have the long one, and DNS servers may learn of
-    /// the rollout only from a new leader.
+    /// When all cached answers from before `settled` have expired. During a rollout, except in a
+    /// first deployment, answers have a short TTL. Answers from before the rollout still have the
+    /// long one, and DNS servers may learn of the rollout only from a new leader.
     fn caches_expired_at(&self, service: ServiceId, settled: ClusterTime) -> ClusterTime {
         let ttl = self.state.timings().ttl;
         let at_rest = settled.after(ttl);

@@ -1,4 +1,5 @@
-//! Collects what the judges and the metrics have found against a new revision, without what a user has waived.
+//! Collects what the judges and the metrics have found against a new revision, without what a user
+//! has waived.
 
 use crate::observed::{Judgement, Observed};
 use crate::rollout::{
@@ -16,8 +17,8 @@ pub(super) struct Findings {
     pub(super) pending: Option<Pending>,
 }
 
-/// How the pages do that worked before, if the rollout depends on that: the comparison with the old revision needs both
-/// enough requests and an old revision that works.
+/// How the pages do that worked before, if the rollout depends on that: the comparison with the old
+/// revision needs both enough requests and an old revision that works.
 pub(super) fn page_standing<'o>(
     observed: &'o Observed,
     rollout: &Rollout,

@@ -13,8 +13,8 @@ use crate::smoke::Verdict;
 use crate::spec::RestartCondition;
 use crate::time::ClusterTime;
 
-/// A new task that loses its readiness this often has failed. Warren refuses requests while none is ready, and no
-/// task's counts show that.
+/// A new task that loses its readiness this often has failed. Warren refuses requests while none is
+/// ready, and no task's counts show that.
 const LAPSES_MAX: usize = 3;
 
 /// How the tasks of the new revision are doing.
@@ -53,7 +53,8 @@ pub(super) fn health(
     rollout: &Rollout,
     tasks: &[TaskView<'_>],
 ) -> Health {
-    // Don't count a failed one-off command: rolling it back would run the previous one a second time.
+    // Don't count a failed one-off command: rolling it back would run the previous one a second
+    // time.
     let has_run =
         |task: &TaskView<'_>| task.phase == TaskPhase::Failed && service.spec.is_one_off();
 
@@ -135,7 +136,8 @@ fn trigger(service: &Service, rollout: &Rollout, task: &TaskView<'_>) -> Trigger
     }
     let Some(status) = task.status else { return Trigger::HealthCheck };
 
-    // The smoke test can't pass before a readiness check does, so with one, only its own verdict says anything.
+    // The smoke test can't pass before a readiness check does, so with one, only its own verdict
+    // says anything.
     let has_readiness_check = service.spec.template.readiness.is_some();
     if status.smoke.is_clear() || (has_readiness_check && status.smoke.verdict != Verdict::Failed) {
         Trigger::HealthCheck
@@ -158,8 +160,9 @@ fn lapses(rollout: &Rollout, task: &TaskView<'_>) -> usize {
     }
 }
 
-/// What the old tasks say about new ones that have lost their readiness beside them. While both are unready, the cause
-/// is probably a dependency, so that time doesn't count towards the healthy deadline. The progress deadline still runs.
+/// What the old tasks say about new ones that have lost their readiness beside them. While both are
+/// unready, the cause is probably a dependency, so that time doesn't count towards the healthy
+/// deadline. The progress deadline still runs.
 #[derive(Clone, Copy)]
 enum OldTasks {
     /// There are none, or the new tasks have yet to start.
@@ -191,8 +194,9 @@ enum TaskHealth {
     Failed(String),
 }
 
-/// Whether a task of the new revision counts as failed: it exited on its own, was restarted in place, or failed its
-/// smoke test. Lost nodes, disturbances and failures from before this attempt do not count.
+/// Whether a task of the new revision counts as failed: it exited on its own, was restarted in
+/// place, or failed its smoke test. Lost nodes, disturbances and failures from before this attempt
+/// do not count.
 fn task_health(
     planner: &Planner<'_>,
     service: &Service,
@@ -201,7 +205,8 @@ fn task_health(
 ) -> TaskHealth {
     let has_failed = matches!(task.phase, TaskPhase::Failed | TaskPhase::Rejected);
     let is_of_attempt = task.changed >= rollout.attempt_at && task.created >= rollout.started;
-    // Nothing excuses a task that won't be replaced, or its version would be accepted without running.
+    // Nothing excuses a task that won't be replaced, or its version would be accepted without
+    // running.
     let is_excused =
         rollout.excuses(task.changed) && service.spec.restart.condition != RestartCondition::Never;
     if has_failed && is_of_attempt && !is_excused {
@@ -250,8 +255,9 @@ fn first_own_exit(rollout: &Rollout, task: &TaskView<'_>) -> Option<ClusterTime>
     status.exits.times().find(|at| !rollout.excuses(*at))
 }
 
-/// Many servers exit when they lose their database, and the leader hears of that first. So a task that has worked gets
-/// some time for such a cause to be reported. One that has never been ready fails at once.
+/// Many servers exit when they lose their database, and the leader hears of that first. So a task
+/// that has worked gets some time for such a cause to be reported. One that has never been ready
+/// fails at once.
 fn judge_exit(
     planner: &Planner<'_>,
     service: &Service,
@@ -259,7 +265,8 @@ fn judge_exit(
     task: &TaskView<'_>,
     exited_at: ClusterTime,
 ) -> TaskHealth {
-    // A new leader can't know whether it has worked, and the old one may have gone down with the database.
+    // A new leader can't know whether it has worked, and the old one may have gone down with the
+    // database.
     let leads_since = planner.observed.since;
     let may_have_worked =
         task.created < leads_since || task.status.is_some_and(|status| status.lapses.total() > 0);

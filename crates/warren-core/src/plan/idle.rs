@@ -1,7 +1,8 @@
-//! Preempts idle tasks: those that run without traffic, such as blue on standby or green before the switch.
+//! Preempts idle tasks: those that run without traffic, such as blue on standby or green before the
+//! switch.
 //!
-//! They only get the room that no task with traffic needs, in any service. So they're placed last in each plan, and
-//! they stop if such a task fits nowhere else.
+//! They only get the room that no task with traffic needs, in any service. So they're placed last
+//! in each plan, and they stop if such a task fits nowhere else.
 
 use super::Planner;
 use super::task_view::TaskView;
@@ -14,7 +15,8 @@ use crate::traffic::{has_weight, split_rules};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The idle tasks on each node whose room hasn't been claimed in this plan. Those that are already stopping come first.
+/// The idle tasks on each node whose room hasn't been claimed in this plan. Those that are already
+/// stopping come first.
 pub(super) type IdleTasks<'a> = BTreeMap<NodeId, Vec<TaskView<'a>>>;
 
 /// Which idle tasks a claim for room may count on.
@@ -24,7 +26,8 @@ enum Candidates {
     All,
 }
 
-/// Tells the tasks of one service that visitors reach, or would if they were ready, from the idle ones.
+/// Tells the tasks of one service that visitors reach, or would if they were ready, from the idle
+/// ones.
 pub(super) struct Activity<'a> {
     service: &'a Service,
     /// The revision that serves without a weight, if any.
@@ -66,8 +69,8 @@ impl<'a> Activity<'a> {
 }
 
 impl<'a> Planner<'a> {
-    /// Makes idle tasks give up the room for one task of `group`, on the node `only` or else on any. Returns whether
-    /// they have enough. A later plan places the task, when they have exited.
+    /// Makes idle tasks give up the room for one task of `group`, on the node `only` or else on
+    /// any. Returns whether they have enough. A later plan places the task, when they have exited.
     pub(super) fn preempt(
         &mut self,
         group: &Group<'_>,
@@ -77,7 +80,8 @@ impl<'a> Planner<'a> {
         let nodes = self.idle_tasks().keys().copied();
         let nodes: Vec<_> = nodes.filter(|node| only.is_none_or(|only| only == *node)).collect();
 
-        // Room that's being freed comes first, or every plan would stop more tasks for the same claim.
+        // Room that's being freed comes first, or every plan would stop more tasks for the same
+        // claim.
         for candidates in [Candidates::AlreadyStopping, Candidates::All] {
             for node in &nodes {
                 if let Some(victims) = self.find_victims(group, *node, candidates, presence) {
@@ -89,7 +93,8 @@ impl<'a> Planner<'a> {
         false
     }
 
-    /// Which of a node's idle tasks have to exit before a task of `group` fits there. `None` if all aren't enough.
+    /// Which of a node's idle tasks have to exit before a task of `group` fits there. `None` if all
+    /// aren't enough.
     fn find_victims(
         &mut self,
         group: &Group<'_>,
@@ -161,8 +166,9 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether the idle tasks of a revision only give way to their own service. They have no weight, but are more than a
-/// spare: they serve the requests that match a rule, or get all traffic back as soon as they have recovered.
+/// Whether the idle tasks of a revision only give way to their own service. They have no weight,
+/// but are more than a spare: they serve the requests that match a rule, or get all traffic back as
+/// soon as they have recovered.
 fn is_reserved(service: &Service, revision: RevisionNumber) -> bool {
     let Some(rollout) = service.active_rollout().filter(|rollout| rollout.to == revision) else {
         return false;

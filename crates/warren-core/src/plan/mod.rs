@@ -1,7 +1,8 @@
-//! The plan of the leader: what should happen next for all services, and what each unfinished change waits for.
+//! The plan of the leader: what should happen next for all services, and what each unfinished
+//! change waits for.
 //!
-//! Each plan is computed from the replicated state ([`State`]) and the reports of agents ([`Observed`]). Nothing is
-//! remembered between plans. A converged cluster has an empty plan.
+//! Each plan is computed from the replicated state ([`State`]) and the reports of agents
+//! ([`Observed`]). Nothing is remembered between plans. A converged cluster has an empty plan.
 
 mod afterwards;
 mod autoscale;
@@ -54,17 +55,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use task_view::TaskView;
 
-/// The maximum number of placements in one command. This limits the size of a log entry (about 30 bytes each).
+/// The maximum number of placements in one command. This limits the size of a log entry (about 30
+/// bytes each).
 const PLACEMENTS_PER_COMMAND: usize = 1_000;
 
-/// The maximum time that a node needs to notice that it is cut off, and to confirm that the tasks it kills have exited.
+/// The maximum time that a node needs to notice that it is cut off, and to confirm that the tasks
+/// it kills have exited.
 const STOP_SLACK: Duration = Duration::from_secs(5);
 
 /// The commands to propose, and when to plan again.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Plan {
-    /// The commands to propose, in this order. Each carries a guard against a changed state. If one is refused, the
-    /// next round plans it again.
+    /// The commands to propose, in this order. Each carries a guard against a changed state. If one
+    /// is refused, the next round plans it again.
     pub commands: Vec<Command>,
     /// When to plan again at the latest, even if nothing changes before.
     pub wake_at: Option<ClusterTime>,
@@ -101,8 +104,9 @@ pub fn plan(state: &State, observed: &Observed, now: ClusterTime) -> Plan {
     planner.plan
 }
 
-/// The commands that do not depend on the rest of the plan. They mark tasks on dead nodes as lost, and drain the tasks
-/// of draining nodes that cannot wait for a replacement. The rest of the plan starts from their result.
+/// The commands that do not depend on the rest of the plan. They mark tasks on dead nodes as lost,
+/// and drain the tasks of draining nodes that cannot wait for a replacement. The rest of the plan
+/// starts from their result.
 fn node_commands(state: &State, now: ClusterTime) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes() {
@@ -120,12 +124,13 @@ fn node_commands(state: &State, now: ClusterTime) -> Vec<Command> {
     commands
 }
 
-/// When a task on a node that is down may be replaced: it no longer runs, or its service accepts two copies. The node
-/// hasn't heard from a leader since before it was marked as down.
+/// When a task on a node that is down may be replaced: it no longer runs, or its service accepts
+/// two copies. The node hasn't heard from a leader since before it was marked as down.
 fn ends_at(state: &State, node: &Node, task: &Task) -> ClusterTime {
     let Some(service) = state.service(task.service) else { return node.since };
     let span = match service.runs.of_task(task.id) {
-        // A run may finish out of sight, and its node can report that later. Whoever stops it gives up on that.
+        // A run may finish out of sight, and its node can report that later. Whoever stops it gives
+        // up on that.
         Some(run) => task.is_wanted().then(|| run.timeout().unwrap_or(RUN_TIMEOUT)),
         None => service.spec.restart.on_disconnect.stop_after(),
     };
@@ -135,8 +140,9 @@ fn ends_at(state: &State, node: &Node, task: &Task) -> ClusterTime {
     node.since.after(span + stop.unwrap_or_default() + STOP_SLACK)
 }
 
-/// Drains tasks on a draining node, even if their services then have too few tasks. After the deadline, these are all
-/// tasks. Before it, these are tasks that no other node can replace, because their service shares a volume of this one.
+/// Drains tasks on a draining node, even if their services then have too few tasks. After the
+/// deadline, these are all tasks. Before it, these are tasks that no other node can replace,
+/// because their service shares a volume of this one.
 fn evict(state: &State, node: &Node, now: ClusterTime, commands: &mut Vec<Command>) {
     let overdue = node.is_overdue(now);
     let reason = if overdue { StopReason::Overdue } else { StopReason::VolumeStays };
@@ -165,7 +171,8 @@ struct Planner<'a> {
     nodes: Option<NodeSet<'a>>,
     /// When all DNS servers serve a traffic epoch. Tasks that were drained together share one.
     settled: RefCell<BTreeMap<(u64, ClusterTime), ClusterTime>>,
-    /// The draining tasks that no client uses any longer. This depends on every node, so it is computed once.
+    /// The draining tasks that no client uses any longer. This depends on every node, so it is
+    /// computed once.
     drained: OnceCell<BTreeSet<TaskId>>,
     idle_tasks: Option<idle::IdleTasks<'a>>,
     /// The slots for idle tasks, which are placed after those of all services that have traffic.
@@ -202,7 +209,8 @@ impl<'a> Planner<'a> {
         self.tasks.get(&service.id).map_or(&[], Vec::as_slice)
     }
 
-    /// Plans again at `at`, or earlier. This plan has already handled everything that was due before now.
+    /// Plans again at `at`, or earlier. This plan has already handled everything that was due
+    /// before now.
     fn wake(&mut self, at: ClusterTime) {
         if at <= self.now {
             return;
@@ -211,8 +219,8 @@ impl<'a> Planner<'a> {
         self.plan.wake_at = Some(earlier);
     }
 
-    /// Plans again when the drain deadline of a node with remaining tasks passes, and when a task on a dead node must
-    /// have fenced itself.
+    /// Plans again when the drain deadline of a node with remaining tasks passes, and when a task
+    /// on a dead node must have fenced itself.
     fn wake_for_nodes(&mut self) {
         let state = self.state;
         for node in state.nodes().filter(|node| !node.up) {

@@ -1,4 +1,5 @@
-//! Follows how the older version of a rollout does beside the newer one, which may have migrated their database.
+//! Follows how the older version of a rollout does beside the newer one, which may have migrated
+//! their database.
 
 use super::Planner;
 use super::task_view::TaskView;
@@ -18,7 +19,8 @@ pub(super) fn transition(
     }
 
     let old_tasks = older_tasks(rollout, tasks);
-    // Without a database that the new image may have migrated, a single error is more likely a hiccup.
+    // Without a database that the new image may have migrated, a single error is more likely a
+    // hiccup.
     let is_outdone = |task: &&TaskView<'_>| {
         let smoke = task.status.map(|heard| &heard.smoke).filter(|smoke| smoke.is_outdone);
         smoke.is_some_and(|smoke| rollout.data.is_elsewhere || smoke.verdict == Verdict::Failed)
@@ -37,7 +39,8 @@ pub(super) fn transition(
     (pages != rollout.old_pages).then_some(Transition::OldPages(pages))
 }
 
-/// Why traffic can't return to the older version, with the ways out. `None` if it can, or if nothing else serves.
+/// Why traffic can't return to the older version, with the ways out. `None` if it can, or if
+/// nothing else serves.
 pub(super) fn failure(
     service: &Service,
     rollout: &Rollout,
@@ -65,8 +68,8 @@ pub(super) fn failure(
     })
 }
 
-/// When the tasks of a rollback have had long enough to open their web port. `None` unless all of them lack it, as
-/// after the failed version has saved another port in their volume.
+/// When the tasks of a rollback have had long enough to open their web port. `None` unless all of
+/// them lack it, as after the failed version has saved another port in their volume.
 pub(super) fn port_deadline(
     planner: &Planner<'_>,
     service: &Service,

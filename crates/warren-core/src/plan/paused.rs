@@ -1,4 +1,5 @@
-//! Decides which slots of a paused rolling update belong to the new revision, and how the two share its limits.
+//! Decides which slots of a paused rolling update belong to the new revision, and how the two share
+//! its limits.
 
 use super::slots::{count, to_u32};
 use super::task_view::TaskView;
@@ -31,7 +32,8 @@ impl Part<'_> {
     }
 }
 
-/// How many more tasks may start. If old tasks stop first, one that's still stopping takes room from both parts.
+/// How many more tasks may start. If old tasks stop first, one that's still stopping takes room
+/// from both parts.
 pub(super) fn room(limits: &ReplacementLimits, old: &Part<'_>, new: &Part<'_>) -> u32 {
     if limits.order == Order::StartFirst {
         return u32::MAX;
@@ -41,14 +43,16 @@ pub(super) fn room(limits: &ReplacementLimits, old: &Part<'_>, new: &Part<'_>) -
     to_u32(old.slots.len() + new.slots.len()).saturating_sub(live(old) + live(new))
 }
 
-/// The slots that the new revision has taken over. If their task exits, the next one is of the new revision too.
+/// The slots that the new revision has taken over. If their task exits, the next one is of the new
+/// revision too.
 pub(super) fn taken_slots(rollout: &Rollout, tasks: &[TaskView<'_>]) -> BTreeSet<Slot> {
     let mut by_slot: BTreeMap<Slot, Vec<&TaskView<'_>>> = BTreeMap::new();
     for task in tasks {
         by_slot.entry(task.slot).or_default().push(task);
     }
 
-    // While the old revision still runs, it's the better replacement for a task of one that has failed.
+    // While the old revision still runs, it's the better replacement for a task of one that has
+    // failed.
     let old_runs = tasks.iter().any(|task| Some(task.revision) == rollout.from && task.is_wanted());
     let prefers_old = old_runs && rollout.is_paused_by_failure();
 
@@ -69,7 +73,8 @@ pub(super) fn taken_slots(rollout: &Rollout, tasks: &[TaskView<'_>]) -> BTreeSet
             return false;
         }
 
-        // If the old task was lost rather than replaced, the new one hasn't earned the slot, unless it works.
+        // If the old task was lost rather than replaced, the new one hasn't earned the slot, unless
+        // it works.
         let was_lost =
             others().any(|task| task.desired == Desired::Run && task.changed >= newest.created);
         let works = newest.is_serving() && !rollout.failed_slots.contains_key(&newest.slot);

@@ -22,7 +22,8 @@ pub(super) fn plan(
 ) {
     let Some(rollout) = &service.rollout else { return };
 
-    // Record changed mounts before handling any failure, because they rule out an automatic rollback.
+    // Record changed mounts before handling any failure, because they rule out an automatic
+    // rollback.
     let next = if data::sees_change(planner.state, service, rollout, tasks) {
         Next::one(Transition::MountsChanged)
     } else if let Some(transition) = disturbance::transition(planner, service, rollout) {

@@ -1,7 +1,8 @@
 //! Restarts the clients of a database that don't reconnect after it has restarted (ADR-057).
 //!
-//! A client with pages is restarted if those still fail. Nothing shows how a worker does, so it's only restarted when
-//! it can hardly have coped: a lost node leaves its connections hanging, and a restore outdates what it has cached.
+//! A client with pages is restarted if those still fail. Nothing shows how a worker does, so it's
+//! only restarted when it can hardly have coped: a lost node leaves its connections hanging, and a
+//! restore outdates what it has cached.
 
 use super::store_restart::{StoreRestart, is_store, last_start, latest_restart, uses};
 use super::{Planner, baseline};
@@ -49,8 +50,8 @@ fn restart_client(planner: &mut Planner<'_>, service: &Service, cause: String) {
     }
 }
 
-/// Whether a service was running before the store restarted, and is safe to restart. A restart counts as a change, so
-/// there's only one.
+/// Whether a service was running before the store restarted, and is safe to restart. A restart
+/// counts as a change, so there's only one.
 fn may_restart(planner: &Planner<'_>, service: &Service, restart: StoreRestart<'_>) -> bool {
     let is_server = service.spec.mode != Mode::Job && !service.spec.is_one_off();
     let is_busy = service.active_rollout().is_some() || planner.state.has_migration_run(service);
@@ -62,7 +63,8 @@ fn may_restart(planner: &Planner<'_>, service: &Service, restart: StoreRestart<'
         && has_run_before(planner, service, restart.restarted_at)
 }
 
-/// Why the pages of `front` fail, if they've had a moment to recover. Has nodes request them if they don't yet.
+/// Why the pages of `front` fail, if they've had a moment to recover. Has nodes request them if
+/// they don't yet.
 fn lasting_failure(
     planner: &mut Planner<'_>,
     front: &Service,
@@ -94,7 +96,8 @@ fn lasting_failure(
     (deadline <= planner.now).then_some(why)
 }
 
-/// The services that may have lost their connections, if the pages of `front` fail: itself, or its backends.
+/// The services that may have lost their connections, if the pages of `front` fail: itself, or its
+/// backends.
 fn clients_behind<'a>(
     planner: &Planner<'_>,
     front: &'a Service,
@@ -107,7 +110,8 @@ fn clients_behind<'a>(
             && uses(planner, service, restart.store)
     };
     let mut clients: Vec<_> = services.iter().copied().filter(is_backend).collect();
-    // Nothing may say that it's a client. But if it has data of its own, it may be failing because it's migrating that.
+    // Nothing may say that it's a client. But if it has data of its own, it may be failing because
+    // it's migrating that.
     let may_be_client = clients.is_empty() && !front.spec.template.writes_data();
     if may_be_client || uses(planner, front, restart.store) {
         return vec![front];
@@ -117,7 +121,8 @@ fn clients_behind<'a>(
     clients
 }
 
-/// Whether all tasks were past their start at this time. A later one connects by itself, and may be migrating.
+/// Whether all tasks were past their start at this time. A later one connects by itself, and may be
+/// migrating.
 fn has_run_before(planner: &Planner<'_>, service: &Service, at: ClusterTime) -> bool {
     let start_time = planner.state.timings().recovery();
     let mut tasks = planner.tasks_of(service).iter().filter(|task| task.is_routable()).peekable();

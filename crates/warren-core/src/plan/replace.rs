@@ -13,8 +13,9 @@ use std::time::Duration;
 impl<'a> SlotPlanner<'_, 'a> {
     /// Removes old tasks whose replacement has been ready for `min_ready`.
     pub(super) fn finish_replacements(&mut self) {
-        // A rollback does without its last sick task, whichever slot that's in. Exceed `max_unavailable` by one for it,
-        // or `drain_task` would keep a task of the revision that's being rolled back.
+        // A rollback does without its last sick task, whichever slot that's in. Exceed
+        // `max_unavailable` by one for it, or `drain_task` would keep a task of the revision that's
+        // being rolled back.
         let sick = self.last_sick_task_of_rollback();
         self.spare += u32::from(sick.is_some());
 
@@ -45,7 +46,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         (task.is_sick(rollout.started) || sick_at <= self.planner.now).then_some(task.id)
     }
 
-    /// Begins the next replacements: starts their new tasks or drains their old ones, whichever comes first.
+    /// Begins the next replacements: starts their new tasks or drains their old ones, whichever
+    /// comes first.
     pub(super) fn replace_old(&mut self) {
         if self.counts.old == 0 {
             return;
@@ -94,8 +96,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         self.wait(None, reason, Some(self.goal.since), pause);
     }
 
-    /// Whether an old task that is not ready may soon be ready again. One failed health check must not stop a task of
-    /// the stable revision, because its successor has not proved itself yet.
+    /// Whether an old task that is not ready may soon be ready again. One failed health check must
+    /// not stop a task of the stable revision, because its successor has not proved itself yet.
     fn may_recover(&mut self, task: &TaskView<'_>) -> bool {
         let is_stable = task.is_routable() && Some(task.revision) == self.service.stable;
         if !is_stable || self.goal.fast {
@@ -113,8 +115,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         until > self.planner.now
     }
 
-    /// The counts that decide how many `useful` old tasks may stop. New tasks count after `min_ready`, and old ones
-    /// that may recover count as ready.
+    /// The counts that decide how many `useful` old tasks may stop. New tasks count after
+    /// `min_ready`, and old ones that may recover count as ready.
     fn counts_to_stop(&self, useful: &[&TaskView<'_>]) -> ReplacementCounts {
         let recovering = useful.iter().filter(|task| !self.has_traffic(task)).count();
         let new = self.slots.iter().filter_map(|slot| slot.new);
@@ -124,8 +126,9 @@ impl<'a> SlotPlanner<'_, 'a> {
         ReplacementCounts { ready, ..self.counts }
     }
 
-    /// The old tasks without a replacement, in the order in which they are replaced. Unready tasks come first, then
-    /// tasks that must move to another node, tasks of superseded rollouts, and earlier revisions.
+    /// The old tasks without a replacement, in the order in which they are replaced. Unready tasks
+    /// come first, then tasks that must move to another node, tasks of superseded rollouts, and
+    /// earlier revisions.
     fn next_to_replace(&mut self) -> Vec<TaskView<'a>> {
         let mut old = Vec::new();
         let is_paused = self.is_paused();

@@ -1,5 +1,5 @@
-//! Plans a service during a rollout. The rollout takes its next step first. If it has none to take, the tasks are
-//! adjusted to its goal.
+//! Plans a service during a rollout. The rollout takes its next step first. If it has none to take,
+//! the tasks are adjusted to its goal.
 
 use super::findings::{self, Findings};
 use super::health::{Health, failed_before_retry, health};
@@ -49,7 +49,8 @@ pub(super) fn plan<'a>(
     let tasks = tasks.as_slice();
 
     let mut next = if data::sees_change(planner.state, service, rollout, tasks) {
-        // Record changed mounts before handling any failure, because they rule out an automatic rollback.
+        // Record changed mounts before handling any failure, because they rule out an automatic
+        // rollback.
         Next::one(Transition::MountsChanged)
     } else if let Some(transition) = data::undo_step(planner.view(), service, rollout, tasks) {
         Next::one(transition)
@@ -109,8 +110,8 @@ fn store_findings(planner: &mut Planner<'_>, service: &Service, rollout: &Rollou
     propose(planner, service, rollout, findings.into_iter().flatten());
 }
 
-/// The evidence about the new revision, if it's time to store it. If it were stored whenever it rose, a new leader
-/// would roll back good versions more often.
+/// The evidence about the new revision, if it's time to store it. If it were stored whenever it
+/// rose, a new leader would roll back good versions more often.
 fn newest_evidence(
     planner: &mut Planner<'_>,
     service: &Service,
@@ -210,8 +211,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
         }
     }
 
-    /// Drains the tasks of other revisions than `kept` that have no traffic weight, and returns whether there were any.
-    /// They needn't wait for a replacement, which may never become ready.
+    /// Drains the tasks of other revisions than `kept` that have no traffic weight, and returns
+    /// whether there were any. They needn't wait for a replacement, which may never become ready.
     fn drain_unweighted(&mut self, kept: &[RevisionNumber]) -> bool {
         let split = &self.service.split;
         let has_no_weight = |task: &&TaskView<'_>| {
@@ -236,7 +237,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
         let (new_slots, old_slots): (Vec<_>, Vec<_>) =
             self.wanted.slots().into_iter().partition(|slot| taken.contains(slot));
 
-        // A new task in a slot of the old revision stays beside that for inspection, but isn't replaced.
+        // A new task in a slot of the old revision stays beside that for inspection, but isn't
+        // replaced.
         let is_beside = |task: &TaskView<'_>| {
             task.revision == to && old_slots.binary_search(&task.slot).is_ok()
         };
@@ -278,7 +280,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
         report
     }
 
-    /// Keeps `from` at its full size, with `count` tasks of `to` beside it. Without a count, the existing ones stay.
+    /// Keeps `from` at its full size, with `count` tasks of `to` beside it. Without a count, the
+    /// existing ones stay.
     fn beside(
         &mut self,
         from: RevisionNumber,
@@ -315,9 +318,10 @@ impl<'a> RolloutPlanner<'_, 'a> {
         )
     }
 
-    /// A rolling update normally tries one new task alone, so that it gets enough requests to warm up and be judged.
-    /// For a quiet service, that would only cost a round, so the whole first batch starts with it. The step still needs
-    /// just one task, and the others stop again if requests turn up after all.
+    /// A rolling update normally tries one new task alone, so that it gets enough requests to warm
+    /// up and be judged. For a quiet service, that would only cost a round, so the whole first
+    /// batch starts with it. The step still needs just one task, and the others stop again if
+    /// requests turn up after all.
     fn head_start(&self) -> u32 {
         let Self { planner, service, rollout, .. } = self;
         let replicas = self.wanted.count();
@@ -329,7 +333,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
         if is_quiet { limits.parallelism.min(limits.surge).min(replicas) } else { 0 }
     }
 
-    /// How many tasks of the stable revision have to be as young as the new ones, to be compared with them.
+    /// How many tasks of the stable revision have to be as young as the new ones, to be compared
+    /// with them.
     fn fresh_tasks(&self, count: Option<u32>) -> u32 {
         let analysis = &self.rollout.settings.analysis;
         let compares =
@@ -338,8 +343,8 @@ impl<'a> RolloutPlanner<'_, 'a> {
         if compares && is_fresh { count.unwrap_or_default() } else { 0 }
     }
 
-    /// Keeps tasks of other revisions, but stops those that are surplus after a scale-in. They would take the room that
-    /// `revision` needs to grow back.
+    /// Keeps tasks of other revisions, but stops those that are surplus after a scale-in. They
+    /// would take the room that `revision` needs to grow back.
     fn trim(&mut self, revision: RevisionNumber, mut report: ServiceReport) -> ServiceReport {
         let revisions: BTreeSet<_> = self.tasks.iter().map(|task| task.revision).collect();
         for other in revisions.into_iter().filter(|other| *other != revision) {
@@ -386,9 +391,11 @@ impl<'a> RolloutPlanner<'_, 'a> {
         only: Option<WantedSlots>,
         report: ServiceReport,
     ) -> ServiceReport {
-        // Every task of a rollout is planned here, so no phase can start the old image on changed data.
+        // Every task of a rollout is planned here, so no phase can start the old image on changed
+        // data.
         if self.rollout.data.mounts == Mounts::Changed && Some(goal.revision) == self.rollout.from {
-            // A failed task must not become ready after all, and take writes that the restore would discard.
+            // A failed task must not become ready after all, and take writes that the restore would
+            // discard.
             if self.rollout.phase.is_back() && self.rollout.data.can_undo() {
                 self.drain(tasks.iter());
             }
@@ -400,8 +407,9 @@ impl<'a> RolloutPlanner<'_, 'a> {
         slots.report
     }
 
-    /// Drains tasks that have no traffic weight, or that must stop before others start. Those that have exited stay, so
-    /// that users can read their logs. The next task in a slot replaces all but the last of them.
+    /// Drains tasks that have no traffic weight, or that must stop before others start. Those that
+    /// have exited stay, so that users can read their logs. The next task in a slot replaces all
+    /// but the last of them.
     fn drain<'t>(&mut self, tasks: impl Iterator<Item = &'t TaskView<'a>>)
     where
         'a: 't,
@@ -513,7 +521,8 @@ fn unacked_nodes(planner: &Planner<'_>, epoch: u64, settled_at: ClusterTime) -> 
     traffic::unacked(planner.observed, epoch).map(|node| planner.state.host(node)).collect()
 }
 
-/// Until when a new rollout waits for smoke tests to compare with: of its old revision, and of the rest of its app.
+/// Until when a new rollout waits for smoke tests to compare with: of its old revision, and of the
+/// rest of its app.
 fn baseline_until(
     planner: &Planner<'_>,
     service: &Service,

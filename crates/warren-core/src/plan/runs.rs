@@ -31,7 +31,8 @@ pub(super) fn plan<'a>(
     }
 }
 
-/// Whether the run is no longer wanted. A migration that has begun is left to finish, even after its rollout has ended.
+/// Whether the run is no longer wanted. A migration that has begun is left to finish, even after
+/// its rollout has ended.
 fn is_obsolete(service: &Service, run: &Run) -> bool {
     let is_awaited = |id| {
         service.rollout.as_ref().is_some_and(|rollout| rollout.id == id && !rollout.phase.is_back())
@@ -127,11 +128,12 @@ fn watch(
     let status = planner.observed.tasks.get(&task.id);
     let phase = status.map_or(task.phase, |status| status.phase.max(task.phase));
 
-    // Stopping a run cancels its pull, so with only its own timeout, a short job with a large image would never start.
+    // Stopping a run cancels its pull, so with only its own timeout, a short job with a large image
+    // would never start.
     let start_timeout = run.timeout().unwrap_or(RUN_TIMEOUT).max(PULL_TIMEOUT);
     let deadline = task.created.after(start_timeout);
-    // Enforce the deadline only for a task that's reported as still starting. Nodes time out running tasks
-    // themselves, and a silent node may have started this one.
+    // Enforce the deadline only for a task that's reported as still starting. Nodes time out
+    // running tasks themselves, and a silent node may have started this one.
     let is_starting = phase < TaskPhase::Running && node.up && status.is_some();
 
     let stop = if is_obsolete(service, run) {

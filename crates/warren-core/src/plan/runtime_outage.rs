@@ -1,8 +1,8 @@
 //! Gives up on a node whose container runtime stays down.
 //!
-//! Its containers may well be running, so they're moved as in a rebalance, and keep their traffic until then. But the
-//! node can't confirm that they've stopped, so in the end they count as lost. The tasks of a machine that's shutting
-//! down are moved in the same way.
+//! Its containers may well be running, so they're moved as in a rebalance, and keep their traffic
+//! until then. But the node can't confirm that they've stopped, so in the end they count as lost.
+//! The tasks of a machine that's shutting down are moved in the same way.
 
 use super::Planner;
 use super::slots::to_u32;
@@ -28,8 +28,8 @@ pub(super) fn given_up_at(view: LeaderView<'_>, node: NodeId) -> Option<ClusterT
     Some(status.runtime_since.after(RUNTIME_TIMEOUT))
 }
 
-/// Moves the tasks of a service without a rollout off such nodes, and off those that are shutting down, as far as they
-/// fit elsewhere.
+/// Moves the tasks of a service without a rollout off such nodes, and off those that are shutting
+/// down, as far as they fit elsewhere.
 pub(super) fn move_tasks(planner: &mut Planner<'_>, service: &Service, tasks: &[TaskView<'_>]) {
     let view = planner.view();
     let stranded: Vec<_> =
@@ -73,7 +73,8 @@ fn is_stranded(view: LeaderView<'_>, service: &Service, task: &Task) -> bool {
         && spec.template.volumes(task.slot).next().is_none()
 }
 
-/// Marks the tasks as lost that such nodes have been told to stop, so that drains, updates and deletions go on.
+/// Marks the tasks as lost that such nodes have been told to stop, so that drains, updates and
+/// deletions go on.
 pub(super) fn lose_stopping(view: LeaderView<'_>) -> Vec<Command> {
     let is_lost = |task: &Task| {
         task.is_live()
@@ -96,8 +97,9 @@ fn is_given_up(view: LeaderView<'_>, node: NodeId) -> bool {
     given_up_at(view, node).is_some_and(|at| at <= view.now)
 }
 
-/// Whether it's safe to replace a task that may still be running. `stop-after` promises that it isn't. And the agent
-/// makes a successor wait for the last writer of a volume, but not for that of a bind mount.
+/// Whether it's safe to replace a task that may still be running. `stop-after` promises that it
+/// isn't. And the agent makes a successor wait for the last writer of a volume, but not for that of
+/// a bind mount.
 fn may_replace_unseen(service: &Service) -> bool {
     let template = &service.spec.template;
     service.spec.restart.on_disconnect.stop_after().is_none()

@@ -14,14 +14,16 @@ use crate::time::ClusterTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The number of restarts in place after which a service is reported as crash-looping instead of starting.
+/// The number of restarts in place after which a service is reported as crash-looping instead of
+/// starting.
 const CRASH_LOOP_RESTARTS: u32 = 2;
 
-/// A crash loop is over once a task has stayed up this many times as long as it did between its crashes.
+/// A crash loop is over once a task has stayed up this many times as long as it did between its
+/// crashes.
 const RECOVERY_FACTOR: u32 = 2;
 
-/// How long a new leader waits for reports about running tasks: the longest lease, or until silent nodes are down if
-/// the cluster's timings are relaxed.
+/// How long a new leader waits for reports about running tasks: the longest lease, or until silent
+/// nodes are down if the cluster's timings are relaxed.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Plans one service. `tasks` contains all of its tasks.
@@ -99,8 +101,8 @@ fn complete_report(
     report.generation = service.generation;
 }
 
-/// Until when a new leader waits for reports about running tasks before it plans their service. Absent if it has all
-/// reports. A task without a report may well be ready.
+/// Until when a new leader waits for reports about running tasks before it plans their service.
+/// Absent if it has all reports. A task without a report may well be ready.
 fn awaits_reports_until(planner: &Planner<'_>, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
     let timeout = REPORT_TIMEOUT.max(planner.state.timings().leases.down_after());
     let until = planner.observed.since.after(timeout);
@@ -215,8 +217,9 @@ struct Recovery {
     detail: String,
 }
 
-/// When the tasks that are up again after several crashes will count as recovered. Without a health check, a task is
-/// ready as soon as it starts, so a crash loop would otherwise show as running between its crashes.
+/// When the tasks that are up again after several crashes will count as recovered. Without a health
+/// check, a task is ready as soon as it starts, so a crash loop would otherwise show as running
+/// between its crashes.
 fn last_recovery(service: &Service, tasks: &[TaskView<'_>]) -> Option<Recovery> {
     let has_failed = |task: &&TaskView<'_>| {
         task.phase == TaskPhase::Failed
@@ -254,7 +257,8 @@ fn recovery_after_restarts(service: &Service, task: &TaskView<'_>) -> Option<Clu
     Some(status.ready_since?.after(service.spec.update.min_ready.max(uptime * RECOVERY_FACTOR)))
 }
 
-/// A task that's replaced after a crash has used up its restarts within the window, which bounds its average uptime.
+/// A task that's replaced after a crash has used up its restarts within the window, which bounds
+/// its average uptime.
 fn recovery_after_replacement(
     service: &Service,
     task: &TaskView<'_>,
@@ -294,13 +298,15 @@ fn status(
     let lacks_tasks = proven_count + done_count < report.desired;
     let has_no_node = report.desired == 0 && service.spec.mode == Mode::Global;
 
-    // Count only the failures of slots that are still down, because a slot keeps them after it has recovered.
+    // Count only the failures of slots that are still down, because a slot keeps them after it has
+    // recovered.
     let is_down =
         |(_, slot): &(_, _)| !tasks.iter().any(|task| task.slot == *slot && task.is_serving());
     let is_failing =
         lacks_tasks && (tasks.iter().any(is_crashing) || service.failures.keys().any(is_down));
 
-    // A rollout that's about to end doesn't count failed slots, but a one-off task is never started again.
+    // A rollout that's about to end doesn't count failed slots, but a one-off task is never started
+    // again.
     let has_failed = |task: &TaskView<'_>| {
         task.phase == TaskPhase::Failed
             && task.revision == service.current

@@ -1,5 +1,5 @@
-//! Plans the slots of one service: fills empty ones, replaces old tasks and removes surplus ones, until every wanted
-//! slot runs one revision.
+//! Plans the slots of one service: fills empty ones, replaces old tasks and removes surplus ones,
+//! until every wanted slot runs one revision.
 
 use super::Planner;
 use super::task_view::TaskView;
@@ -45,7 +45,8 @@ pub(super) struct Goal<'a> {
     pub(super) settings: &'a UpdateSettings,
     /// How long a task must have been ready before it counts.
     pub(super) min_ready: Duration,
-    /// Whether `max_surge` and `max_unavailable` are the only limits. A rollback may exceed the surge as well.
+    /// Whether `max_surge` and `max_unavailable` are the only limits. A rollback may exceed the
+    /// surge as well.
     pub(super) fast: bool,
     /// Since when this goal exists.
     pub(super) since: ClusterTime,
@@ -66,8 +67,8 @@ pub(super) struct SlotPlanner<'p, 'a> {
     pub(super) slots: Vec<SlotTasks<'a>>,
     pub(super) limits: ReplacementLimits,
     pub(super) counts: ReplacementCounts,
-    /// How many serving tasks may still be drained in this round. At least the wanted number minus `max_unavailable`
-    /// must remain.
+    /// How many serving tasks may still be drained in this round. At least the wanted number minus
+    /// `max_unavailable` must remain.
     pub(super) spare: u32,
     /// The slots that need a new task.
     pub(super) place: Vec<Slot>,
@@ -141,7 +142,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         surplus
     }
 
-    /// Sorts the tasks into the wanted slots. Tasks outside of a wanted slot, or a second one in a slot, are surplus.
+    /// Sorts the tasks into the wanted slots. Tasks outside of a wanted slot, or a second one in a
+    /// slot, are surplus.
     fn fill_slots(&mut self, wanted: &WantedSlots) -> Vec<Surplus<'a>> {
         let empty = |slot| SlotTasks { slot, new: None, old: None, ended: None };
         self.slots = wanted.slots().into_iter().map(empty).collect();
@@ -197,12 +199,14 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         self.planner.node(task.node).is_some_and(|node| node.is_open())
     }
 
-    /// Whether a task may stay on its node: the node accepts tasks, and no move to another node was requested.
+    /// Whether a task may stay on its node: the node accepts tasks, and no move to another node was
+    /// requested.
     pub(super) fn is_in_place(&self, task: &Task) -> bool {
         self.is_on_open_node(task) && self.service.moving(task.slot, task.id).is_none()
     }
 
-    /// Whether a task's node is down but may still run it. It is not replaced until it must have fenced itself.
+    /// Whether a task's node is down but may still run it. It is not replaced until it must have
+    /// fenced itself.
     pub(super) fn is_cut_off(&self, task: &Task) -> bool {
         task.is_live() && self.planner.node(task.node).is_some_and(|node| !node.up)
     }
@@ -221,7 +225,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         let old = self.slots.iter().filter(|slot| slot.new.is_none() && slot.old.is_some());
         let replicas = to_u32(self.slots.len());
 
-        // A rollback does not wait for tasks that have left traffic, however long they take to stop.
+        // A rollback does not wait for tasks that have left traffic, however long they take to
+        // stop.
         let live = if self.goal.fast && self.limits.order == Order::StartFirst {
             count(self.tasks, |task| task.is_wanted())
         } else {
@@ -252,8 +257,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         ended.is_some_and(|task| is_done(self.service, self.goal.revision, &task))
     }
 
-    /// Whether a task of a global service has completed its work on a node that is down or draining. It must not run
-    /// again when the node is back.
+    /// Whether a task of a global service has completed its work on a node that is down or
+    /// draining. It must not run again when the node is back.
     fn is_done_on_absent_node(&self, task: &TaskView<'_>) -> bool {
         let known = self.planner.node(task.node).is_some();
         self.service.spec.mode == Mode::Global && known && self.is_done(Some(*task))
@@ -265,7 +270,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         task.is_serving() && share != Some(Weight::ZERO)
     }
 
-    /// Drains a task, so that it stops later. A serving task is only drained while enough others serve.
+    /// Drains a task, so that it stops later. A serving task is only drained while enough others
+    /// serve.
     pub(super) fn drain_task(&mut self, task: &TaskView<'_>, reason: StopReason) {
         if self.has_traffic(task) {
             let Some(left) = self.spare.checked_sub(1) else {
@@ -340,8 +346,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
         self.propose_placements();
     }
 
-    /// Makes the current revision the stable one, if every slot has run it for `min_ready`. Later rollbacks return to
-    /// it.
+    /// Makes the current revision the stable one, if every slot has run it for `min_ready`. Later
+    /// rollbacks return to it.
     pub(super) fn accept(&mut self) {
         let service = self.service;
         let settled = self.slots.iter().all(|slot| {
@@ -350,7 +356,8 @@ impl<'p, 'a> SlotPlanner<'p, 'a> {
                     || slot.new.is_some_and(|task| self.is_available(&task)))
         });
         let works = self.report.failed == 0;
-        // A first version that a hook has refused keeps its tasks, but only `retry` asks that hook again.
+        // A first version that a hook has refused keeps its tasks, but only `retry` asks that hook
+        // again.
         let failure = service.latest_rollout().and_then(|rollout| rollout.failure);
         let is_refused = service.stable.is_none() && failure == Some(Trigger::Hook);
         if settled && works && !is_refused && service.stable != Some(service.current) {
@@ -374,7 +381,8 @@ fn limits(service: &Service, goal: &Goal<'_>, replicas: u32) -> ReplacementLimit
     }
 
     let is_back = service.rollout.as_ref().is_some_and(|rollout| rollout.is_rollback());
-    // Users are getting the bad version, so all replacements start at once, as far as the nodes have room.
+    // Users are getting the bad version, so all replacements start at once, as far as the nodes
+    // have room.
     let surge = if is_back && limits.order == Order::StartFirst {
         limits.surge.max(replicas)
     } else {
@@ -395,7 +403,8 @@ pub(super) fn is_done(service: &Service, revision: RevisionNumber, task: &Task) 
     }
 }
 
-/// Keeps one of two tasks in the same place: the one that serves, otherwise the older one. Returns the other.
+/// Keeps one of two tasks in the same place: the one that serves, otherwise the older one. Returns
+/// the other.
 fn keep_best<'a>(place: &mut Option<TaskView<'a>>, task: TaskView<'a>) -> Option<TaskView<'a>> {
     let Some(held) = *place else {
         *place = Some(task);

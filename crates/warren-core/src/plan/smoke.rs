@@ -9,11 +9,12 @@ use crate::time::ClusterTime;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a rollout waits for an old task's report: a little longer than a node waits for a page. After that, the
-/// baseline is what the old revision did when it was rolled out.
+/// How long a rollout waits for an old task's report: a little longer than a node waits for a page.
+/// After that, the baseline is what the old revision did when it was rolled out.
 pub(super) const BASELINE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Stores the first report about each of the two revisions, so that it survives the leader and the task.
+/// Stores the first report about each of the two revisions, so that it survives the leader and the
+/// task.
 pub(super) fn new_report(
     service: &Service,
     rollout: &Rollout,
@@ -29,7 +30,8 @@ pub(super) fn new_report(
     None
 }
 
-/// Until when the rollout leaves all tasks alone, because an old one is about to report. The time may be past.
+/// Until when the rollout leaves all tasks alone, because an old one is about to report. The time
+/// may be past.
 pub(super) fn baseline_deadline(service: &Service, tasks: &[TaskView<'_>]) -> Option<ClusterTime> {
     let rollout = service.lacks_baseline()?;
     let can_report =

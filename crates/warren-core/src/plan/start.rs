@@ -88,7 +88,8 @@ impl SlotPlanner<'_, '_> {
         }
     }
 
-    /// The slots with a task that may still write to its volume. The next task must not write concurrently.
+    /// The slots with a task that may still write to its volume. The next task must not write
+    /// concurrently.
     fn slots_with_writer(&self) -> BTreeSet<Slot> {
         let revision = self.service.revisions.get(&self.goal.revision);
         let replicas = self.service.spec.mode.replicas().unwrap_or(self.counts.replicas);
@@ -183,8 +184,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         Activity::of(self.service, tasks)
     }
 
-    /// Preempts idle tasks for slots that found no node. Skips first deployments, idle revisions and, except in a
-    /// rollback, slots that still have a serving task.
+    /// Preempts idle tasks for slots that found no node. Skips first deployments, idle revisions
+    /// and, except in a rollback, slots that still have a serving task.
     fn preempt(
         &mut self,
         group: &Group<'_>,
@@ -207,8 +208,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         }
     }
 
-    /// The nodes that run a stable task, if the requests to the new revision are analysed. If a node is to blame for
-    /// errors, both tasks have them.
+    /// The nodes that run a stable task, if the requests to the new revision are analysed. If a
+    /// node is to blame for errors, both tasks have them.
     fn nodes_to_compare(&self) -> BTreeSet<NodeId> {
         let rollout =
             self.service.analysed_rollout().filter(|rollout| rollout.to == self.goal.revision);
@@ -218,9 +219,9 @@ impl<'a> SlotPlanner<'_, 'a> {
         tasks.map(|task| task.node).collect()
     }
 
-    /// The nodes of tasks that run alongside those of this goal, as in a canary. Empty if the service does not limit
-    /// its tasks per node. The stable revision does not wait for such tasks, because a rollback needs it. Nor
-    /// does a revision with traffic wait for idle ones.
+    /// The nodes of tasks that run alongside those of this goal, as in a canary. Empty if the
+    /// service does not limit its tasks per node. The stable revision does not wait for such tasks,
+    /// because a rollback needs it. Nor does a revision with traffic wait for idle ones.
     fn nodes_beside(&self) -> Vec<NodeId> {
         let is_stable = self.service.stable == Some(self.goal.revision);
         if is_stable || self.service.spec.placement.max_per_node.is_none() {
@@ -245,7 +246,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         others.map(|task| task.node).chain(placed).collect()
     }
 
-    /// The slots that need a new task and have all their volumes. The others wait for a transfer or an operator.
+    /// The slots that need a new task and have all their volumes. The others wait for a transfer or
+    /// an operator.
     fn without_missing_volumes(&mut self) -> Vec<Slot> {
         let state = self.planner.state;
         let mut slots = Vec::new();
@@ -299,7 +301,8 @@ impl<'a> SlotPlanner<'_, 'a> {
         slots: Vec<Slot>,
         presence: &mut Presence<'a>,
     ) -> Vec<Choice> {
-        // Tasks that must run on a specific node come first: where their volumes are, or where an operator moves them.
+        // Tasks that must run on a specific node come first: where their volumes are, or where an
+        // operator moves them.
         let mut choices = Vec::new();
         let mut unpinned_slots = Vec::new();
         for slot in slots {

@@ -18,7 +18,8 @@ pub(super) struct StoreRestart<'a> {
     pub(super) until: ClusterTime,
 }
 
-/// The latest restart of a store among `services`, while its clients are watched. `None` while any store is down.
+/// The latest restart of a store among `services`, while its clients are watched. `None` while any
+/// store is down.
 pub(super) fn latest_restart<'a>(
     planner: &Planner<'_>,
     services: &[&'a Service],
@@ -65,7 +66,8 @@ fn may_be_store(service: &Service) -> bool {
     service.spec.template.writes_data() && service.spec.mode != Mode::Job && !service.serves_pages()
 }
 
-/// Whether a service only uses a store, and nobody uses it. Many workers share a volume with their web server.
+/// Whether a service only uses a store, and nobody uses it. Many workers share a volume with their
+/// web server.
 fn is_worker(planner: &Planner<'_>, service: &Service) -> bool {
     let stable = service.stable.and_then(|stable| service.revisions.get(&stable));
     if stable.is_none_or(|revision| !open_ports(revision).is_empty()) {

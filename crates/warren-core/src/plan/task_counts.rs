@@ -37,8 +37,8 @@ impl Counter<'_, '_> {
             }
 
             if !task.is_live() {
-                // A task that has failed for good doesn't complete its slot after an overrule: that only accepts a
-                // version that runs.
+                // A task that has failed for good doesn't complete its slot after an overrule: that
+                // only accepts a version that runs.
                 let is_dead = self.rollout.is_overruled
                     && revision == self.rollout.to
                     && task.end_was_failure();

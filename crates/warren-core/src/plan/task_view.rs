@@ -30,7 +30,8 @@ impl TaskView<'_> {
         self.status.and_then(|status| status.ready_since)
     }
 
-    /// Like [`Self::ready_since`], but absent for a task that only gets traffic because no other could take it.
+    /// Like [`Self::ready_since`], but absent for a task that only gets traffic because no other
+    /// could take it.
     pub(super) fn proven_since(&self) -> Option<ClusterTime> {
         self.status.filter(|status| status.smoke.is_clear())?.ready_since
     }
@@ -44,8 +45,8 @@ impl TaskView<'_> {
         self.is_routable() && self.is_ready()
     }
 
-    /// Whether the task is unready although it's past its start: it has been ready before, has exited before, or was
-    /// already there when a rollout `started`.
+    /// Whether the task is unready although it's past its start: it has been ready before, has
+    /// exited before, or was already there when a rollout `started`.
     pub(super) fn is_sick(&self, started: ClusterTime) -> bool {
         let is_past_start = |status: &TaskObserved| {
             status.lapses.total() > 0 || status.restarts > 0 || self.created < started
@@ -78,8 +79,8 @@ impl TaskView<'_> {
     }
 }
 
-/// The tasks in the slots of each service. Both maps are sorted by task ID, so one pass joins them. Reports about tasks
-/// on a node that is down are ignored: such a task is not ready.
+/// The tasks in the slots of each service. Both maps are sorted by task ID, so one pass joins them.
+/// Reports about tasks on a node that is down are ignored: such a task is not ready.
 pub(super) fn by_service<'a>(
     state: &'a State,
     observed: &'a Observed,

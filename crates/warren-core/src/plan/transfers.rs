@@ -12,7 +12,8 @@ use crate::state::State;
 use crate::units::Span;
 use std::time::Duration;
 
-/// How long a release waits for a snapshot that it can do without. The volume may have grown since it was measured.
+/// How long a release waits for a snapshot that it can do without. The volume may have grown since
+/// it was measured.
 const OPTIONAL_SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(3);
 
 pub(super) fn plan(planner: &mut Planner<'_>) {
@@ -60,7 +61,8 @@ pub(super) fn awaited_data(
     None
 }
 
-/// The transfer that a release of `app` has to wait for, since it would be blamed for the pause or the downtime.
+/// The transfer that a release of `app` has to wait for, since it would be blamed for the pause or
+/// the downtime.
 pub(super) fn awaited_by_release(state: &State, app: &AppName) -> Option<WaitReason> {
     for transfer in state.active_transfers().filter(|transfer| transfer.is_exclusive()) {
         for name in transfer.volumes() {

@@ -79,8 +79,8 @@ pub(super) fn verify(planner: &mut Planner<'_>, app: &App, release: &Release) ->
     }
 }
 
-/// When nodes will have reported a failure to open the step's new ports, if that's still ahead. A rollout takes longer
-/// than this, but a step that only changes the ports has none.
+/// When nodes will have reported a failure to open the step's new ports, if that's still ahead. A
+/// rollout takes longer than this, but a step that only changes the ports has none.
 fn ports_reported_at(planner: &Planner<'_>, step: &Step) -> Option<ClusterTime> {
     let until = step.since.after(planner.state.leases().lease);
     (step.changes_ports() && !step.changes_template() && until > planner.now).then_some(until)
@@ -100,7 +100,8 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
         added_spec.routes.retain(|route| !old.routes.contains(route));
     }
 
-    // Nothing is wrong with a release behind a firewall: it works as soon as the operator opens the port.
+    // Nothing is wrong with a release behind a firewall: it works as soon as the operator opens the
+    // port.
     let mut port_problems = closed_ports(planner.state, planner.observed, &added_spec);
     port_problems.retain(|problem| problem.kind != NodeProblemKind::PortFirewalled);
 
@@ -113,7 +114,8 @@ fn closed_port(planner: &Planner<'_>, release: &Release, index: usize) -> Option
     Some(Problem { why, suspect: index, deadline: planner.now, rolls_back: true, is_page: false })
 }
 
-/// A one-off service whose command has failed. A rollback would run the previous command a second time.
+/// A one-off service whose command has failed. A rollback would run the previous command a second
+/// time.
 fn failed_command(
     planner: &Planner<'_>,
     release: &Release,
@@ -172,7 +174,8 @@ fn broken_page(
         if since.is_some() { Recheck::of(planner.view(), front) } else { Recheck::Unknown };
     let why = recheck.problem(front)?;
 
-    // A backend that listens but doesn't respond yet may be migrating, which must not be interrupted.
+    // A backend that listens but doesn't respond yet may be migrating, which must not be
+    // interrupted.
     let is_failing = matches!(recheck, Recheck::Failing(_) | Recheck::Slow(_));
     let may_migrate = !is_failing && rollout.is_some_and(|rollout| rollout.data.exists());
 

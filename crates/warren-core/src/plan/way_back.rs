@@ -7,8 +7,8 @@ use crate::objects::service::Service;
 use crate::report::{ServiceReport, WaitReason};
 use crate::rollout::{Rollout, RolloutWait};
 
-/// The tasks that a rollout replaces instead of waiting to move traffic back to them. A task that's only unready is
-/// never restarted, so it might keep visitors on the other version for good.
+/// The tasks that a rollout replaces instead of waiting to move traffic back to them. A task that's
+/// only unready is never restarted, so it might keep visitors on the other version for good.
 pub(super) fn dead_ends<'a>(
     planner: &mut Planner<'_>,
     service: &Service,
@@ -42,8 +42,8 @@ pub(super) fn dead_ends<'a>(
     dead_ends
 }
 
-/// The revision that traffic is to return to: in a rollback, after `advance` was lowered, or after an update has
-/// superseded another.
+/// The revision that traffic is to return to: in a rollback, after `advance` was lowered, or after
+/// an update has superseded another.
 fn destination(
     service: &Service,
     rollout: &Rollout,

@@ -49,7 +49,8 @@ impl<'a> Facts<'a> {
         problems
     }
 
-    /// What a node reports. The last report of a disconnected one doesn't count, because it may be outdated.
+    /// What a node reports. The last report of a disconnected one doesn't count, because it may be
+    /// outdated.
     pub(super) fn reported_by(&self, node: NodeId) -> &'a [NodeProblem] {
         match self.observed.nodes.get(&node) {
             Some(report) if report.connected => &report.problems,

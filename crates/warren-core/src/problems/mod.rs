@@ -1,5 +1,5 @@
-//! Derives the one list of everything that needs attention. `warren status`, `why`, `app ls`, the verdicts of commands,
-//! the dashboard and notifications all render it.
+//! Derives the one list of everything that needs attention. `warren status`, `why`, `app ls`, the
+//! verdicts of commands, the dashboard and notifications all render it.
 
 mod cluster;
 mod problem;
@@ -93,16 +93,16 @@ impl Facts<'_> {
         self.sort_and_mark_incomplete(problems)
     }
 
-    /// Whether this manager leads, and no longer waits for the nodes' first reports. Until then it counts no task as
-    /// ready, and can't tell what a silent node has taken with it.
+    /// Whether this manager leads, and no longer waits for the nodes' first reports. Until then it
+    /// counts no task as ready, and can't tell what a silent node has taken with it.
     #[must_use]
     pub fn is_informed(&self) -> bool {
         let mut waits = self.report.services.values().flat_map(|service| &service.waits);
         self.is_leader && !waits.any(|wait| matches!(wait.reason, WaitReason::Listening))
     }
 
-    /// Sorts the list. An uninformed manager says so, rather than reporting outages that may not exist, or that all is
-    /// well.
+    /// Sorts the list. An uninformed manager says so, rather than reporting outages that may not
+    /// exist, or that all is well.
     fn sort_and_mark_incomplete(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
         if !self.is_informed() {
             problems.retain(|problem| problem.kind != ProblemKind::TasksMissing);

@@ -1,4 +1,5 @@
-//! Something that needs attention. Programs read its kind, urgency and impact; its text is only for people.
+//! Something that needs attention. Programs read its kind, urgency and impact; its text is only for
+//! people.
 
 use crate::node_problem::NodeProblem;
 use crate::spec::ServiceName;
@@ -37,7 +38,8 @@ pub enum ProblemKind {
     TasksMissing,
     /// A proxy sees a service fail. Any visitor can cause that.
     FailingRequests,
-    /// The pages of a service's app haven't been seen to work since the service was restarted, restored or moved.
+    /// The pages of a service's app haven't been seen to work since the service was restarted,
+    /// restored or moved.
     FailingPages,
     /// A rollout only continues once a person has done something.
     RolloutWaits,
@@ -80,7 +82,8 @@ pub enum Urgency {
     Low,
     /// Never, because the rollout that it's about has messages of its own.
     Announced,
-    /// Never, and it fails no check either: Warren has already dealt with it, or is still looking into it.
+    /// Never, and it fails no check either: Warren has already dealt with it, or is still looking
+    /// into it.
     Resolved,
 }
 

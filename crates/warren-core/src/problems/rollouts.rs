@@ -13,12 +13,14 @@ use crate::rollout::{
 use crate::time::ClusterTime;
 use std::time::Duration;
 
-/// How long the end of an update is mentioned. Only another update would clear it, which may take weeks, and meanwhile
-/// it would hide new problems from whoever only sees the exit code of `warren status --check`.
+/// How long the end of an update is mentioned. Only another update would clear it, which may take
+/// weeks, and meanwhile it would hide new problems from whoever only sees the exit code of
+/// `warren status --check`.
 const MENTIONED_FOR: Duration = Duration::from_hours(1);
 
 impl Facts<'_> {
-    /// Flags a rollout in progress that waits for a person, or whose new version may be worse than the old one.
+    /// Flags a rollout in progress that waits for a person, or whose new version may be worse than
+    /// the old one.
     pub(super) fn of_rollout(&self, service: &Service) -> Option<Problem> {
         let rollout = service.rollout.as_ref()?;
         // While the old version stands in, visitors don't get the one that was deployed.
@@ -53,7 +55,8 @@ impl Facts<'_> {
         self.report.rollout_waits(service).find(|wait| wait.action_needed().is_some())
     }
 
-    /// Flags an update that Warren has rolled back, or that has gone wrong after its acceptance and still runs.
+    /// Flags an update that Warren has rolled back, or that has gone wrong after its acceptance and
+    /// still runs.
     pub(super) fn of_last_update(&self, service: &Service) -> Option<Problem> {
         let name = &service.spec.name;
         if let Some(text) = degradation(service, self.now) {
@@ -81,7 +84,8 @@ impl Facts<'_> {
         let release = self.state.last_release_of(service)?;
         let why = release.outage.as_ref()?;
 
-        // A rollback that a user has asked for blames nobody, so the last of the app's dependents stands for it.
+        // A rollback that a user has asked for blames nobody, so the last of the app's dependents
+        // stands for it.
         let blamed = match &release.failure {
             Some((failed, _)) => failed,
             None => &release.steps.last()?.member.spec.name,
@@ -114,7 +118,8 @@ impl Facts<'_> {
             .filter(|at| *at > latest.attempt_at && !latest.excuses(*at))
             .collect();
 
-        // Exits within one outage probably share a cause outside the release, such as a restart of its database.
+        // Exits within one outage probably share a cause outside the release, such as a restart of
+        // its database.
         let span = exits.iter().max()?.since(*exits.iter().min()?);
         if span <= self.state.timings().outage() * 2 {
             return None;
@@ -129,7 +134,8 @@ impl Facts<'_> {
         Some(Problem { urgency: Urgency::Low, ..problem })
     }
 
-    /// A sentence that names the update before a service's trouble, if Warren no longer rolls that back by itself.
+    /// A sentence that names the update before a service's trouble, if Warren no longer rolls that
+    /// back by itself.
     pub(super) fn recent_release_hint(&self, service: &Service) -> Option<String> {
         let latest = recent_rollout(service, self.now)?;
         let is_final = latest.accepted.is_some() && service.judged_after_acceptance().is_none();
@@ -204,7 +210,8 @@ pub fn disregarded_finding(observed: &Observed, rollout: &Rollout) -> Option<Str
     rollout.suspicion.clone().or(of_selected).or(waived)
 }
 
-/// What has gone wrong with a service's latest update after its acceptance, unless that is being undone or is long ago.
+/// What has gone wrong with a service's latest update after its acceptance, unless that is being
+/// undone or is long ago.
 #[must_use]
 pub fn degradation(service: &Service, now: ClusterTime) -> Option<&str> {
     let latest = recent_rollout(service, now)?;

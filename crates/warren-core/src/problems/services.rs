@@ -154,7 +154,8 @@ impl Facts<'_> {
         Some(&failed.max_by_key(|task| task.changed)?.end.as_ref()?.message)
     }
 
-    /// What the proxies of connected nodes report, by service. A node could make up any name, so only look names up.
+    /// What the proxies of connected nodes report, by service. A node could make up any name, so
+    /// only look names up.
     fn sightings(&self) -> BTreeMap<&ServiceName, Sighting<'_>> {
         let mut sightings = BTreeMap::new();
         for node in self.state.nodes().filter(|node| node.up) {
@@ -169,8 +170,9 @@ impl Facts<'_> {
     }
 
     fn of_requests(&self, service: &Service, sighting: &Sighting<'_>) -> Problem {
-        // Requests may fail briefly during any release of the app, or while a service has no ready task, as in a move.
-        // Those failures can wait, because a bad release and a service that stays down have messages of their own.
+        // Requests may fail briefly during any release of the app, or while a service has no ready
+        // task, as in a move. Those failures can wait, because a bad release and a service that
+        // stays down have messages of their own.
         let is_releasing = self.state.app_services(service).iter().any(|own| own.rollout.is_some());
         let can_wait = is_releasing || sighting.problem.kind == NodeProblemKind::NoReadyTask;
 
@@ -183,8 +185,8 @@ impl Facts<'_> {
     }
 }
 
-/// The kind of problem of a service that is missing tasks, and whether it works. `is_moving` says whether a rollout is
-/// replacing them.
+/// The kind of problem of a service that is missing tasks, and whether it works. `is_moving` says
+/// whether a rollout is replacing them.
 fn classify(report: &ServiceReport, is_moving: bool) -> (ProblemKind, Impact) {
     let ServiceReport { status, desired, ready, .. } = *report;
     if status == ServiceStatus::Failed {
@@ -197,7 +199,8 @@ fn classify(report: &ServiceReport, is_moving: bool) -> (ProblemKind, Impact) {
         return (ProblemKind::CrashLooping, impact);
     }
 
-    // A service that still has a task still serves, and a rollout has its own verdict. Otherwise, it may be restarting.
+    // A service that still has a task still serves, and a rollout has its own verdict. Otherwise,
+    // it may be restarting.
     let impact = if ready > 0 || is_moving { Impact::Warning } else { Impact::Unsettled };
     (ProblemKind::TasksMissing, impact)
 }

@@ -1,6 +1,6 @@
-//! What a rollout does so that a new revision can be judged by its requests: it starts with a small traffic weight,
-//! waits until there are enough to compare, and finally monitors it with all traffic. The judges are in
-//! [`crate::analysis::judge`].
+//! What a rollout does so that a new revision can be judged by its requests: it starts with a small
+//! traffic weight, waits until there are enough to compare, and finally monitors it with all
+//! traffic. The judges are in [`crate::analysis::judge`].
 
 use super::{Facts, Pending, Phase, REQUESTS_MIN, ReplacementLimits, Rollout, RolloutWait, Waiver};
 use crate::analysis::judge::Signs;
@@ -11,18 +11,19 @@ use crate::timings::Timings;
 use crate::units::Weight;
 use std::time::Duration;
 
-/// The maximum traffic weight of the first new task of a rolling update, in thousandths. A smaller one lets fewer
-/// requests fail, but with few requests, a fault is found too late.
+/// The maximum traffic weight of the first new task of a rolling update, in thousandths. A smaller
+/// one lets fewer requests fail, but with few requests, a fault is found too late.
 const TRIAL_WEIGHT: u16 = 100;
-/// How long the requests to the old revision are counted before its tasks stop, if they may all be gone at once. The
-/// judge needs 10 s of them, and nodes report every 2 s.
+/// How long the requests to the old revision are counted before its tasks stop, if they may all be
+/// gone at once. The judge needs 10 s of them, and nodes report every 2 s.
 const MEASURE_OLD_FOR: Duration = Duration::from_secs(14);
-/// How often the evidence is stored. A new leader loses whatever came later. Each write costs a log entry of about a
-/// kilobyte.
+/// How often the evidence is stored. A new leader loses whatever came later. Each write costs a log
+/// entry of about a kilobyte.
 pub(crate) const EVIDENCE_EVERY: Duration = Duration::from_secs(10);
 
-/// How long a rollout watches the new revision with all traffic, if its requests are analysed. After a comparison with
-/// the old tasks, that's only for faults that need the full load, and half the time is enough.
+/// How long a rollout watches the new revision with all traffic, if its requests are analysed.
+/// After a comparison with the old tasks, that's only for faults that need the full load, and half
+/// the time is enough.
 pub(crate) fn monitor_period(
     spec: &ServiceSpec,
     settings: &UpdateSettings,
@@ -36,13 +37,14 @@ pub(crate) fn monitor_period(
     }
 }
 
-/// The steps of a rolling update whose requests are analysed: the first new task has a small weight, then an equal one
-/// for as long as the verdict is [`Pending`], then all tasks are replaced. Empty if the old task has to stop first, and
-/// for other strategies.
+/// The steps of a rolling update whose requests are analysed: the first new task has a small
+/// weight, then an equal one for as long as the verdict is [`Pending`], then all tasks are
+/// replaced. Empty if the old task has to stop first, and for other strategies.
 ///
-/// If the service has only one task, nothing is left to replace after the first step. So the old task keeps running
-/// while the new one is watched with all requests, and a rollback doesn't have to start anything. In a larger service,
-/// one old task could not take over the requests of all others.
+/// If the service has only one task, nothing is left to replace after the first step. So the old
+/// task keeps running while the new one is watched with all requests, and a rollback doesn't have
+/// to start anything. In a larger service, one old task could not take over the requests of all
+/// others.
 pub(crate) fn trial_steps(spec: &ServiceSpec, timings: Timings) -> Vec<Step> {
     let Some(TrialWeights { initial, equal }) = trial_weights(spec) else { return Vec::new() };
 
@@ -78,13 +80,14 @@ fn trial_weights(spec: &ServiceSpec) -> Option<TrialWeights> {
     (is_rolling && initial > Weight::ZERO).then_some(TrialWeights { initial, equal })
 }
 
-/// Whether the next step is the one in which a rolling update compares the revisions at equal weights.
+/// Whether the next step is the one in which a rolling update compares the revisions at equal
+/// weights.
 pub(super) fn comparison_follows(rollout: &Rollout) -> bool {
     rollout.strategy == Strategy::Rolling && rollout.step as usize + 2 < rollout.steps.len()
 }
 
-/// Why a step doesn't end before the verdict on the new revision. Steps and a `monitor` that the user has set take
-/// precedence over waiting for more requests.
+/// Why a step doesn't end before the verdict on the new revision. Steps and a `monitor` that the
+/// user has set take precedence over waiting for more requests.
 pub(super) fn pending(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
     if !rollout.heeds_analysis() {
         return None;
@@ -119,7 +122,8 @@ pub fn unanalysed(settings: &UpdateSettings) -> &'static str {
     }
 }
 
-/// Waits until there is something to compare the new revision with, if the old one is gone before it gets requests.
+/// Waits until there is something to compare the new revision with, if the old one is gone before
+/// it gets requests.
 pub(super) fn await_old_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
     if !facts.is_analysed || rollout.is_beside() {
         return None;
@@ -131,9 +135,10 @@ pub(super) fn await_old_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option
     counts.then_some(RolloutWait::Measured { revision, until })
 }
 
-/// Whether a step with this weight that asks for an analysis waits until the new revision has had enough requests. At a
-/// weight of 0, there are none. In blue-green, the last step only waits for metrics. Most profiles continue without
-/// data, because a service that nobody uses must be updated, too.
+/// Whether a step with this weight that asks for an analysis waits until the new revision has had
+/// enough requests. At a weight of 0, there are none. In blue-green, the last step only waits for
+/// metrics. Most profiles continue without data, because a service that nobody uses must be
+/// updated, too.
 pub(crate) fn needs_requests(settings: &UpdateSettings, weight: Weight) -> bool {
     let on_no_data = settings.analysis.metrics.defaults.on_no_data;
     let has_share = settings.strategy != Strategy::BlueGreen && weight > Weight::ZERO;
@@ -155,9 +160,9 @@ pub(super) fn too_few_requests(rollout: &Rollout, facts: &Facts<'_>) -> Option<R
     Some(RolloutWait::Stopped { why })
 }
 
-/// Why a step does not end while its requests show signs of a regression. If the new revision has a large weight, a
-/// short step would otherwise end just before the judge is sure. A step takes at most twice as long. After the last
-/// one, no more traffic moves.
+/// Why a step does not end while its requests show signs of a regression. If the new revision has a
+/// large weight, a short step would otherwise end just before the judge is sure. A step takes at
+/// most twice as long. After the last one, no more traffic moves.
 pub(super) fn signs_of_fault(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutWait> {
     if rollout.is_last_step() || rollout.has_waived_judges() {
         return None;
@@ -172,13 +177,14 @@ pub(super) fn signs_of_fault(rollout: &Rollout, facts: &Facts<'_>) -> Option<Rol
 }
 
 impl Rollout {
-    /// Whether a bad analysis result stops the rollout. With `failure_action: continue`, that ends with the first
-    /// one.
+    /// Whether a bad analysis result stops the rollout. With `failure_action: continue`, that ends
+    /// with the first one.
     pub(super) fn heeds_analysis(&self) -> bool {
         self.settings.analysis.mode == Analysis::On && self.suspicion.is_none()
     }
 
-    /// Whether only the requests that match a rule of `settings` or of its step reach the new revision.
+    /// Whether only the requests that match a rule of `settings` or of its step reach the new
+    /// revision.
     pub(crate) fn is_matched_only(&self, settings: &UpdateSettings) -> bool {
         let has_step_rules = self.current_step().is_some_and(|step| !step.match_rules.is_empty());
         let has_rules = has_step_rules || !settings.match_rules.is_empty();

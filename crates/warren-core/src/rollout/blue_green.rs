@@ -1,5 +1,6 @@
-//! Blue-green: the new revision starts at full size without traffic, can be tested under its own DNS name, and gets all
-//! traffic in one log entry. It is a canary with two steps and has no mechanism of its own.
+//! Blue-green: the new revision starts at full size without traffic, can be tested under its own
+//! DNS name, and gets all traffic in one log entry. It is a canary with two steps and has no
+//! mechanism of its own.
 
 use crate::spec::{FailureAction, MetricCheck, Quantity, Step, StepAnalysis, UpdateSettings};
 use crate::units::Weight;
@@ -8,7 +9,8 @@ use std::time::Duration;
 /// The default time for which the new revision gets all traffic before it is accepted.
 const MONITOR: Duration = Duration::from_secs(300);
 
-/// The steps of a blue-green rollout. Steps without a traffic weight in the settings become gates before the switch.
+/// The steps of a blue-green rollout. Steps without a traffic weight in the settings become gates
+/// before the switch.
 pub(super) fn steps(settings: &UpdateSettings) -> Vec<Step> {
     let full = Some(Quantity::Percent(100));
     let without_traffic =

@@ -2,8 +2,9 @@
 
 use crate::spec::{Step, UpdateSettings, expand};
 
-/// The steps of a canary, with ramps expanded. `monitor` can extend the last step, in which the new revision has all
-/// traffic. Gates alone, for example from an earlier blue-green strategy, come before the default steps.
+/// The steps of a canary, with ramps expanded. `monitor` can extend the last step, in which the new
+/// revision has all traffic. Gates alone, for example from an earlier blue-green strategy, come
+/// before the default steps.
 pub(super) fn steps(settings: &UpdateSettings) -> Vec<Step> {
     let mut steps = if settings.steps.iter().all(Step::is_weightless) {
         let default = UpdateSettings::default_steps(UpdateSettings::CANARY_WINDOW);

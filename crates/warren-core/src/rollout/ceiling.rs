@@ -5,7 +5,8 @@ use crate::spec::{Advance, Strategy};
 use crate::units::Weight;
 
 impl Rollout {
-    /// The maximum traffic weight under `advance`, if that applies. It never holds a first deployment or a rollback.
+    /// The maximum traffic weight under `advance`, if that applies. It never holds a first
+    /// deployment or a rollback.
     #[must_use]
     pub fn ceiling(&self, advance: Advance) -> Option<Weight> {
         let splits_traffic = matches!(self.strategy, Strategy::Canary | Strategy::BlueGreen);
@@ -39,14 +40,16 @@ impl Rollout {
     }
 }
 
-/// Returns to the last step below the ceiling, if the rollout is above it. Neither a pause nor a freeze stops that.
+/// Returns to the last step below the ceiling, if the rollout is above it. Neither a pause nor a
+/// freeze stops that.
 pub(super) fn retreat(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
     let ceiling = rollout.ceiling(facts.advance).filter(|ceiling| rollout.weight > *ceiling)?;
     let allowed =
         (0..=rollout.step).zip(rollout.weights()).filter(|(_, weight)| *weight <= ceiling);
     let (step, weight) = allowed.last().unwrap_or_default();
 
-    // Traffic returns as in a rollback: as far as the old revision can carry it, and the rest when it can.
+    // Traffic returns as in a rollback: as far as the old revision can carry it, and the rest when
+    // it can.
     let share = facts.share.unwrap_or_default();
     let weight_min = facts.weight_min();
     if share <= weight || weight_min <= weight {
@@ -61,9 +64,11 @@ pub(super) fn retreat(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
     Some(Next::default().wait(RolloutWait::StableTasks { revision, have: facts.from.ready, need }))
 }
 
-/// Waits at the end of a step if the ceiling is there. The gate's hooks and approvals only follow once it's raised.
+/// Waits at the end of a step if the ceiling is there. The gate's hooks and approvals only follow
+/// once it's raised.
 pub(super) fn wait(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
-    // A promotion to a weight between two steps may stay below the ceiling, although the next step doesn't.
+    // A promotion to a weight between two steps may stay below the ceiling, although the next step
+    // doesn't.
     let ceiling = rollout.ceiling(facts.advance).unwrap_or_default();
     let stays_below = matches!(rollout.skip, Skip::To(weight) if weight <= ceiling);
     if stays_below || !rollout.is_at_ceiling(facts.advance) {

@@ -57,7 +57,8 @@ pub enum Mounts {
     Changed,
 }
 
-/// How the pages of a rollout's older version do beside the newer one, which may have migrated their database.
+/// How the pages of a rollout's older version do beside the newer one, which may have migrated
+/// their database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum OldPages {
     /// They work, as far as Warren knows.
@@ -100,7 +101,8 @@ impl DataRisk {
 }
 
 impl ServiceSpec {
-    /// Whether tasks that run with this spec are replaced or removed once the service has the `new` one.
+    /// Whether tasks that run with this spec are replaced or removed once the service has the `new`
+    /// one.
     pub(crate) fn loses_tasks_to(&self, new: &Self) -> bool {
         self.template != new.template || new.mode.replicas() == Some(0)
     }
@@ -117,7 +119,8 @@ impl ServiceSpec {
         }
     }
 
-    /// Whether an older image only gets this service's mounts back if they're unchanged, or on a user's request.
+    /// Whether an older image only gets this service's mounts back if they're unchanged, or on a
+    /// user's request.
     #[must_use]
     pub fn guards_mounts(&self) -> bool {
         self.stops_first()
@@ -125,7 +128,8 @@ impl ServiceSpec {
             && self.update.on_changed_data != OnChangedData::Rollback
     }
 
-    /// Whether it may get its data back after a failed update, and one snapshot between two tasks would have it all.
+    /// Whether it may get its data back after a failed update, and one snapshot between two tasks
+    /// would have it all.
     pub(crate) fn restores_mounts(&self) -> bool {
         let mut written = self.template.mounts.iter().filter(|mount| mount.holds_data());
         matches!(self.update.on_changed_data, OnChangedData::Auto | OnChangedData::Restore)

@@ -1,8 +1,8 @@
 //! Trouble that isn't the new revision's fault, such as a restart of Docker (ADR-053).
 //!
-//! The plan records it in the rollout, and every judge reads it there. While it lasts, and until the app has had time
-//! to recover, nothing counts against the new revision, and an update passes no step. Both are bounded, because a
-//! release can cause what looks like a disturbance.
+//! The plan records it in the rollout, and every judge reads it there. While it lasts, and until
+//! the app has had time to recover, nothing counts against the new revision, and an update passes
+//! no step. Both are bounded, because a release can cause what looks like a disturbance.
 
 use crate::spec::ServiceName;
 use crate::time::ClusterTime;
@@ -24,7 +24,8 @@ pub struct Disturbance {
     pub until: Option<ClusterTime>,
     /// How many the attempt has had, apart from those that are a normal part of its release.
     pub count: u32,
-    /// How often a dependency has gone down in the attempt while its node worked, even within one disturbance.
+    /// How often a dependency has gone down in the attempt while its node worked, even within one
+    /// disturbance.
     pub outages: u32,
 }
 
@@ -86,14 +87,15 @@ impl fmt::Display for DisturbanceCause {
 }
 
 impl Disturbance {
-    /// Whether it explains what happened at `at`. That includes the time before it began, because a fault is reported
-    /// after its symptoms.
+    /// Whether it explains what happened at `at`. That includes the time before it began, because a
+    /// fault is reported after its symptoms.
     pub(crate) fn excuses(&self, at: ClusterTime) -> bool {
         self.until.is_none_or(|until| at < until)
     }
 
-    /// Why the new revision is to blame for the outages of a dependency, if there have been that many. Going back is
-    /// then the likeliest repair, whereas a pause would leave the revision to cause more.
+    /// Why the new revision is to blame for the outages of a dependency, if there have been that
+    /// many. Going back is then the likeliest repair, whereas a pause would leave the revision to
+    /// cause more.
     pub(crate) fn repeated_outages(&self) -> Option<String> {
         if self.outages <= DISTURBANCES_MAX {
             return None;

@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The minimum sample size for the judge to measure an error rate. With fewer requests, nothing is known about a
-/// revision.
+/// The minimum sample size for the judge to measure an error rate. With fewer requests, nothing is
+/// known about a revision.
 pub const REQUESTS_MIN: u64 = 20;
 
-/// The evidence from the requests to a new revision so far. It is part of the state, so that a new leader continues
-/// from it.
+/// The evidence from the requests to a new revision so far. It is part of the state, so that a new
+/// leader continues from it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Evidence {
     /// When it was stored.
     pub at: ClusterTime,
-    /// All requests since the new revision got some, how many of them failed, and how many were unsuccessful in any
-    /// way.
+    /// All requests since the new revision got some, how many of them failed, and how many were
+    /// unsuccessful in any way.
     pub requests: Sides,
     /// The state of each metric's judge. Empty once the rollout has ended.
     pub judges: BTreeMap<Metric, Checkpoint>,
@@ -28,11 +28,14 @@ pub struct Evidence {
     pub pending: Option<Pending>,
     /// The figures of both revisions, as far as the leader that stored this has seen them.
     pub comparison: Comparison,
-    /// The requests that match rules sent to the new revision while it had no traffic weight. No judge sees them.
+    /// The requests that match rules sent to the new revision while it had no traffic weight. No
+    /// judge sees them.
     pub matched: Figures,
-    /// The figures for the endpoint that a finding is blamed on. Absent without a finding, or if the fault is general.
+    /// The figures for the endpoint that a finding is blamed on. Absent without a finding, or if
+    /// the fault is general.
     pub culprit: Option<(String, Comparison)>,
-    /// What got worse or wasn't checked without being a reason to roll back, as sentences without a full stop.
+    /// What got worse or wasn't checked without being a reason to roll back, as sentences without a
+    /// full stop.
     pub flags: Vec<String>,
 }
 
@@ -104,11 +107,13 @@ impl Figures {
 }
 
 impl Evidence {
-    /// The final comparison of an accepted revision, as in `errors 0.1% → 0.1%, p95 91ms → 74ms over 812 requests`.
-    /// It says so if there were too few requests to compare.
+    /// The final comparison of an accepted revision, as in
+    /// `errors 0.1% → 0.1%, p95 91ms → 74ms over 812 requests`. It says so if there were too few
+    /// requests to compare.
     #[must_use]
     pub fn summary(&self) -> String {
-        /// The smallest change in the share of 4xx responses and redirects that is worth mentioning.
+        /// The smallest change in the share of 4xx responses and redirects that is worth
+        /// mentioning.
         const NOTABLE_CHANGE: f64 = 0.05;
 
         let Comparison { new, stable, .. } = self.comparison;
@@ -153,8 +158,8 @@ impl Evidence {
         self.judges.values().map(Checkpoint::evidence).fold(0.0, f64::max)
     }
 
-    /// Describes the outliers: stable tasks that were worse than the others before the rollout, as sentences without a
-    /// full stop. Empty after the end of the rollout.
+    /// Describes the outliers: stable tasks that were worse than the others before the rollout, as
+    /// sentences without a full stop. Empty after the end of the rollout.
     #[must_use]
     pub fn outlier_tasks(&self) -> Vec<String> {
         let mut sentences = Vec::new();

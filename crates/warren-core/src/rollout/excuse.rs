@@ -12,7 +12,8 @@ impl Rollout {
         self.disturbance.as_ref().is_some_and(|disturbance| disturbance.excuses(at))
     }
 
-    /// From when trouble is the new revision's own. While the cause of a disturbance remains, that's `now`.
+    /// From when trouble is the new revision's own. While the cause of a disturbance remains,
+    /// that's `now`.
     pub(crate) fn undisturbed_since(&self, now: ClusterTime) -> ClusterTime {
         match &self.disturbance {
             Some(disturbance) => disturbance.until.unwrap_or(now),
@@ -25,8 +26,8 @@ impl Rollout {
         self.disturbance.as_ref().filter(|disturbance| disturbance.cause.is_infrastructure())
     }
 
-    /// Whether it waits with its steps and its verdict while it can't be judged. A rollback never does, and neither
-    /// does an update that a user has told to go on.
+    /// Whether it waits with its steps and its verdict while it can't be judged. A rollback never
+    /// does, and neither does an update that a user has told to go on.
     pub(crate) fn waits_for_judges(&self) -> bool {
         self.kind == Kind::Update
             && self.is_undecided()
@@ -43,7 +44,8 @@ impl Rollout {
     }
 }
 
-/// Leaves the decision to a user once a disturbance has lasted as long as the progress deadline, or is one too many.
+/// Leaves the decision to a user once a disturbance has lasted as long as the progress deadline, or
+/// is one too many.
 pub(super) fn pause_at_bound(rollout: &Rollout, now: ClusterTime) -> Option<Transition> {
     let disturbance = rollout.holding_disturbance(now)?;
     if !rollout.pauses.is_empty() {

@@ -1,4 +1,5 @@
-//! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers, and freezes.
+//! The input of a rollout's decisions: task counts per revision, acknowledgements of DNS servers,
+//! and freezes.
 
 use super::{Kind, MetricFacts, Migration, Objection, Pending, Rollout, Standing, Trigger, Waiver};
 use crate::id::Slot;
@@ -20,8 +21,8 @@ pub struct RevisionTasks {
     pub available: u32,
     /// Wanted slots with an available task, or with a task that exited and must not be restarted.
     pub done: u32,
-    /// Wanted slots that have no ready task, and aren't just waiting for one to start. Waiting for them may take
-    /// forever.
+    /// Wanted slots that have no ready task, and aren't just waiting for one to start. Waiting for
+    /// them may take forever.
     pub sick: u32,
     /// When the next task will have been ready for `min_ready`, or will count as sick.
     pub next: Option<ClusterTime>,
@@ -81,21 +82,28 @@ pub struct Facts<'a> {
     pub others_have_traffic: bool,
     /// When the traffic split last changed.
     pub split_since: ClusterTime,
-    /// When every DNS server uses the split, because it acknowledged the split or was cut off for the traffic lease.
+    /// When every DNS server uses the split, because it acknowledged the split or was cut off for
+    /// the traffic lease.
     pub settled_at: ClusterTime,
-    /// The names of the nodes whose DNS servers have not acknowledged the split. Empty once it has settled.
+    /// The names of the nodes whose DNS servers have not acknowledged the split. Empty once it has
+    /// settled.
     pub unacked: Vec<String>,
-    /// Whether a transfer is using the volumes of the service's app, so that its snapshots have to wait.
+    /// Whether a transfer is using the volumes of the service's app, so that its snapshots have to
+    /// wait.
     pub are_volumes_busy: bool,
     /// The progress of the `pre_start` steps.
     pub pre_start: PreStart,
-    /// Until when to wait for the smoke test of an old task. Absent if that isn't needed, or no longer.
+    /// Until when to wait for the smoke test of an old task. Absent if that isn't needed, or no
+    /// longer.
     pub baseline_until: Option<ClusterTime>,
-    /// The progress of a node that's still fetching the new image, if the old tasks have to wait for one.
+    /// The progress of a node that's still fetching the new image, if the old tasks have to wait
+    /// for one.
     pub pending_image: Option<String>,
-    /// Why the older revision can't take over from the newer one, which serves: all its tasks keep failing their pages.
+    /// Why the older revision can't take over from the newer one, which serves: all its tasks keep
+    /// failing their pages.
     pub old_page_failure: Option<String>,
-    /// When the old revision has had long enough to open its web port, if that's what all of its tasks lack.
+    /// When the old revision has had long enough to open its web port, if that's what all of its
+    /// tasks lack.
     pub old_port_deadline: Option<ClusterTime>,
     /// The declared position.
     pub advance: Advance,
@@ -123,8 +131,8 @@ pub struct Facts<'a> {
     pub metrics: MetricFacts,
     /// Whether the traffic may return gradually if this finding rolls back.
     pub is_gradual: bool,
-    /// Whether there are too few requests for a rolling update to wait for. It never shortens a time that a user has
-    /// set.
+    /// Whether there are too few requests for a rolling update to wait for. It never shortens a
+    /// time that a user has set.
     pub is_quiet: bool,
     /// Slots of the new revision that currently fail, each with the reason.
     pub failing: Vec<(Slot, String)>,
@@ -139,13 +147,15 @@ pub struct Facts<'a> {
 }
 
 impl Facts<'_> {
-    /// How many tasks of its new revision a rollout does without: one that's sick, if it's a rollback and others serve.
+    /// How many tasks of its new revision a rollout does without: one that's sick, if it's a
+    /// rollback and others serve.
     pub(super) fn tolerated_sick_tasks(&self, rollout: &Rollout) -> u32 {
         u32::from(rollout.kind == Kind::Rollback && self.to.sick > 0 && self.to.ready > 0)
     }
 
-    /// The weight that the new revision has to keep on any way back. The old one gets what its ready tasks can carry,
-    /// plus one task's share, so that one sick task never holds up the return.
+    /// The weight that the new revision has to keep on any way back. The old one gets what its
+    /// ready tasks can carry, plus one task's share, so that one sick task never holds up the
+    /// return.
     pub(super) fn weight_min(&self) -> Weight {
         let stable_capacity = match self.from.ready {
             // A service without tasks cannot lose traffic.

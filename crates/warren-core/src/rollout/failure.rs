@@ -32,7 +32,8 @@ pub(super) fn detect(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFail
         .or_else(|| progress(rollout, facts.frozen.is_some(), facts.now))
 }
 
-/// Whether the rollout has failed, regardless of its `failure_action`. The metrics analysis is not considered.
+/// Whether the rollout has failed, regardless of its `failure_action`. The metrics analysis is not
+/// considered.
 pub(crate) fn has_failed(rollout: &Rollout, replicas: u32, frozen: bool, now: ClusterTime) -> bool {
     hook(rollout).is_some()
         || slots(rollout, replicas).is_some()
@@ -80,9 +81,10 @@ fn slots(rollout: &Rollout, replicas: u32) -> Option<String> {
     Some(reason)
 }
 
-/// How many slots may fail: a percentage of the tasks that this step needs, rounded down. A rolling update does not
-/// continue before its first tasks work. So until then none may fail, or a bad version would stay until the progress
-/// deadline. A first deployment and `recreate` start all tasks at once, and fail soon enough.
+/// How many slots may fail: a percentage of the tasks that this step needs, rounded down. A rolling
+/// update does not continue before its first tasks work. So until then none may fail, or a bad
+/// version would stay until the progress deadline. A first deployment and `recreate` start all
+/// tasks at once, and fail soon enough.
 fn allowed(rollout: &Rollout, replicas: u32) -> u64 {
     let in_batches = rollout.strategy == Strategy::Rolling && rollout.from.is_some();
     let tasks = if rollout.is_beside() {
@@ -95,8 +97,8 @@ fn allowed(rollout: &Rollout, replicas: u32) -> u64 {
     u64::from(tasks) * u64::from(rollout.settings.max_failure_percent) / 100
 }
 
-/// The analysis's finding against the new revision. It's ignored once the settings have let the rollout continue in
-/// spite of one.
+/// The analysis's finding against the new revision. It's ignored once the settings have let the
+/// rollout continue in spite of one.
 pub(super) fn analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<RolloutFailure> {
     if rollout.heeds_analysis() { facts.finding.clone() } else { None }
 }
@@ -123,7 +125,8 @@ fn progress(rollout: &Rollout, frozen: bool, now: ClusterTime) -> Option<Rollout
     Some((Trigger::Deadline, why))
 }
 
-/// When the rollout exceeds its progress deadline. Time in a hold, in a pause or at a gate does not count.
+/// When the rollout exceeds its progress deadline. Time in a hold, in a pause or at a gate does not
+/// count.
 pub(super) fn deadline(rollout: &Rollout, frozen: bool) -> Option<ClusterTime> {
     let waits_for_tasks = match rollout.phase {
         Phase::Updating | Phase::Scaling | Phase::Promoting | Phase::Shifting => true,

@@ -1,4 +1,5 @@
-//! Passes the gates that `gate_list` lists: waits for holds, freezes, the analysis and approvals, and calls hooks.
+//! Passes the gates that `gate_list` lists: waits for holds, freezes, the analysis and approvals,
+//! and calls hooks.
 
 use super::analysis::{pending, signs_of_fault, too_few_requests};
 use super::metrics::{self, Closed};
@@ -100,7 +101,8 @@ pub(super) fn through_gate(rollout: &Rollout, facts: &Facts<'_>, then: Vec<Trans
     }
 }
 
-/// Makes the new revision the stable one. If no tasks of other revisions are left, the rollout ends at once.
+/// Makes the new revision the stable one. If no tasks of other revisions are left, the rollout ends
+/// at once.
 pub(super) fn accept(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     let alone = facts.from.live + facts.others.live == 0;
     if alone && !rollout.is_beside() && !rollout.has_probation() {

@@ -1,4 +1,5 @@
-//! What a change of the update settings does to the gates of later rollouts, and of one that's tried again.
+//! What a change of the update settings does to the gates of later rollouts, and of one that's
+//! tried again.
 
 use super::{GateKind, Goal, Kind, Rollout, steps_of};
 use crate::objects::service::Service;
@@ -9,8 +10,8 @@ use strum::IntoEnumIterator as _;
 
 /// The approvals, hooks and metrics that rollouts have under `old`, but not under `new`, in words.
 ///
-/// Only those count that the strategy uses, so a switch from canary to rolling drops the gates of the steps. Other
-/// holds, weights, thresholds or URLs drop nothing.
+/// Only those count that the strategy uses, so a switch from canary to rolling drops the gates of
+/// the steps. Other holds, weights, thresholds or URLs drop nothing.
 #[must_use]
 pub fn dropped_gates(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> {
     if old == new {
@@ -32,7 +33,8 @@ pub fn dropped_gates(old: &UpdateSettings, new: &UpdateSettings) -> Vec<String> 
     dropped
 }
 
-/// Warns that the rollout in progress ignores the gates of `new`. `None` if there is none, or the gates stay the same.
+/// Warns that the rollout in progress ignores the gates of `new`. `None` if there is none, or the
+/// gates stay the same.
 #[must_use]
 pub fn later_gates_warning(service: &Service, new: &ServiceSpec) -> Option<String> {
     let rollout = service.rollout.as_ref().filter(|rollout| rollout.is_undecided())?;
@@ -53,9 +55,9 @@ pub fn later_gates_warning(service: &Service, new: &ServiceSpec) -> Option<Strin
 }
 
 impl Rollout {
-    /// Takes over the hooks and metrics of `new` for another attempt, and those approvals that are stricter than its
-    /// own. Its weights and holds stay, and it never loses an approval. The steps' own hooks and analyses only change
-    /// if the weights are the same.
+    /// Takes over the hooks and metrics of `new` for another attempt, and those approvals that are
+    /// stricter than its own. Its weights and holds stay, and it never loses an approval. The
+    /// steps' own hooks and analyses only change if the weights are the same.
     pub(crate) fn adopt_gates(&mut self, new: &UpdateSettings) {
         if self.kind == Kind::Rollback {
             return;
@@ -67,7 +69,8 @@ impl Rollout {
 
         let new_steps = steps_of(new);
         if !self.has_own_steps() {
-            // Only the approval of the start can hold a rollout without steps. A first version never had to pass them.
+            // Only the approval of the start can hold a rollout without steps. A first version
+            // never had to pass them.
             if has_new_approval && self.from.is_some() {
                 for step in &new_steps {
                     tighten(&mut self.settings.approve, step.approve.as_ref());
@@ -152,8 +155,8 @@ impl Needed {
         needed
     }
 
-    /// Whether it can take the place of `old`. It may move to another weight, but must still come before the start, the
-    /// first request, most of the traffic or the last switch if `old` did.
+    /// Whether it can take the place of `old`. It may move to another weight, but must still come
+    /// before the start, the first request, most of the traffic or the last switch if `old` did.
     fn replaces(&self, old: &Self) -> bool {
         let stage = |weight: Option<Weight>| match weight {
             None => 0,

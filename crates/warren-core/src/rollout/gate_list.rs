@@ -1,8 +1,8 @@
 //! Lists the gates between a rollout and more traffic.
 //!
-//! Every route to more traffic reads [`Rollout::gates`]: the plan passes them one by one, and a promotion only leaps
-//! over those that [`GateKind::is_skippable`] allows. `resume`, `retry` and `advance` move no traffic themselves, but
-//! leave that to the plan.
+//! Every route to more traffic reads [`Rollout::gates`]: the plan passes them one by one, and a
+//! promotion only leaps over those that [`GateKind::is_skippable`] allows. `resume`, `retry` and
+//! `advance` move no traffic themselves, but leave that to the plan.
 
 use super::{Phase, Rollout, Skip};
 use crate::spec::{ApprovalRule, HookPoint, Step, Strategy};
@@ -21,7 +21,8 @@ pub enum Goal {
 /// Something that a rollout has to pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Gate {
-    /// The step that it ends, from 1, or 0 for the start. A strategy without steps counts as having one.
+    /// The step that it ends, from 1, or 0 for the start. A strategy without steps counts as having
+    /// one.
     pub step: u32,
     /// What it waits for.
     pub kind: GateKind,
@@ -43,7 +44,8 @@ pub enum GateKind {
 }
 
 impl GateKind {
-    /// Whether a promotion may leap over it. A freeze stops the promotion itself, so it doesn't matter in which step.
+    /// Whether a promotion may leap over it. A freeze stops the promotion itself, so it doesn't
+    /// matter in which step.
     #[must_use]
     pub const fn is_skippable(self) -> bool {
         match self {
@@ -100,7 +102,8 @@ impl Rollout {
         self.gates(goal).into_iter().filter(|gate| !gate.kind.is_skippable())
     }
 
-    /// How far the rollout is going: to the weight of a promotion that's under way, or else to its end.
+    /// How far the rollout is going: to the weight of a promotion that's under way, or else to its
+    /// end.
     pub(super) const fn goal(&self) -> Goal {
         match self.skip {
             Skip::To(weight) => Goal::Weight(weight),
@@ -119,7 +122,8 @@ impl Rollout {
         self.steps.iter().rposition(is_reached).unwrap_or(0)
     }
 
-    /// The missing approval that can be given now: its step (0 for the start of the rollout) and its rule.
+    /// The missing approval that can be given now: its step (0 for the start of the rollout) and
+    /// its rule.
     #[must_use]
     pub fn approval_wanted(&self) -> Option<(u32, &ApprovalRule)> {
         let current = if self.phase <= Phase::Preparing { 0 } else { self.step + 1 };
@@ -158,7 +162,8 @@ impl Rollout {
         }
 
         kinds.extend(self.hooks_at(HookPoint::PreRollout));
-        // Without a step before the one with all traffic, the start is the last chance to call these.
+        // Without a step before the one with all traffic, the start is the last chance to call
+        // these.
         let begins_with_all =
             self.steps.first().is_some_and(|step| step.weight == Some(Weight::FULL));
         if self.from.is_some() && (!self.has_own_steps() || begins_with_all) {

@@ -3,8 +3,8 @@
 use crate::spec::{Order, Template, UpdateSettings, VolumeName};
 use std::time::Duration;
 
-/// How long a rollout waits for an unready task of the old revision to recover. This is about the time that a node
-/// needs to restart a task whose health check fails.
+/// How long a rollout waits for an unready task of the old revision to recover. This is about the
+/// time that a node needs to restart a task whose health check fails.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(30);
 
 /// The limits for replacing the tasks of one service, as numbers of tasks.
@@ -21,8 +21,9 @@ pub struct ReplacementLimits {
 }
 
 impl ReplacementLimits {
-    /// The limits of `settings` for `replicas` tasks of `template`. Two tasks cannot share a host port on one node or
-    /// write to the same volume, so the old task must stop first. Then at least one task may be missing.
+    /// The limits of `settings` for `replicas` tasks of `template`. Two tasks cannot share a host
+    /// port on one node or write to the same volume, so the old task must stop first. Then at least
+    /// one task may be missing.
     #[must_use]
     pub fn new(settings: &UpdateSettings, template: &Template, replicas: u32) -> Self {
         let surge = settings.max_surge.ceil_of(replicas);

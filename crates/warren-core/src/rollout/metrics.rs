@@ -1,4 +1,5 @@
-//! What the metrics of a rollout decide: whether the new revision has failed, and whether the gate of a step opens.
+//! What the metrics of a rollout decide: whether the new revision has failed, and whether the gate
+//! of a step opens.
 
 use super::{
     Back, Kind, Objection, Pause, Phase, Rollout, RolloutWait, Skip, Transition, Trigger, Waiver,
@@ -59,9 +60,9 @@ impl Rollout {
         rules(&self.settings.analysis.metrics, analyze.unwrap_or(&StepAnalysis::Off))
     }
 
-    /// Whether the current step waits for the thresholds that the user has set, because no step asks for an analysis
-    /// and a short rollout would otherwise end before their first result. That's the last step in which both revisions
-    /// have traffic, or else the very last.
+    /// Whether the current step waits for the thresholds that the user has set, because no step
+    /// asks for an analysis and a short rollout would otherwise end before their first result.
+    /// That's the last step in which both revisions have traffic, or else the very last.
     fn checks_own_limits(&self) -> bool {
         let is_split = |step: &Step| {
             step.weight.is_some_and(|weight| weight > Weight::ZERO && weight < Weight::FULL)
@@ -76,7 +77,8 @@ impl Rollout {
             && !self.steps.iter().any(|step| step.analyze.is_on())
     }
 
-    /// Whether the user has set a threshold or a trigger. Those get their time even without requests.
+    /// Whether the user has set a threshold or a trigger. Those get their time even without
+    /// requests.
     pub(crate) fn has_user_thresholds(&self) -> bool {
         self.heeds_analysis() && self.rules().iter().any(|rule| self.is_own_limit(rule))
     }
@@ -90,7 +92,8 @@ impl Rollout {
 }
 
 impl MetricFacts {
-    /// The metrics of `rollout`, without the waived ones. `tallies` are its measurements in the current step.
+    /// The metrics of `rollout`, without the waived ones. `tallies` are its measurements in the
+    /// current step.
     pub(crate) fn of(rollout: &Rollout, spec: &ServiceSpec, tallies: Option<&Tallies>) -> Self {
         let known = tallies.map(|tallies| &tallies.metrics[..]).unwrap_or_default();
         let mut results = Vec::new();
@@ -103,7 +106,8 @@ impl MetricFacts {
         Self { results, is_matched_only: rollout.is_matched_only(&spec.update) }
     }
 
-    /// What fails the rollout. If there are several reasons, the one that returns the traffic faster.
+    /// What fails the rollout. If there are several reasons, the one that returns the traffic
+    /// faster.
     pub(crate) fn finding(&self, rollout: &Rollout) -> Option<MetricFinding> {
         let failed = self.failed().filter(|metric| !self.is_of_matched(&metric.rule));
         let failed = failed.map(|MeasuredRule { rule, tally }| MetricFinding {
@@ -133,8 +137,8 @@ impl MetricFacts {
         self.is_matched_only && rule.check.source == MetricSource::Proxy
     }
 
-    /// Fails the rollout if the source of a gating metric has been failing for too long. Metrics that the rollout may
-    /// continue without don't count.
+    /// Fails the rollout if the source of a gating metric has been failing for too long. Metrics
+    /// that the rollout may continue without don't count.
     fn source_failure(&self, rollout: &Rollout) -> Option<MetricFinding> {
         let step_analyses = rollout.current_step().is_some_and(|step| step.analyze.is_on());
         if !step_analyses || rollout.skip != Skip::None || rollout.phase.is_back() {
@@ -161,7 +165,8 @@ impl MetricFacts {
         })
     }
 
-    /// What the timeline says about metrics without a result if the current step ends now. Nothing if a user skips it.
+    /// What the timeline says about metrics without a result if the current step ends now. Nothing
+    /// if a user skips it.
     pub(crate) fn missing(&self, rollout: &Rollout) -> Vec<String> {
         if rollout.skip != Skip::None {
             return Vec::new();
@@ -188,7 +193,8 @@ impl MetricFacts {
         self.results.iter().filter(|metric| metric.rule.trigger.is_none())
     }
 
-    /// The metrics of a gate that can have a value. At a traffic weight of 0, there are no requests to measure.
+    /// The metrics of a gate that can have a value. At a traffic weight of 0, there are no requests
+    /// to measure.
     fn measurable(&self, rollout: &Rollout) -> impl Iterator<Item = &MeasuredRule> {
         let has_requests = rollout.weight > Weight::ZERO;
         self.gated()
@@ -240,7 +246,8 @@ pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime)
         match action {
             FailureAction::Continue => {}
             FailureAction::Pause => {
-                // A source that fails can be repaired, so resuming measures again instead of waiving it.
+                // A source that fails can be repaired, so resuming measures again instead of
+                // waiving it.
                 let waiver = (pause == Pause::Inconclusive).then_some(missing_data);
                 return Some(Closed::Act(Transition::Halt {
                     pause,
@@ -262,7 +269,8 @@ pub(super) fn closed(rollout: &Rollout, metrics: &MetricFacts, now: ClusterTime)
     (!open.is_empty()).then_some(Closed::Wait(RolloutWait::Metrics { open }))
 }
 
-/// Ends the pause for a failing source or for missing data, once the metrics are no longer a reason for it.
+/// Ends the pause for a failing source or for missing data, once the metrics are no longer a reason
+/// for it.
 pub(super) fn recovery(
     rollout: &Rollout,
     metrics: &MetricFacts,

@@ -1,8 +1,9 @@
 //! Rollouts: how a service moves from one revision to another.
 //!
-//! A rollout is an object in the replicated state ([`Rollout`]). In each round of planning, [`step`] decides what it
-//! does next, from the state and from the reports of agents. Its [`TaskGoal`] says which tasks it needs meanwhile. No
-//! timer or memory exists outside of the state, so a new leader continues where the old one stopped.
+//! A rollout is an object in the replicated state ([`Rollout`]). In each round of planning,
+//! [`step`] decides what it does next, from the state and from the reports of agents. Its
+//! [`TaskGoal`] says which tasks it needs meanwhile. No timer or memory exists outside of the
+//! state, so a new leader continues where the old one stopped.
 //!
 //! | strategy | file | how it works |
 //! |---|---|---|
@@ -11,11 +12,11 @@
 //! | canary, blue-green | `canary`, `blue_green`, `traffic_split` | two revisions side by side, and a list of steps |
 //! | rollback, for all strategies | `rollback` | traffic returns first, then tasks are replaced |
 //!
-//! If proxies count the requests to a service, `analysis` lets a new revision show its faults before it gets all of
-//! them. `metrics` compares the metrics of a new revision with the thresholds that users set. `probation` can take an
-//! acceptance back. `stand_in` lets one revision serve while the other can't. `disturbance` and `excuse` keep other
-//! faults from counting against it. `gate_list` says what stands between a rollout and more traffic, and `gate` passes
-//! it.
+//! If proxies count the requests to a service, `analysis` lets a new revision show its faults
+//! before it gets all of them. `metrics` compares the metrics of a new revision with the thresholds
+//! that users set. `probation` can take an acceptance back. `stand_in` lets one revision serve
+//! while the other can't. `disturbance` and `excuse` keep other faults from counting against it.
+//! `gate_list` says what stands between a rollout and more traffic, and `gate` passes it.
 
 mod analysis;
 mod blue_green;

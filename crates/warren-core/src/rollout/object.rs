@@ -23,7 +23,8 @@ pub const ROLLOUTS_KEPT: usize = 20;
 /// The maximum length of a reason or comment that a user may give.
 pub const REASON_BYTES_MAX: usize = 1024;
 
-/// The number of hook responses that a rollout keeps. A gate has few hooks, and each attempt calls them again.
+/// The number of hook responses that a rollout keeps. A gate has few hooks, and each attempt calls
+/// them again.
 pub const HOOK_RESPONSES_KEPT: usize = 16;
 
 /// A pause of a rollout.
@@ -120,14 +121,15 @@ pub struct ResolvedImage {
     pub pinned: Option<PinnedImage>,
 }
 
-/// The revision of a superseded rollout. It keeps serving for as long as the stable one can't replace it.
+/// The revision of a superseded rollout. It keeps serving for as long as the stable one can't
+/// replace it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Predecessor {
     /// The revision.
     pub revision: RevisionNumber,
-    /// The part of the stable revision's traffic that it keeps. That's zero, unless its rollback was being held because
-    /// the stable revision fails its requests.
+    /// The part of the stable revision's traffic that it keeps. That's zero, unless its rollback
+    /// was being held because the stable revision fails its requests.
     pub share: Weight,
 }
 
@@ -155,9 +157,10 @@ pub struct Rollout {
     pub changed_settings: BTreeSet<Setting>,
     /// The strategy of the rollout. It is `settings.strategy`, except for a rollback without steps.
     pub strategy: Strategy,
-    /// The steps of the rollout, with ramps expanded. Empty for recreate. A rolling update has steps only if requests
-    /// are analysed: one new task gets a small weight and then an equal one, and in the last step, all tasks are
-    /// replaced. In a service with one task, the new one gets all requests in the last step, beside the old one.
+    /// The steps of the rollout, with ramps expanded. Empty for recreate. A rolling update has
+    /// steps only if requests are analysed: one new task gets a small weight and then an equal one,
+    /// and in the last step, all tasks are replaced. In a service with one task, the new one gets
+    /// all requests in the last step, beside the old one.
     pub steps: Vec<Step>,
     /// The current phase, or the last phase of an ended rollout.
     pub phase: Phase,
@@ -174,13 +177,15 @@ pub struct Rollout {
     /// Changes with each transition and each action of a user, so that a stale plan is refused. See
     /// [`Guard`](crate::command::Guard).
     pub seq: u64,
-    /// The hold time accumulated so far, in milliseconds, excluding the period since `eligible_since`.
+    /// The hold time accumulated so far, in milliseconds, excluding the period since
+    /// `eligible_since`.
     pub eligible_ms: u64,
     /// When the hold's clock last started. Absent while it's stopped.
     pub eligible_since: Option<ClusterTime>,
     /// The highest number of available tasks of the new revision in this step.
     pub available: u32,
-    /// When the rollout last made progress. The progress deadline and the probation count from here.
+    /// When the rollout last made progress. The progress deadline and the probation count from
+    /// here.
     pub progress_at: ClusterTime,
     /// The pauses that stop the rollout.
     pub pauses: BTreeMap<Pause, Paused>,
@@ -188,10 +193,11 @@ pub struct Rollout {
     pub failed_slots: BTreeMap<Slot, String>,
     /// The number of failed slots that a user accepted by resuming the rollout.
     pub tolerated: u32,
-    /// Whether `pre_start` steps have yet to succeed. They have timeouts of their own, so there's no progress deadline.
+    /// Whether `pre_start` steps have yet to succeed. They have timeouts of their own, so there's
+    /// no progress deadline.
     pub awaits_pre_start: bool,
-    /// Whether the new revision has to run before it's accepted, even if it has yet to get a task. Only an update of a
-    /// service without replicas may not need to.
+    /// Whether the new revision has to run before it's accepted, even if it has yet to get a task.
+    /// Only an update of a service without replicas may not need to.
     pub must_run: bool,
     /// Whether it has placed a task of the new revision, even if that's gone.
     pub has_placed_task: bool,
@@ -206,16 +212,18 @@ pub struct Rollout {
     pub approvals: Vec<Approval>,
     /// The hooks of the current gate.
     pub called: Option<Called>,
-    /// The responses of hooks that refused, oldest first. Only users who may deploy can read them, because internal
-    /// services may reveal too much.
+    /// The responses of hooks that refused, oldest first. Only users who may deploy can read them,
+    /// because internal services may reveal too much.
     pub hook_responses: Vec<String>,
     /// What a user asked the rollout to skip.
     pub skip: Skip,
     /// Why it has failed, if it's paused for that or has ended without a rollback.
     pub failure: Option<Trigger>,
-    /// Whether a user has resumed it after its tasks or its probation failed, which overrules the smoke test.
+    /// Whether a user has resumed it after its tasks or its probation failed, which overrules the
+    /// smoke test.
     pub is_overruled: bool,
-    /// Whether the old revision kept crashing, so that crashes in probation are no reason to return to it.
+    /// Whether the old revision kept crashing, so that crashes in probation are no reason to return
+    /// to it.
     pub old_tasks_crash: bool,
     /// How the pages of the older revision did when Warren last saw it run.
     pub old_pages: OldPages,
@@ -224,12 +232,14 @@ pub struct Rollout {
     pub disturbance: Option<Disturbance>,
     /// What the smoke test saw of the first new task that passed, in words.
     pub smoke_summary: Option<String>,
-    /// The evidence from the requests to the new revision so far. Absent before it gets some, and if requests are not
-    /// analysed.
+    /// The evidence from the requests to the new revision so far. Absent before it gets some, and
+    /// if requests are not analysed.
     pub evidence: Option<Evidence>,
-    /// The finding against the new revision, if the settings let this attempt continue in spite of it.
+    /// The finding against the new revision, if the settings let this attempt continue in spite of
+    /// it.
     pub suspicion: Option<String>,
-    /// The measurements of its metrics. They may be from an earlier step, so read them with [`Self::tallies`].
+    /// The measurements of its metrics. They may be from an earlier step, so read them with
+    /// [`Self::tallies`].
     pub tallies: Option<Tallies>,
     /// When the new revision became the stable one.
     pub accepted: Option<ClusterTime>,
@@ -286,19 +296,22 @@ impl Rollout {
         )
     }
 
-    /// Whether it may never end by itself. An update then replaces it, whatever `on_update` says: it may be the fix.
+    /// Whether it may never end by itself. An update then replaces it, whatever `on_update` says:
+    /// it may be the fix.
     pub(crate) fn is_stuck(&self) -> bool {
         self.phase == Phase::RollbackStalled || self.has_no_way_back()
     }
 
-    /// Whether it has failed, and is paused because the old revision may not work on the data any more.
+    /// Whether it has failed, and is paused because the old revision may not work on the data any
+    /// more.
     fn has_no_way_back(&self) -> bool {
         self.pauses.contains_key(&Pause::ChangedData)
             || self.pauses.contains_key(&Pause::OldVersionFails)
     }
 
-    /// Whether a new update replaces it at once, because it won't end until somebody changes the service. An update
-    /// that was queued before the service was scaled to 0 keeps waiting: it asked to run after this rollout's verdict.
+    /// Whether a new update replaces it at once, because it won't end until somebody changes the
+    /// service. An update that was queued before the service was scaled to 0 keeps waiting: it
+    /// asked to run after this rollout's verdict.
     pub(crate) fn yields_to_updates(&self) -> bool {
         self.is_stuck() || self.pauses.contains_key(&Pause::NoReplicas)
     }
@@ -327,13 +340,15 @@ impl Rollout {
         self.end.is_none() && (is_paused || is_stalled)
     }
 
-    /// The revision that an update leaves, or that a rollback returns to. `None` if there's only one.
+    /// The revision that an update leaves, or that a rollback returns to. `None` if there's only
+    /// one.
     pub(crate) fn older(&self) -> Option<RevisionNumber> {
         let from = self.from.filter(|from| *from != self.to)?;
         Some(if self.kind == Kind::Rollback { self.to } else { from })
     }
 
-    /// Whether returning to the old revision of an update would leave visitors with a version that fails.
+    /// Whether returning to the old revision of an update would leave visitors with a version that
+    /// fails.
     pub(crate) fn has_broken_old_version(&self) -> bool {
         self.kind == Kind::Update && self.old_pages == OldPages::Failing
     }
@@ -417,7 +432,8 @@ impl Rollout {
             .filter(|predecessor| predecessor.share > Weight::ZERO && !self.phase.is_back())
     }
 
-    /// Ends the first step of a rolling update, if it has one. From now on, every task gets an equal share.
+    /// Ends the first step of a rolling update, if it has one. From now on, every task gets an
+    /// equal share.
     pub(crate) fn end_trial(&mut self) {
         self.step = u32::try_from(self.steps.len().saturating_sub(1)).unwrap_or(u32::MAX);
         self.weight = Weight::ZERO;
@@ -426,7 +442,8 @@ impl Rollout {
         }
     }
 
-    /// Whether tasks are returning to an earlier revision: this rollout is being reversed, or is itself a rollback.
+    /// Whether tasks are returning to an earlier revision: this rollout is being reversed, or is
+    /// itself a rollback.
     #[must_use]
     pub fn is_rollback(&self) -> bool {
         self.phase.is_back() || self.kind == Kind::Rollback
@@ -437,8 +454,8 @@ impl Rollout {
         self.abort.as_ref().is_some_and(|abort| abort.back == Back::Gradual)
     }
 
-    /// How long a task must have been ready before it counts. In a rollback this is zero, because the old revision has
-    /// already proved itself.
+    /// How long a task must have been ready before it counts. In a rollback this is zero, because
+    /// the old revision has already proved itself.
     #[must_use]
     pub fn min_ready(&self) -> Duration {
         if self.is_rollback() { Duration::ZERO } else { self.settings.min_ready }
@@ -452,7 +469,8 @@ impl Rollout {
         self.eligible_ms + running
     }
 
-    /// How the rollout ends when nothing is left to do, and why. `None` before it is rolled back or accepted.
+    /// How the rollout ends when nothing is left to do, and why. `None` before it is rolled back or
+    /// accepted.
     #[must_use]
     pub fn outcome(&self) -> Option<(Outcome, String)> {
         match &self.abort {
@@ -461,8 +479,8 @@ impl Rollout {
         }
     }
 
-    /// The progress from 0 to 100. With steps it is the new revision's traffic weight, otherwise the percentage of its
-    /// tasks that are available.
+    /// The progress from 0 to 100. With steps it is the new revision's traffic weight, otherwise
+    /// the percentage of its tasks that are available.
     #[must_use]
     pub fn progress(&self, replicas: u32) -> u32 {
         let share = |part: u32| (part * 100).checked_div(replicas.max(1)).unwrap_or(100).min(100);

@@ -10,7 +10,8 @@ use strum::{Display, EnumIter};
 pub enum Phase {
     /// The rollout waits for the end of a freeze. Nothing has changed yet.
     Queued,
-    /// The rollout waits for hooks and approvals, and prepares the stable revision for the strategy.
+    /// The rollout waits for hooks and approvals, and prepares the stable revision for the
+    /// strategy.
     Preparing,
     /// Tasks are being replaced. Only rolling and recreate have this phase.
     Updating,
@@ -30,12 +31,13 @@ pub enum Phase {
     Standby,
     /// The tasks of the old revision stop.
     Finalizing,
-    /// Only the new revision runs, and it's the stable one. If it fails now, it's still rolled back.
+    /// Only the new revision runs, and it's the stable one. If it fails now, it's still rolled
+    /// back.
     Probation,
     /// Traffic returns to the old revision, then the new tasks stop.
     RollingBack,
-    /// The rollback can't proceed: the old revision isn't ready in time, fails its requests, or can't use the data. It
-    /// needs attention, but continues if the cause goes away.
+    /// The rollback can't proceed: the old revision isn't ready in time, fails its requests, or
+    /// can't use the data. It needs attention, but continues if the cause goes away.
     RollbackStalled,
 }
 
@@ -70,8 +72,8 @@ pub enum Outcome {
     Failed,
 }
 
-/// Why a rollout is paused. A pause only stops progress. A failed gate, or any other failure, can still cause a
-/// rollback.
+/// Why a rollout is paused. A pause only stops progress. A failed gate, or any other failure, can
+/// still cause a rollback.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[derive(Display)]
 pub enum Pause {
@@ -87,10 +89,12 @@ pub enum Pause {
     /// The new revision has failed, but the old one has too since the new one started.
     #[strum(serialize = "because going back wouldn't help")]
     OldVersionFails,
-    /// A new task has exceeded its deadline, but may be converting data. This pause ends when the task is ready.
+    /// A new task has exceeded its deadline, but may be converting data. This pause ends when the
+    /// task is ready.
     #[strum(serialize = "during a possible migration")]
     Migration,
-    /// The service was scaled to 0, so the new revision can't show that it works. The pause ends when it's scaled up.
+    /// The service was scaled to 0, so the new revision can't show that it works. The pause ends
+    /// when it's scaled up.
     #[strum(serialize = "while the service has no replicas")]
     NoReplicas,
     /// Disturbances have lasted too long or were too many, and the new revision may be their cause.
@@ -150,8 +154,8 @@ pub enum Back {
     #[default]
     #[strum(serialize = "at once")]
     Immediate,
-    /// By 20 percentage points a minute, or at once if the new revision does not have enough ready tasks for its
-    /// weight.
+    /// By 20 percentage points a minute, or at once if the new revision does not have enough ready
+    /// tasks for its weight.
     #[strum(serialize = "gradually")]
     Gradual,
 }

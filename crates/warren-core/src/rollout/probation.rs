@@ -1,6 +1,8 @@
-//! Probation: for some minutes after a rolling update or `recreate` is complete, a failure still rolls it back.
+//! Probation: for some minutes after a rolling update or `recreate` is complete, a failure still
+//! rolls it back.
 //!
-//! That lets a deploy return long before a quiet service has had enough requests for a verdict (ADR-043).
+//! That lets a deploy return long before a quiet service has had enough requests for a verdict
+//! (ADR-043).
 
 use super::{
     Kind, Next, Phase, ProbationStatus, Rollout, RolloutEvent, RolloutWait, Transition, Trigger,
@@ -13,7 +15,8 @@ use std::time::Duration;
 /// By how many times [`Timings::outage`] a doubt can extend a probation.
 const EXTENSION: u32 = 2;
 
-/// What the leader has seen of a revision on probation, from best to worst. Each text is an explanation for users.
+/// What the leader has seen of a revision on probation, from best to worst. Each text is an
+/// explanation for users.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Standing {
     /// Nothing is wrong.
@@ -32,11 +35,13 @@ pub(crate) struct ProbationFacts<'a> {
     pub(crate) standing: Option<&'a Standing>,
     /// Why a page of the app hasn't passed its recheck, if one hasn't.
     pub(crate) page_problem: Option<String>,
-    /// Whether the rest of its release is still in progress. Pages and requests are only judged after that.
+    /// Whether the rest of its release is still in progress. Pages and requests are only judged
+    /// after that.
     pub(crate) is_releasing: bool,
 }
 
-/// How long an update of this service is on probation. The other strategies end with minutes of monitoring instead.
+/// How long an update of this service is on probation. The other strategies end with minutes of
+/// monitoring instead.
 pub(crate) fn length(spec: &ServiceSpec, settings: &UpdateSettings, timings: Timings) -> Duration {
     let keeps_running =
         spec.mode != Mode::Job && spec.mode.replicas() != Some(0) && !spec.is_one_off();

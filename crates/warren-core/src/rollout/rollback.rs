@@ -1,5 +1,5 @@
-//! Rollback: traffic returns first, then tasks are replaced. No pause, freeze or gate stops a rollback, and it cannot
-//! be reversed.
+//! Rollback: traffic returns first, then tasks are replaced. No pause, freeze or gate stops a
+//! rollback, and it cannot be reversed.
 
 use super::limits::RECOVERY;
 use super::rolling::missing_allowed;
@@ -22,7 +22,8 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
         return TaskGoal::Only { revision: rollout.to, fast: true };
     };
 
-    // Revisions of an earlier rollout keep their traffic weight until the stable revision is back at its full size.
+    // Revisions of an earlier rollout keep their traffic weight until the stable revision is back
+    // at its full size.
     if facts.others_have_traffic {
         return TaskGoal::Beside { from, to: rollout.to, count: None };
     }
@@ -45,7 +46,8 @@ fn keeps_failed_tasks(rollout: &Rollout, facts: &Facts<'_>) -> bool {
 
 /// Until when the tasks of the failed revision are kept for inspection.
 fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
-    // A rolling update only has a traffic split for its trial. If that never began, the next deploy needn't wait.
+    // A rolling update only has a traffic split for its trial. If that never began, the next deploy
+    // needn't wait.
     if rollout.strategy == Strategy::Rolling && !rollout.has_shifted() {
         return None;
     }
@@ -82,7 +84,8 @@ pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     next.waking(stall_at)
 }
 
-/// Hastens a gradual rollback if the new revision gets worse, and holds it while only the old one fails.
+/// Hastens a gradual rollback if the new revision gets worse, and holds it while only the old one
+/// fails.
 fn judge_gradual(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
     let new_serves = facts.share > Some(Weight::ZERO) && facts.to.ready > 0;
     if rollout.is_gradual_rollback() {
@@ -121,7 +124,8 @@ impl Rollout {
     }
 }
 
-/// The new image has changed the mounts, perhaps only as it stopped. Waits for their restore, or else stalls.
+/// The new image has changed the mounts, perhaps only as it stopped. Waits for their restore, or
+/// else stalls.
 fn stall_for_data(rollout: &Rollout) -> Next {
     if rollout.data.can_undo() {
         return Next::default().wait(RolloutWait::Restoring);
@@ -145,7 +149,8 @@ fn stall_for_data(rollout: &Rollout) -> Next {
     Next::default().wait(RolloutWait::Stalled { why })
 }
 
-/// The old revision's tasks fail their pages, so the new one's stay. The rollback continues if they recover.
+/// The old revision's tasks fail their pages, so the new one's stay. The rollback continues if they
+/// recover.
 fn stall_for_old_pages(rollout: &Rollout, why: &str) -> Next {
     if rollout.phase == Phase::RollingBack {
         return Next::one(Transition::Enter(Phase::RollbackStalled));
@@ -153,9 +158,11 @@ fn stall_for_old_pages(rollout: &Rollout, why: &str) -> Next {
     Next::default().wait(RolloutWait::Stalled { why: why.to_owned() })
 }
 
-/// When the rollback counts as stalled, because it takes longer than a task may take to become ready.
+/// When the rollback counts as stalled, because it takes longer than a task may take to become
+/// ready.
 fn stall_at(rollout: &Rollout, facts: &Facts<'_>) -> ClusterTime {
-    // Nothing is starting that would be worth the wait, and an update, which may be the fix, queues until the stall.
+    // Nothing is starting that would be worth the wait, and an update, which may be the fix, queues
+    // until the stall.
     if facts.from.sick >= facts.replicas.max(1) {
         return rollout.since.after(RECOVERY);
     }
@@ -189,7 +196,8 @@ fn traffic_split(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     replace(rollout, facts)
 }
 
-/// Moves the traffic of revisions from an earlier rollout to the stable revision, as soon as its tasks can carry it.
+/// Moves the traffic of revisions from an earlier rollout to the stable revision, as soon as its
+/// tasks can carry it.
 fn retire_others(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if stable_carries_all(rollout, facts) {
         return Next::one(Transition::Shift { weight: Weight::ZERO, next: rollout.phase });
@@ -197,7 +205,8 @@ fn retire_others(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     waits_for_stable(rollout, facts)
 }
 
-/// Whether the ready tasks of the stable revision can carry all traffic, or no other revision has a ready task.
+/// Whether the ready tasks of the stable revision can carry all traffic, or no other revision has a
+/// ready task.
 pub(super) fn stable_carries_all(rollout: &Rollout, facts: &Facts<'_>) -> bool {
     let missing = missing_allowed(rollout, facts.replicas).max(1);
     let need = facts.replicas.saturating_sub(missing).max(1);
@@ -208,7 +217,8 @@ pub(super) fn stable_carries_all(rollout: &Rollout, facts: &Facts<'_>) -> bool {
 fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
     let share_min = facts.weight_min();
 
-    // A rollback only stays gradual while the failed revision has enough ready tasks for its weight.
+    // A rollback only stays gradual while the failed revision has enough ready tasks for its
+    // weight.
     let back = rollout.abort.as_ref().map(|abort| abort.back).unwrap_or_default();
     let has_capacity = facts.to.ready >= share.ceil_of(facts.replicas).max(1);
     let new_share = match back {
@@ -232,7 +242,8 @@ fn cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> Next {
 /// Whether the traffic split is still the one from before the abort.
 fn is_first_cut(rollout: &Rollout, facts: &Facts<'_>, share: Weight) -> bool {
     let aborted = rollout.abort.as_ref().map_or(rollout.since, |abort| abort.at);
-    // If the split changed at the same moment as the abort, an unchanged weight means that the split came first.
+    // If the split changed at the same moment as the abort, an unchanged weight means that the
+    // split came first.
     facts.split_since < aborted || (facts.split_since == aborted && share == rollout.weight)
 }
 
@@ -247,8 +258,8 @@ fn waits_for_stable(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     Next::default().wait(wait)
 }
 
-/// Waits until the stable revision fills every slot and all other tasks have exited. While it serves, its sick tasks
-/// are the service's problem rather than the rollback's.
+/// Waits until the stable revision fills every slot and all other tasks have exited. While it
+/// serves, its sick tasks are the service's problem rather than the rollback's.
 fn replace(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     let serves_alone = facts.from.ready > 0 && facts.to.wanted + facts.others.wanted == 0;
     let excused = if serves_alone { facts.from.sick } else { 0 };

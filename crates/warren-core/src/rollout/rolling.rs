@@ -1,5 +1,6 @@
-//! Rolling updates: how many replacements may start now, and how many old tasks may stop. Each round computes both from
-//! the current counts, so a crash, a change of scale or a new leader does no harm.
+//! Rolling updates: how many replacements may start now, and how many old tasks may stop. Each
+//! round computes both from the current counts, so a crash, a change of scale or a new leader does
+//! no harm.
 
 use super::gate::{accept, hold, through_gate};
 use super::{Facts, Next, Phase, ReplacementLimits, Rollout, RolloutWait, Transition};
@@ -12,8 +13,9 @@ use std::time::Duration;
 pub(crate) struct ReplacementCounts {
     /// The wanted number of tasks.
     pub(crate) replicas: u32,
-    /// Tasks that count towards the surge. Those that have left traffic only count above [`leaving_max`], and not at
-    /// all in a rollback. If the old task has to stop first, all of them count.
+    /// Tasks that count towards the surge. Those that have left traffic only count above
+    /// [`leaving_max`], and not at all in a rollback. If the old task has to stop first, all of
+    /// them count.
     pub(crate) live: u32,
     /// Wanted tasks that are ready.
     pub(crate) ready: u32,
@@ -23,8 +25,8 @@ pub(crate) struct ReplacementCounts {
     pub(crate) old: u32,
 }
 
-/// How many tasks may still run after they have left traffic, without delaying the next starts: a quarter of the
-/// service, and at least two.
+/// How many tasks may still run after they have left traffic, without delaying the next starts: a
+/// quarter of the service, and at least two.
 pub(crate) fn leaving_max(replicas: u32) -> u32 {
     Quantity::Percent(25).ceil_of(replicas).max(2)
 }
@@ -57,7 +59,8 @@ pub(super) fn missing_allowed(rollout: &Rollout, replicas: u32) -> u32 {
     rollout.settings.max_unavailable.floor_of(replicas)
 }
 
-/// The next step of a rollout without a traffic split: rolling, recreate, and the first deployment of a service.
+/// The next step of a rollout without a traffic split: rolling, recreate, and the first deployment
+/// of a service.
 pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     match rollout.phase {
         Phase::Updating => update(rollout, facts),

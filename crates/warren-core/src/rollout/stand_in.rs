@@ -1,8 +1,10 @@
-//! Keeps a service reachable while the version that has its traffic has no ready task, but another one does.
+//! Keeps a service reachable while the version that has its traffic has no ready task, but another
+//! one does.
 //!
-//! That has two parts. Every node falls back to one of the [`Service::stand_ins`] by itself, at once and without a
-//! leader. If it's the old revision that stands in for the new one, the rollout then moves the traffic weight there
-//! too, so that the new revision has to be ready for `min_ready` before it gets visitors again.
+//! That has two parts. Every node falls back to one of the [`Service::stand_ins`] by itself, at
+//! once and without a leader. If it's the old revision that stands in for the new one, the rollout
+//! then moves the traffic weight there too, so that the new revision has to be ready for
+//! `min_ready` before it gets visitors again.
 //!
 //! Standing in passes no gate: the rollout stays in its step, with its clock stopped.
 
@@ -17,8 +19,8 @@ use crate::time::ClusterTime;
 use crate::units::Weight;
 use std::sync::Arc;
 
-/// From this many stand-ins on, a failing slot revokes the acceptance without waiting for `healthy_deadline`. It
-/// matches the number of lapses at which the slot of a flapping task fails.
+/// From this many stand-ins on, a failing slot revokes the acceptance without waiting for
+/// `healthy_deadline`. It matches the number of lapses at which the slot of a flapping task fails.
 const STAND_INS_MAX: usize = 3;
 
 impl Service {
@@ -41,7 +43,8 @@ impl Service {
         revisions
     }
 
-    /// The current rollout, while the old revision stands in for the one that it has already accepted.
+    /// The current rollout, while the old revision stands in for the one that it has already
+    /// accepted.
     pub(crate) fn accepted_but_down(&self) -> Option<&Arc<Rollout>> {
         let rollout = self.rollout.as_ref();
         rollout.filter(|rollout| rollout.phase.is_accepted() && rollout.stand_in_since.is_some())
@@ -49,13 +52,15 @@ impl Service {
 }
 
 impl Rollout {
-    /// The old revision may serve unless somebody has rolled it back, or it can't use the data any more.
+    /// The old revision may serve unless somebody has rolled it back, or it can't use the data any
+    /// more.
     fn old_may_serve(&self) -> bool {
         let is_rolled_back = self.kind == Kind::Rollback && !self.phase.is_back();
         !is_rolled_back && self.data.mounts != Mounts::Changed
     }
 
-    /// The new revision may serve if it has had visitors. If not, neither a pause nor an approval may be in its way.
+    /// The new revision may serve if it has had visitors. If not, neither a pause nor an approval
+    /// may be in its way.
     fn new_may_serve(&self) -> bool {
         if self.phase.is_back() || self.phase <= Phase::Preparing {
             return false;
@@ -72,8 +77,8 @@ impl Rollout {
     }
 }
 
-/// Moves the traffic to the old revision when the new one has all of it but no ready task, and back when it has
-/// recovered. `None` if the rollout goes on as usual.
+/// Moves the traffic to the old revision when the new one has all of it but no ready task, and back
+/// when it has recovered. `None` if the rollout goes on as usual.
 pub(super) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Option<Next> {
     let old = rollout.from?;
     if rollout.stand_in_since.is_none() {

@@ -1,4 +1,5 @@
-//! Decides the next step of a rollout: its transitions, the tasks that it needs, and what it waits for.
+//! Decides the next step of a rollout: its transitions, the tasks that it needs, and what it waits
+//! for.
 
 use super::analysis::await_old_requests;
 use super::gate::{self, Passage};
@@ -12,8 +13,8 @@ use crate::objects::data_step::DataProgress;
 use crate::spec::{FailureAction, Step, Strategy, UpdateSettings};
 use crate::units::Weight;
 
-/// The steps of a rollout with these settings, with ramps expanded. Rolling and recreate have none. If requests are
-/// analysed, a rolling update gets some for that.
+/// The steps of a rollout with these settings, with ramps expanded. Rolling and recreate have none.
+/// If requests are analysed, a rolling update gets some for that.
 #[must_use]
 pub fn steps_of(settings: &UpdateSettings) -> Vec<Step> {
     match settings.strategy {
@@ -67,15 +68,17 @@ pub(crate) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     }
 }
 
-/// The tasks of an update that's paused halfway through its replacements. Without a traffic split, each new task takes
-/// a share of the visitors, so a lost old task or an added replica must not be filled with the new revision.
+/// The tasks of an update that's paused halfway through its replacements. Without a traffic split,
+/// each new task takes a share of the visitors, so a lost old task or an added replica must not be
+/// filled with the new revision.
 fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
     let from = rollout.from.filter(|from| *from != rollout.to)?;
     let is_paused = rollout.kind == Kind::Update
         && rollout.phase == Phase::Updating
         && (!rollout.pauses.is_empty() || rollout.missing_approval(0).is_some());
 
-    // A new image that has neither passed nor failed may be migrating, or have been interrupted while it was.
+    // A new image that has neither passed nor failed may be migrating, or have been interrupted
+    // while it was.
     let is_unsettled = rollout.has_placed_task
         && rollout.smoke_summary.is_none()
         && rollout.failed_slots.is_empty();
@@ -87,7 +90,8 @@ fn paused_goal(rollout: &Rollout, facts: &Facts<'_>) -> Option<TaskGoal> {
     }
 
     if rollout.strategy == Strategy::Recreate {
-        // The two never run together, so all slots belong to the new revision from its first task on.
+        // The two never run together, so all slots belong to the new revision from its first task
+        // on.
         return (!rollout.has_placed_task).then_some(TaskGoal::Recreate { revision: from });
     }
     Some(TaskGoal::Paused { from, to: rollout.to })
@@ -158,8 +162,8 @@ pub(crate) fn step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     next
 }
 
-/// Pauses an update while its service is scaled to 0, because every step would pass without a single task. An update
-/// that began that way goes through: it only prepares the service for later.
+/// Pauses an update while its service is scaled to 0, because every step would pass without a
+/// single task. An update that began that way goes through: it only prepares the service for later.
 fn await_replicas(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
     let pause = Pause::NoReplicas;
     if rollout.pauses.contains_key(&pause) {
@@ -188,7 +192,8 @@ fn await_migration(
         .then(|| Transition::Pause { pause: Pause::Migration, reason: migration.detail.clone() })
 }
 
-/// What to report if a failed rollout continues because of its `failure_action`. Only a user can end it.
+/// What to report if a failed rollout continues because of its `failure_action`. Only a user can
+/// end it.
 fn continues(rollout: &Rollout, (trigger, why): &failure::RolloutFailure) -> Option<RolloutWait> {
     let continues =
         rollout.settings.failure_action == FailureAction::Continue && *trigger != Trigger::Hook;
@@ -232,7 +237,8 @@ fn respond(
     }
 }
 
-/// Pauses for what selected users see, and ends a pause once the metrics that caused it have recovered.
+/// Pauses for what selected users see, and ends a pause once the metrics that caused it have
+/// recovered.
 fn follow_analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
     let pause = Pause::SelectedUsers;
     if let Some(Objection { reason, waiver }) = facts.objection.clone()
@@ -245,8 +251,9 @@ fn follow_analysis(rollout: &Rollout, facts: &Facts<'_>) -> Option<Transition> {
     metrics::recovery(rollout, &facts.metrics, facts.now)
 }
 
-/// Whether this is a rollback that has begun to take the place of the version that it leaves. Until then, giving it up
-/// brings nothing back, and if its tasks can't even start, that's the only way to serve at all.
+/// Whether this is a rollback that has begun to take the place of the version that it leaves. Until
+/// then, giving it up brings nothing back, and if its tasks can't even start, that's the only way
+/// to serve at all.
 fn rollback_has_taken_over(rollout: &Rollout, facts: &Facts<'_>) -> bool {
     if rollout.kind != Kind::Rollback {
         return false;
@@ -274,7 +281,8 @@ fn wait_for_resume(rollout: &Rollout) -> Next {
 }
 
 fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
-    // The superseded rollout loses its traffic weight before this one calls hooks or waits for approvals.
+    // The superseded rollout loses its traffic weight before this one calls hooks or waits for
+    // approvals.
     if rollout.phase <= Phase::Preparing
         && let Some(from) = rollout.from
         && !is_stable_alone(facts)
@@ -290,7 +298,8 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
         return Next::default().wait(wait);
     }
 
-    // Wait for the baseline before `pre_start` steps run, because their migrations may break the old revision.
+    // Wait for the baseline before `pre_start` steps run, because their migrations may break the
+    // old revision.
     if let (Some(revision), Some(until)) = (rollout.from, facts.baseline_until) {
         return Next::default().wait(RolloutWait::Baseline { revision, until });
     }
@@ -329,8 +338,8 @@ fn forward(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     }
 }
 
-/// Waits for approvals, hooks, snapshots and `pre_start` steps. If an earlier rollout left traffic or tasks on other
-/// revisions, they then return to the stable revision.
+/// Waits for approvals, hooks, snapshots and `pre_start` steps. If an earlier rollout left traffic
+/// or tasks on other revisions, they then return to the stable revision.
 fn prepare(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     match gate::pass(rollout, facts, 0) {
         Passage::Open => {}

@@ -14,19 +14,22 @@ pub enum TaskGoal {
         /// Whether to replace all tasks at once, as far as the limits on their number allow.
         fast: bool,
     },
-    /// One revision in every slot. Its first task starts after the last task of every other revision has exited.
+    /// One revision in every slot. Its first task starts after the last task of every other
+    /// revision has exited.
     Recreate {
         /// The revision.
         revision: RevisionNumber,
     },
-    /// The new revision stays as it is. The old one fills all remaining slots, and tasks of earlier rollouts stop.
+    /// The new revision stays as it is. The old one fills all remaining slots, and tasks of earlier
+    /// rollouts stop.
     Settle {
         /// The revision that fills the slots.
         from: RevisionNumber,
         /// The revision whose tasks stay as they are.
         to: RevisionNumber,
     },
-    /// The new revision keeps the slots that it has taken over, and gets no more. The old one fills the others.
+    /// The new revision keeps the slots that it has taken over, and gets no more. The old one fills
+    /// the others.
     Paused {
         /// The old revision.
         from: RevisionNumber,

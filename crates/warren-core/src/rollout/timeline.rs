@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
-/// The number of events that a rollout keeps in its timeline. If there are more, the middle ones are dropped.
+/// The number of events that a rollout keeps in its timeline. If there are more, the middle ones
+/// are dropped.
 pub const TIMELINE_KEPT: usize = 200;
 
 /// One entry of the timeline.
@@ -160,8 +161,8 @@ pub enum RolloutEvent {
 }
 
 impl RolloutEvent {
-    /// The event as text, for a rollout from one revision to another. It names the revisions, because the new one of a
-    /// rollback is an old version.
+    /// The event as text, for a rollout from one revision to another. It names the revisions,
+    /// because the new one of a rollback is an old version.
     #[must_use]
     pub fn text(&self, from: Option<RevisionNumber>, to: RevisionNumber) -> String {
         let mut text = String::new();

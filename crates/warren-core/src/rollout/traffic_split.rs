@@ -1,6 +1,6 @@
-//! Two revisions side by side, for canary and blue-green, and for the first task of a rolling update, which may be its
-//! only one. Each step first starts tasks, then changes the traffic split, then waits for the acknowledgements, the
-//! hold and the gate.
+//! Two revisions side by side, for canary and blue-green, and for the first task of a rolling
+//! update, which may be its only one. Each step first starts tasks, then changes the traffic split,
+//! then waits for the acknowledgements, the hold and the gate.
 
 use super::analysis::comparison_follows;
 use super::ceiling;
@@ -17,7 +17,8 @@ pub(super) fn needed(rollout: &Rollout, replicas: u32) -> u32 {
     needed_for(rollout.weight, scale, replicas)
 }
 
-/// The number of tasks of the new revision that a step with this traffic weight and this scale needs.
+/// The number of tasks of the new revision that a step with this traffic weight and this scale
+/// needs.
 pub(super) fn needed_for(weight: Weight, scale: Option<Quantity>, replicas: u32) -> u32 {
     let scale = scale.map_or(0, |scale| scale.ceil_of(replicas));
     weight.ceil_of(replicas).max(1).max(scale).min(replicas)
@@ -61,7 +62,8 @@ pub(super) fn task_goal(rollout: &Rollout, facts: &Facts<'_>) -> TaskGoal {
     }
 }
 
-/// Until when the old tasks are kept after the new revision was accepted. Absent when this time is over.
+/// Until when the old tasks are kept after the new revision was accepted. Absent when this time is
+/// over.
 pub(super) fn kept_until(rollout: &Rollout, facts: &Facts<'_>) -> Option<ClusterTime> {
     let waited = match rollout.strategy {
         // The standby phase has already kept them.
@@ -118,7 +120,8 @@ fn stand_by(rollout: &Rollout, facts: &Facts<'_>) -> Next {
 }
 
 fn hold_length(rollout: &Rollout, facts: &Facts<'_>) -> Duration {
-    // The steps of a rolling update only exist to collect requests, of which a quiet service has too few.
+    // The steps of a rolling update only exist to collect requests, of which a quiet service has
+    // too few.
     let is_pointless = facts.is_quiet && rollout.strategy == Strategy::Rolling;
     if is_pointless || rollout.is_before_first_step() {
         return Duration::ZERO;
@@ -136,8 +139,8 @@ fn end_step(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     through_gate(rollout, facts, after_gate(rollout, facts))
 }
 
-/// Starts the tasks that the step needs, then changes the traffic split. It doesn't wait for old tasks: they only
-/// lose traffic, and the update may be the fix for those that are sick.
+/// Starts the tasks that the step needs, then changes the traffic split. It doesn't wait for old
+/// tasks: they only lose traffic, and the update may be the fix for those that are sick.
 fn scale(rollout: &Rollout, facts: &Facts<'_>) -> Next {
     if gate::frozen(facts).is_none()
         && let Some(leap) = leap(rollout, rollout.step)
@@ -178,8 +181,8 @@ fn obstacle(rollout: &Rollout, facts: &Facts<'_>) -> Option<String> {
     None
 }
 
-/// Whether a rolling update of a single task has to start more of them, because the service was scaled. Alongside each
-/// of them, an old task would start as well.
+/// Whether a rolling update of a single task has to start more of them, because the service was
+/// scaled. Alongside each of them, an old task would start as well.
 fn has_outgrown_its_steps(rollout: &Rollout, facts: &Facts<'_>) -> bool {
     rollout.strategy == Strategy::Rolling && rollout.is_last_step() && facts.replicas > 1
 }
@@ -211,8 +214,9 @@ fn after_gate(rollout: &Rollout, facts: &Facts<'_>) -> Vec<Transition> {
     vec![Transition::Step(rollout.step + stride)]
 }
 
-/// How far a promotion gets at once: to its goal, or to the next step with an approval or a hook. The gates of the
-/// first `passed` steps are behind it. `None` without a promotion, or if it has to stay in the current step.
+/// How far a promotion gets at once: to its goal, or to the next step with an approval or a hook.
+/// The gates of the first `passed` steps are behind it. `None` without a promotion, or if it has to
+/// stay in the current step.
 fn leap(rollout: &Rollout, passed: u32) -> Option<Transition> {
     let is_promoted = matches!(rollout.skip, Skip::To(_) | Skip::Full);
     if !is_promoted || rollout.strategy == Strategy::Rolling {

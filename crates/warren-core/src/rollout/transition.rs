@@ -1,5 +1,5 @@
-//! The changes that a plan may propose for a rollout. Each is one log entry, and is refused if the rollout's `seq` has
-//! changed.
+//! The changes that a plan may propose for a rollout. Each is one log entry, and is refused if the
+//! rollout's `seq` has changed.
 
 use super::{Back, DisturbanceCause, Evidence, OldPages, Pause, Phase, Trigger, Waiver};
 use crate::analysis::checks::Measurements;
@@ -20,7 +20,8 @@ pub enum Transition {
     Step(u32),
     /// Go to the traffic weight that a user has promoted it to, which may lie between two steps.
     Leap(Weight),
-    /// Change the traffic split and enter `next`. The new revision gets `weight`, the old one the rest.
+    /// Change the traffic split and enter `next`. The new revision gets `weight`, the old one the
+    /// rest.
     Shift {
         /// The new revision's traffic weight.
         weight: Weight,
@@ -34,12 +35,14 @@ pub enum Transition {
         /// The new revision's traffic weight.
         weight: Weight,
     },
-    /// Remove the traffic split and enter `next` in the last step. Every ready task then has an equal share.
+    /// Remove the traffic split and enter `next` in the last step. Every ready task then has an
+    /// equal share.
     Unsplit {
         /// The phase that follows.
         next: Phase,
     },
-    /// Send all traffic to the old revision, because the new one has no ready task. The phase stays.
+    /// Send all traffic to the old revision, because the new one has no ready task. The phase
+    /// stays.
     StandIn,
     /// Give the new revision its traffic back.
     EndStandIn,
@@ -98,14 +101,16 @@ pub enum Transition {
     CallHooks(HookPoint),
     /// Make the new revision the stable one.
     Accept,
-    /// Take the acceptance back, because the new revision has failed its probation, or beside the old one on standby.
+    /// Take the acceptance back, because the new revision has failed its probation, or beside the
+    /// old one on standby.
     Revoke {
         /// The kind of failure.
         trigger: Trigger,
         /// The reason, as text.
         reason: String,
     },
-    /// End a probation with an alert, because something is still wrong that a rollback may not cure.
+    /// End a probation with an alert, because something is still wrong that a rollback may not
+    /// cure.
     FinishInDoubt {
         /// What's wrong.
         why: String,
@@ -150,7 +155,8 @@ pub enum Transition {
     },
     /// Store new measurements of metrics.
     Measure(Box<Measurements>),
-    /// Stop a gradual rollback where it is, and raise an alert, because the old revision fails its requests.
+    /// Stop a gradual rollback where it is, and raise an alert, because the old revision fails its
+    /// requests.
     SuspendRollback,
     /// End that hold.
     ResumeRollback,
@@ -162,7 +168,8 @@ pub enum Transition {
 }
 
 impl Transition {
-    /// Whether the rollout starts its tasks with this, or continues after a gate. A freeze forbids both.
+    /// Whether the rollout starts its tasks with this, or continues after a gate. A freeze forbids
+    /// both.
     pub(crate) const fn passes_gate(&self) -> bool {
         matches!(
             self,

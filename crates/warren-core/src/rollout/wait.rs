@@ -132,7 +132,8 @@ pub enum RolloutWait {
         /// The reason.
         why: String,
     },
-    /// The requests to the new revision show signs of a regression. More of them will soon tell whether there is one.
+    /// The requests to the new revision show signs of a regression. More of them will soon tell
+    /// whether there is one.
     Signs {
         /// The new revision.
         revision: RevisionNumber,
@@ -187,8 +188,8 @@ pub enum RolloutWait {
         /// When the cut happens.
         until: ClusterTime,
     },
-    /// The rollout has failed but continues, because its `failure_action` says so. It waits for its tasks, or for a
-    /// user to roll back.
+    /// The rollout has failed but continues, because its `failure_action` says so. It waits for its
+    /// tasks, or for a user to roll back.
     Failed {
         /// How the rollout failed.
         why: String,
@@ -287,7 +288,8 @@ pub enum ActionNeeded {
 }
 
 impl RolloutWait {
-    /// Its text, with the name of its service in the commands that it suggests, so that they work as they're printed.
+    /// Its text, with the name of its service in the commands that it suggests, so that they work
+    /// as they're printed.
     #[must_use]
     pub fn describe_for(&self, service: &crate::spec::ServiceName) -> String {
         const COMMANDS: [&str; 5] = [
@@ -308,7 +310,8 @@ impl RolloutWait {
         text
     }
 
-    /// What a person must do before the rollout continues, in one word. `None` if it continues on its own.
+    /// What a person must do before the rollout continues, in one word. `None` if it continues on
+    /// its own.
     #[must_use]
     pub const fn action_needed(&self) -> Option<ActionNeeded> {
         match self {
@@ -382,7 +385,8 @@ impl RolloutWait {
     }
 }
 
-/// Describes a pause with its actor and reason, to follow the word "paused": `after a failure: exit code 1`.
+/// Describes a pause with its actor and reason, to follow the word "paused":
+/// `after a failure: exit code 1`.
 #[must_use]
 pub fn describe_pause(pause: Pause, by: &Actor, reason: &str) -> String {
     let who = match pause {

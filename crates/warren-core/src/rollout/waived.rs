@@ -22,7 +22,8 @@ impl Rollout {
             .find_map(|waiver| if let Waiver::Errors(seen) = waiver { Some(*seen) } else { None })
     }
 
-    /// Whether a user has overruled the judges of requests. More evidence for their finding is then no reason to wait.
+    /// Whether a user has overruled the judges of requests. More evidence for their finding is then
+    /// no reason to wait.
     pub(crate) fn has_waived_judges(&self) -> bool {
         self.waived_errors().is_some() || self.has_waived(&Waiver::Latency)
     }

@@ -16,7 +16,8 @@ pub enum Waiver {
     Errors(ErrorCount),
     /// Its latency. Requests that time out still count as errors.
     Latency,
-    /// The requests of the users that a match rule or `sticky` selects, in the step with this index.
+    /// The requests of the users that a match rule or `sticky` selects, in the step with this
+    /// index.
     SelectedUsers(u32),
     /// The thresholds of the metric or trigger with this title.
     Metric(String),
@@ -40,7 +41,8 @@ impl fmt::Display for Waiver {
     }
 }
 
-/// A finding that only pauses a rollout, because anybody who sends a matching header could have caused it.
+/// A finding that only pauses a rollout, because anybody who sends a matching header could have
+/// caused it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Objection {
     /// The reason, with its numbers.

@@ -20,7 +20,8 @@ pub enum Capability {
     Option,
 }
 
-/// The features of a container runtime that tasks of `template` need. Empty if any runtime can run them.
+/// The features of a container runtime that tasks of `template` need. Empty if any runtime can run
+/// them.
 pub(super) fn required(template: &Template) -> impl Iterator<Item = Capability> {
     let host_port = template.ports.iter().any(|port| port.host.is_some());
     let host_port = host_port.then_some(Capability::HostPort);
@@ -29,8 +30,8 @@ pub(super) fn required(template: &Template) -> impl Iterator<Item = Capability> 
     host_port.into_iter().chain(mount).chain(option)
 }
 
-/// Refuses a service that none of `nodes` can run, because every node that meets its constraints has the process
-/// runtime. If no node meets them, the service is accepted.
+/// Refuses a service that none of `nodes` can run, because every node that meets its constraints
+/// has the process runtime. If no node meets them, the service is accepted.
 ///
 /// # Errors
 /// The first field of the template that those nodes do not support.

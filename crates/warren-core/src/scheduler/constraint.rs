@@ -24,7 +24,8 @@ pub(crate) fn is_met(constraint: &Constraint, node: &Node) -> bool {
     constraint.operator.admits(value)
 }
 
-/// Refuses constraints that none of `nodes` meets. A running service would lose its tasks, or could not replace them.
+/// Refuses constraints that none of `nodes` meets. A running service would lose its tasks, or could
+/// not replace them.
 ///
 /// # Errors
 /// The first constraint that no node meets. If each is met by some node, all of them.
@@ -49,7 +50,8 @@ pub fn check_constraints(spec: &ServiceSpec, nodes: &[&Node]) -> Result<(), Fiel
     Err(FieldError::new(field, problem))
 }
 
-/// Describes a constraint that `node` does not meet. Adds a hint if the node sets the requested label itself.
+/// Describes a constraint that `node` does not meet. Adds a hint if the node sets the requested
+/// label itself.
 pub(super) fn describe_unmet(broken: &Constraint, node: &Node) -> String {
     match &broken.subject {
         Subject::Label(key)

@@ -91,7 +91,8 @@ impl Obstacle {
     }
 }
 
-/// How many nodes fit, and why the others do not. The text form looks like `0/3 nodes: 2 down, 1 draining`.
+/// How many nodes fit, and why the others do not. The text form looks like
+/// `0/3 nodes: 2 down, 1 draining`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Explain {
     fitting: usize,

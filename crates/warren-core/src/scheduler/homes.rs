@@ -1,7 +1,7 @@
 //! Chooses the nodes for an app's new volumes.
 //!
-//! An app whose data is on two nodes is down when either is, so its volumes stay together. Peers are the exception:
-//! they replicate their data in order to survive the loss of a node.
+//! An app whose data is on two nodes is down when either is, so its volumes stay together. Peers
+//! are the exception: they replicate their data in order to survive the loss of a node.
 
 use super::{Group, ImageFit, NodeSet, Obstacle, Presence, filter};
 use crate::id::{NodeId, RevisionNumber, ServiceId, Slot};
@@ -81,7 +81,8 @@ pub fn rank_new_homes(state: &State, name: &VolumeName) -> Vec<NodeId> {
     nodes
 }
 
-/// The first of some new tasks, given by their services, that doesn't fit on `node` after those before it.
+/// The first of some new tasks, given by their services, that doesn't fit on `node` after those
+/// before it.
 pub(crate) fn first_misfit<'s>(
     state: &State,
     node: NodeId,
@@ -134,7 +135,8 @@ pub(crate) fn linked<'m>(state: &State, members: impl Iterator<Item = &'m Member
     groups
 }
 
-/// The volumes that tie all of a member's tasks to one node. Replicas with a volume each are left to the scheduler.
+/// The volumes that tie all of a member's tasks to one node. Replicas with a volume each are left
+/// to the scheduler.
 fn binding_volumes(state: &State, member: &Member) -> BTreeSet<VolumeName> {
     let is_single = member.spec.mode == Mode::Replicated { replicas: 1 };
     let kinds = member.spec.template.mounts.iter().map(|mount| &mount.kind);

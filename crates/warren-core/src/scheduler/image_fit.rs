@@ -1,4 +1,5 @@
-//! How well a node suits a task's image: whether it has the right platform, and whether it would have to pull.
+//! How well a node suits a task's image: whether it has the right platform, and whether it would
+//! have to pull.
 
 use super::constraint::is_met;
 use crate::id::NodeId;
@@ -33,7 +34,8 @@ impl ImageFit {
             return fit;
         }
 
-        // If its constraints or volumes leave only other platforms, those may try: they can have an emulator.
+        // If its constraints or volumes leave only other platforms, those may try: they can have an
+        // emulator.
         let mounted = state.volumes().filter(|volume| template.may_mount(&volume.name));
         let homes: BTreeSet<NodeId> = mounted.filter_map(|volume| volume.node).collect();
         let is_eligible = |node: &Node| {
@@ -47,8 +49,8 @@ impl ImageFit {
         fit
     }
 
-    /// Also prefers the nodes that have the image, if the service has served with it before. For a new image, that
-    /// would draw all services that share it to whichever node pulled first.
+    /// Also prefers the nodes that have the image, if the service has served with it before. For a
+    /// new image, that would draw all services that share it to whichever node pulled first.
     pub(crate) fn of_service(state: &State, service: &Service, template: &Template) -> Self {
         let mut fit = Self::new(state, template, &service.spec.placement);
 
@@ -76,8 +78,8 @@ impl ImageFit {
     }
 }
 
-/// Whether a rollout returns from another image to that of `template`. App rollbacks and reverted commits arrive as
-/// ordinary updates.
+/// Whether a rollout returns from another image to that of `template`. App rollbacks and reverted
+/// commits arrive as ordinary updates.
 fn is_returning(state: &State, service: &Service, template: &Template) -> bool {
     let Some(rollout) = &service.rollout else { return false };
     if rollout.is_rollback() {

@@ -1,7 +1,9 @@
-//! The scheduler: chooses a node for each task. Filters exclude nodes and say why. A score ranks the others.
+//! The scheduler: chooses a node for each task. Filters exclude nodes and say why. A score ranks
+//! the others.
 //!
-//! Tasks of one (service, revision) are placed as a group. Nodes are filtered once and then taken from a heap, whose
-//! keys only grow while tasks are placed. A group costs O(nodes), and each task O(log nodes).
+//! Tasks of one (service, revision) are placed as a group. Nodes are filtered once and then taken
+//! from a heap, whose keys only grow while tasks are placed. A group costs O(nodes), and each task
+//! O(log nodes).
 
 mod capabilities;
 mod constraint;
@@ -154,7 +156,8 @@ pub(crate) fn place<'a>(
             continue;
         }
 
-        // Placing a task elsewhere in the node's failure domain makes its score stale. If so, it queues again.
+        // Placing a task elsewhere in the node's failure domain makes its score stale. If so, it
+        // queues again.
         let rescored_candidate = score::Candidate::new(group, nodes.at(index), index, presence);
         if rescored_candidate != candidate {
             heap.push(rescored_candidate);
@@ -193,7 +196,8 @@ pub(crate) fn place_on<'a>(
     Ok(())
 }
 
-/// The number of tasks of `group` that `max_per_node` still allows, on those of `nodes` that can run one.
+/// The number of tasks of `group` that `max_per_node` still allows, on those of `nodes` that can
+/// run one.
 pub(crate) fn room_per_limit(
     group: &Group<'_>,
     nodes: &NodeSet<'_>,
@@ -206,12 +210,14 @@ pub(crate) fn room_per_limit(
     room.fold(0, u32::saturating_add)
 }
 
-/// The open nodes that suit a service's constraints and image. A global service needs a task on each.
+/// The open nodes that suit a service's constraints and image. A global service needs a task on
+/// each.
 pub(crate) fn eligible_nodes(state: &State, spec: &ServiceSpec) -> BTreeSet<NodeId> {
     let image = ImageFit::new(state, &spec.template, &spec.placement);
     let constraints = &spec.placement.constraints;
 
-    // An image that lacks a platform must hold up its rollout, rather than take the service off those nodes.
+    // An image that lacks a platform must hold up its rollout, rather than take the service off
+    // those nodes.
     let service = state.service_named(&spec.name);
     let tasks = service.into_iter().flat_map(|service| state.tasks_of(service.id));
     let serving: BTreeSet<NodeId> =

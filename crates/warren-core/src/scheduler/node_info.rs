@@ -21,7 +21,8 @@ pub(crate) struct NodeInfo<'a> {
     pub(crate) runtime_down: bool,
     /// Whether its machine is shutting down.
     pub(crate) is_shutting_down: bool,
-    /// Whether its network probes fail. It only gets tasks that fit nowhere else, since the probes may be wrong.
+    /// Whether its network probes fail. It only gets tasks that fit nowhere else, since the probes
+    /// may be wrong.
     pub(crate) is_cut_off: bool,
 }
 
@@ -117,8 +118,8 @@ impl<'a> NodeSet<'a> {
         }
     }
 
-    /// Releases the resources that [`Self::reserve`] reserved. If a node was overcommitted, this releases slightly too
-    /// much.
+    /// Releases the resources that [`Self::reserve`] reserved. If a node was overcommitted, this
+    /// releases slightly too much.
     pub(crate) fn release(&mut self, index: usize, template: &Template) {
         let info = &mut self.nodes[index];
         let resources: &Resources = &template.resources;

@@ -1,16 +1,18 @@
-//! Rebalancing: finds the tasks that should move, so that services are spread as if they were placed now.
+//! Rebalancing: finds the tasks that should move, so that services are spread as if they were
+//! placed now.
 //!
 //! # The problem
-//! The scheduler chooses the best node for a task once, and the task stays there. After a failover, all tasks may be on
-//! the remaining nodes. When the others return, no task moves automatically, because every move costs a restart. A user
-//! can request it.
+//! The scheduler chooses the best node for a task once, and the task stays there. After a failover,
+//! all tasks may be on the remaining nodes. When the others return, no task moves automatically,
+//! because every move costs a restart. A user can request it.
 //!
 //! # The algorithm
-//! Three counts matter, in this order: the service's tasks per failure domain, the service's tasks per node, and all
-//! tasks per node. A move is an improvement if it makes one count more even and leaves the earlier ones as they are.
-//! Each such move reduces a sum of squares and increases none before it. So the search terminates, and a second
-//! rebalance finds nothing to move. No move breaks a constraint, a limit per node or the resources of a node. The moves
-//! are ordered so that each has room after those before it.
+//! Three counts matter, in this order: the service's tasks per failure domain, the service's tasks
+//! per node, and all tasks per node. A move is an improvement if it makes one count more even and
+//! leaves the earlier ones as they are. Each such move reduces a sum of squares and increases none
+//! before it. So the search terminates, and a second rebalance finds nothing to move. No move
+//! breaks a constraint, a limit per node or the resources of a node. The moves are ordered so that
+//! each has room after those before it.
 
 use super::filter;
 use super::node_info::NodeSet;
@@ -27,8 +29,8 @@ use crate::units::counted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The maximum number of tasks that one rebalance moves. Each move restarts a task, and a user reviews the list. The
-/// next rebalance moves the rest.
+/// The maximum number of tasks that one rebalance moves. Each move restarts a task, and a user
+/// reviews the list. The next rebalance moves the rest.
 pub const MOVES_MAX: usize = 1_000;
 
 /// The tasks that should move, and the services that were skipped.
@@ -132,7 +134,8 @@ impl fmt::Display for SkipReason {
     }
 }
 
-/// Finds the moves for the service `only`, or for all services. Tasks that are already moving count on their new node.
+/// Finds the moves for the service `only`, or for all services. Tasks that are already moving count
+/// on their new node.
 #[must_use]
 pub fn rebalance(state: &State, observed: &Observed, only: Option<ServiceId>) -> Rebalance {
     let mut found = Rebalance::default();
@@ -296,7 +299,8 @@ impl<'a> Balance<'a> {
 
     /// Moves tasks until no move is an improvement.
     fn settle(&mut self) {
-        // A move of one service may make room for another, so the loop ends only after a pass without moves.
+        // A move of one service may make room for another, so the loop ends only after a pass
+        // without moves.
         loop {
             let mut moved = false;
             for index in 0..self.services.len() {
@@ -324,8 +328,8 @@ impl<'a> Balance<'a> {
         sources.sort_unstable();
         sources.dedup();
 
-        // Without failure domains, a node with one task of the service is never too full. Most services need no further
-        // work.
+        // Without failure domains, a node with one task of the service is never too full. Most
+        // services need no further work.
         let has_domains = !service.group.placement.spread.is_empty();
         let task_count = |node: &NodeId| service.presence.on(*node).all;
         sources.retain(|node| has_domains || task_count(node) > 1);
@@ -352,7 +356,8 @@ impl<'a> Balance<'a> {
         false
     }
 
-    /// Makes one move that balances nodes without changing the spread of the service. Returns whether there was one.
+    /// Makes one move that balances nodes without changing the spread of the service. Returns
+    /// whether there was one.
     fn balance_nodes(&mut self) -> bool {
         let mut nodes: Vec<_> = self.loads.iter().map(|(node, load)| (*load, *node)).collect();
         nodes.sort_unstable();
@@ -385,7 +390,8 @@ impl<'a> Balance<'a> {
         false
     }
 
-    /// Whether a task may move to balance the nodes. Its new node must not become fuller than the old one is.
+    /// Whether a task may move to balance the nodes. Its new node must not become fuller than the
+    /// old one is.
     fn may_balance(&self, index: usize, from: NodeId, to: NodeId) -> bool {
         let service = &self.services[index];
         let (Some(source), Some(target)) = (self.node(from), self.node(to)) else { return false };
@@ -404,8 +410,8 @@ impl<'a> Balance<'a> {
         self.state.node(id).map(AsRef::as_ref)
     }
 
-    /// The score of a node for a task of a service. Absent if the node does not fit, or if the revision last failed
-    /// there.
+    /// The score of a node for a task of a service. Absent if the node does not fit, or if the
+    /// revision last failed there.
     fn score(&self, service: &Movable<'a>, to: NodeId) -> Option<Candidate> {
         let index = self.nodes.index_of(to)?;
         let info = self.nodes.at(index);

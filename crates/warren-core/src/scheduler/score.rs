@@ -1,9 +1,11 @@
-//! The score of a node. Tasks are spread over the requested failure domains first, then over nodes by revision. After
-//! that come the nodes that the group prefers, those with few tasks of the service, those that have its image, and
-//! those with the lowest usage. A hash breaks ties, so that services do not all start on the same node.
-//! A rollback puts the image before the spread over nodes, and nodes on which the task may not work come last.
+//! The score of a node. Tasks are spread over the requested failure domains first, then over nodes
+//! by revision. After that come the nodes that the group prefers, those with few tasks of the
+//! service, those that have its image, and those with the lowest usage. A hash breaks ties, so that
+//! services do not all start on the same node. A rollback puts the image before the spread over
+//! nodes, and nodes on which the task may not work come last.
 //!
-//! The scheduler takes nodes from a heap. So while it places tasks, the key of a node may only grow.
+//! The scheduler takes nodes from a heap. So while it places tasks, the key of a node may only
+//! grow.
 
 use super::node_info::NodeInfo;
 use super::{Group, Presence};

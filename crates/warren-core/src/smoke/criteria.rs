@@ -1,4 +1,5 @@
-//! What a task has to do to pass. Kinds of outcomes are compared, so a page's text may change freely.
+//! What a task has to do to pass. Kinds of outcomes are compared, so a page's text may change
+//! freely.
 
 use super::report::{Loaded, Outcome, PageId, Placeholder, Report, Sockets, Speed, port_list};
 use super::targets::Page;
@@ -32,7 +33,8 @@ pub struct SmokeTest {
     pub rival: Option<Rival>,
 }
 
-/// A newer version that has passed its smoke test. An older task that fails its pages is only a last resort.
+/// A newer version that has passed its smoke test. An older task that fails its pages is only a
+/// last resort.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rival {
@@ -72,11 +74,11 @@ pub struct Trial {
     pub withholds: bool,
     /// Whether its image is new, and has data that it may convert before it serves.
     pub may_migrate: bool,
-    /// Whether the task has to keep running: an old task was running and healthy when the rollout began, and the spec
-    /// doesn't say that it's a one-off command.
+    /// Whether the task has to keep running: an old task was running and healthy when the rollout
+    /// began, and the spec doesn't say that it's a one-off command.
     pub replaces_worker: bool,
-    /// From what age a task that keeps failing gets a quick verdict, because nothing else serves meanwhile. Absent if
-    /// there's no hurry.
+    /// From what age a task that keeps failing gets a quick verdict, because nothing else serves
+    /// meanwhile. Absent if there's no hurry.
     pub hurries_after: Option<Duration>,
 }
 
@@ -117,12 +119,14 @@ impl SmokeTest {
         self.trial.is_some() && self.ports != PortRule::None
     }
 
-    /// Whether the task is a new version of a service that was running. See [`Trial::replaces_worker`].
+    /// Whether the task is a new version of a service that was running. See
+    /// [`Trial::replaces_worker`].
     pub(crate) fn replaces_worker(&self) -> bool {
         self.trial.as_ref().is_some_and(|trial| trial.replaces_worker)
     }
 
-    /// Whether the `finding` on a report is about a particular closed port, rather than a page or any port at all.
+    /// Whether the `finding` on a report is about a particular closed port, rather than a page or
+    /// any port at all.
     pub(crate) fn awaits_port(&self, report: &Report, finding: &Finding) -> bool {
         let violation = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets));
         if violation.is_some() {
@@ -131,11 +135,13 @@ impl SmokeTest {
         matches!(finding, Finding::NotListening(_) | Finding::WebPortClosed(_))
     }
 
-    /// Judges one attempt. `is_healthy` says whether the task has a check of its own, and passes it.
+    /// Judges one attempt. `is_healthy` says whether the task has a check of its own, and passes
+    /// it.
     pub(crate) fn judge(&self, report: &Report, is_healthy: bool) -> Finding {
         if let Some(why) = report.sockets.as_ref().and_then(|sockets| self.ports.violation(sockets))
         {
-            // A task that serves pages has started. Waiting minutes for its other port may keep the whole site down.
+            // A task that serves pages has started. Waiting minutes for its other port may keep the
+            // whole site down.
             let has_page = report.pages.values().any(|page| matches!(page, Outcome::Loaded(_)));
             if has_page && self.trial.is_some() && !self.may_migrate() {
                 return Finding::Failing(format!(
@@ -209,7 +215,8 @@ impl Trial {
         };
         let old = self.baseline.get(&page.id());
 
-        // A port that's open and still refuses, as one for IPv6 only does, is a failure like any other.
+        // A port that's open and still refuses, as one for IPv6 only does, is a failure like any
+        // other.
         let is_open =
             report.sockets.as_ref().is_some_and(|sockets| sockets.open.contains(&page.port));
         if *new == Outcome::Closed && !is_open {
@@ -243,15 +250,18 @@ impl Trial {
 
     /// Whether this is how a healthy task may respond for minutes after its start.
     fn is_starting(&self, outcome: &Outcome) -> bool {
-        // Gunicorn binds before it loads the application, and many images have a web server in front of theirs.
+        // Gunicorn binds before it loads the application, and many images have a web server in
+        // front of theirs.
         let is_busy = matches!(outcome, Outcome::Timeout | Outcome::Status(502 | 504));
-        // In a first deployment, a reverse proxy often starts before its backend has set up a database.
+        // In a first deployment, a reverse proxy often starts before its backend has set up a
+        // database.
         let may_be_busy = self.may_migrate || self.baseline.is_empty();
         *outcome == Outcome::Status(503) || (is_busy && may_be_busy)
     }
 }
 
-/// Whether a page does worse than on the old task. Without an `old` outcome, only clear faults count.
+/// Whether a page does worse than on the old task. Without an `old` outcome, only clear faults
+/// count.
 pub(crate) fn is_worse(
     page: &Page,
     old: Option<&Outcome>,
@@ -289,7 +299,8 @@ pub(crate) fn is_worse(
     }
 }
 
-/// The words that follow `GET /` if a page has become far slower. A quiet site has too few requests to show that.
+/// The words that follow `GET /` if a page has become far slower. A quiet site has too few requests
+/// to show that.
 pub(crate) fn slowdown(old: Option<&Outcome>, new: &Outcome) -> Option<&'static str> {
     let (Outcome::Loaded(old), Outcome::Loaded(new)) = (old?, new) else { return None };
     let is_slower = old.speed == Speed::Fast && new.speed == Speed::Slow;
@@ -306,7 +317,8 @@ fn loses_site(old: &Loaded, new: &Loaded) -> bool {
     }
 }
 
-/// If the old task served no script, they may come from another service, such as an nginx in front of it.
+/// If the old task served no script, they may come from another service, such as an nginx in front
+/// of it.
 fn loses_scripts(old: &Loaded, new: &Loaded) -> bool {
     old.scripts > 0 && new.broken.is_some() && (old.broken.is_none() || new.scripts == 0)
 }

@@ -1,7 +1,9 @@
-//! The smoke test: a new task must listen, and serve its pages as well as an old one, before it gets traffic (ADR-041).
+//! The smoke test: a new task must listen, and serve its pages as well as an old one, before it
+//! gets traffic (ADR-041).
 //!
-//! The leader puts a [`SmokeTest`] into each assignment. The task's node reads its sockets, requests its pages and
-//! sends back a [`Report`]. An old task's report is stored with its revision, and is the baseline for the new tasks.
+//! The leader puts a [`SmokeTest`] into each assignment. The task's node reads its sockets,
+//! requests its pages and sends back a [`Report`]. An old task's report is stored with its
+//! revision, and is the baseline for the new tasks.
 
 mod criteria;
 mod report;

@@ -55,7 +55,8 @@ pub struct Report {
     pub rollout: Option<RolloutId>,
     /// When a baseline asked for it.
     pub asked_at: Option<ClusterTime>,
-    /// What the task listens on. Absent if the node can't see that, as with a remote engine or gVisor.
+    /// What the task listens on. Absent if the node can't see that, as with a remote engine or
+    /// gVisor.
     pub sockets: Option<Sockets>,
     /// The outcome of each page.
     pub pages: BTreeMap<PageId, Outcome>,
@@ -96,7 +97,8 @@ pub enum Outcome {
     Timeout,
     /// It closed the connection, or sent something other than HTTP.
     NotHttp,
-    /// A fatal error in a 2xx. PHP keeps that status if it displays errors, as it does without a `php.ini`.
+    /// A fatal error in a 2xx. PHP keeps that status if it displays errors, as it does without a
+    /// `php.ini`.
     PhpError,
 }
 
@@ -114,7 +116,8 @@ pub struct Loaded {
     pub broken: Option<BrokenScript>,
     /// Whether a style sheet doesn't load.
     pub lacks_style: bool,
-    /// Whether it ends in the middle of its markup, as after a fatal error that PHP doesn't display.
+    /// Whether it ends in the middle of its markup, as after a fatal error that PHP doesn't
+    /// display.
     pub is_cut_off: bool,
     /// What it shows instead of a site, if that's recognisable.
     pub placeholder: Option<Placeholder>,
@@ -244,7 +247,8 @@ impl Outcome {
         matches!(self, Self::Loaded(_) | Self::Empty | Self::Elsewhere)
     }
 
-    /// Whether it's a 5xx or a fatal error. 501 is left out, because it only means that a server has no `GET`.
+    /// Whether it's a 5xx or a fatal error. 501 is left out, because it only means that a server
+    /// has no `GET`.
     pub(crate) const fn is_server_error(&self) -> bool {
         matches!(self, Self::Status(500 | 502..) | Self::PhpError)
     }

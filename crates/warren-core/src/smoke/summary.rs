@@ -7,12 +7,12 @@ use crate::spec::{ServiceSpec, Template};
 /// The summary for a task that nobody connects to.
 pub(crate) const NO_PORT: &str = "no port to check";
 
-/// Describes the report of a task that runs `template`, as in `GET / 200, 3 scripts load`. `is_first` says that
-/// the service has no earlier revision.
+/// Describes the report of a task that runs `template`, as in `GET / 200, 3 scripts load`.
+/// `is_first` says that the service has no earlier revision.
 #[must_use]
 pub fn summary(spec: &ServiceSpec, template: &Template, report: &Report, is_first: bool) -> String {
-    // Ignore the first report of a service without served ports. Nothing waits for its task to listen, so the result
-    // is a matter of chance.
+    // Ignore the first report of a service without served ports. Nothing waits for its task to
+    // listen, so the result is a matter of chance.
     let has_no_clients = served_ports(spec, template).is_empty();
     if has_no_clients && is_first {
         return NO_PORT.to_owned();

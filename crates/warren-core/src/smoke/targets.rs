@@ -28,7 +28,8 @@ const WEB_PORTS: [RangeInclusive<u16>; 9] = [
 pub struct Page {
     /// The task's port.
     pub port: u16,
-    /// The scheme, host and port that clients use, such as `https://shop.example`. They only appear in headers.
+    /// The scheme, host and port that clients use, such as `https://shop.example`. They only appear
+    /// in headers.
     pub origin: String,
     /// The path, which begins with `/`.
     pub path: String,
@@ -36,8 +37,8 @@ pub struct Page {
     pub is_guess: bool,
     /// Whether the user listed it in `update.smoke`, so that it must work even if it didn't before.
     pub is_required: bool,
-    /// Whether only other services use its port. Warren then knows neither the visitors' hostname nor who serves the
-    /// scripts, so only clear faults count.
+    /// Whether only other services use its port. Warren then knows neither the visitors' hostname
+    /// nor who serves the scripts, so only clear faults count.
     pub is_internal: bool,
 }
 
@@ -47,7 +48,8 @@ impl Page {
         Self { port, origin, path, is_guess: false, is_required: false, is_internal: false }
     }
 
-    /// The front pages of those `ports` that are open. `ports` are those that [`ports_to_explore`] has returned.
+    /// The front pages of those `ports` that are open. `ports` are those that [`ports_to_explore`]
+    /// has returned.
     #[must_use]
     pub fn explore(ports: &[u16], sockets: Option<&Sockets>) -> Vec<Self> {
         let is_open = |port: &&u16| sockets.is_some_and(|sockets| sockets.open.contains(port));
@@ -73,7 +75,8 @@ pub(crate) fn served_ports(spec: &ServiceSpec, template: &Template) -> BTreeSet<
 
     let routed = spec.routes.iter().filter(|route| route.rules.redirect.is_none());
     for published in spec.publish.iter().chain(routed.map(|route| &route.port)) {
-        // Most ports of a range are only open during a transfer or a call, so the first stands for all.
+        // Most ports of a range are only open during a transfer or a call, so the first stands for
+        // all.
         if published.app_in(template).transport() == Protocol::Tcp {
             ports.extend(published.target_in(template));
         }
@@ -98,8 +101,8 @@ pub(crate) fn pages(spec: &ServiceSpec, template: &Template) -> Vec<Page> {
     }
     pages.truncate(FRONT_PAGES_MAX);
 
-    // Request the listed paths from the first site. Without one, use a published port whatever its number, because
-    // listing paths implies that the service speaks HTTP.
+    // Request the listed paths from the first site. Without one, use a published port whatever its
+    // number, because listing paths implies that the service speaks HTTP.
     let site = pages.first().cloned().or_else(|| {
         let published = spec.publish.iter().find(|port| takes_plain_http(port, template))?;
         Some(Page::front(published.target_in(template)?, localhost(published.port)))
@@ -115,8 +118,8 @@ pub(crate) fn pages(spec: &ServiceSpec, template: &Template) -> Vec<Page> {
     pages
 }
 
-/// The undeclared ports on which a task may serve pages, as a backend does for the project's own nginx. Empty if it has
-/// [`pages`].
+/// The undeclared ports on which a task may serve pages, as a backend does for the project's own
+/// nginx. Empty if it has [`pages`].
 pub(crate) fn ports_to_explore(spec: &ServiceSpec, template: &Template) -> Vec<u16> {
     let is_on = matches!(spec.update.smoke, Smoke::On { .. });
     if !is_on || spec.is_one_off() || !pages(spec, template).is_empty() {
@@ -209,7 +212,8 @@ fn localhost(port: u16) -> String {
     format!("http://localhost:{port}")
 }
 
-/// Whether the proxy sends nothing to this port that the smoke test can't: HTTP/2, TLS or a PROXY header.
+/// Whether the proxy sends nothing to this port that the smoke test can't: HTTP/2, TLS or a PROXY
+/// header.
 fn takes_plain_http(published: &PublishedPort, template: &Template) -> bool {
     let sends_header =
         matches!(published.options.proxy_protocol, ProxyProtocol::Send | ProxyProtocol::Both);

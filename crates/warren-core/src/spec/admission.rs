@@ -1,5 +1,5 @@
-//! The limits that a new spec must respect. They're checked once, when a manager admits the spec, and never when it's
-//! read from storage, so a later release can tighten them.
+//! The limits that a new spec must respect. They're checked once, when a manager admits the spec,
+//! and never when it's read from storage, so a later release can tighten them.
 
 use super::require::{Checked, at_least, at_most, require};
 use super::{
@@ -20,8 +20,8 @@ pub const OWN_LABEL_PREFIX: &str = "warren.";
 const NOT_ZERO: Duration = Duration::from_millis(1);
 
 impl ServiceSpec {
-    /// Checks the limits of each field, and then how the fields fit together. As in Docker, a resource limit of 0 and
-    /// an empty user or working directory mean that there is none.
+    /// Checks the limits of each field, and then how the fields fit together. As in Docker, a
+    /// resource limit of 0 and an empty user or working directory mean that there is none.
     ///
     /// # Errors
     /// The first invalid field, by its path in the manifest.
@@ -63,8 +63,8 @@ impl ServiceSpec {
         self.checked()
     }
 
-    /// Refuses the settings that conflict with `network_mode`. A task outside the cluster's network has no address at
-    /// which Warren could reach or confine it.
+    /// Refuses the settings that conflict with `network_mode`. A task outside the cluster's network
+    /// has no address at which Warren could reach or confine it.
     fn check_network_mode(&self) -> Checked {
         let template = &self.template;
         let Some(mode) = &template.container.network_mode else { return Ok(()) };
@@ -104,7 +104,8 @@ impl Template {
 /// Checks labels that a user sets.
 ///
 /// # Errors
-/// There are too many, a key has Warren's prefix, or a value is too long or has an invisible character.
+/// There are too many, a key has Warren's prefix, or a value is too long or has an invisible
+/// character.
 pub fn check_labels(field: &str, labels: &BTreeMap<LabelKey, String>) -> Checked {
     at_most(field, labels.len(), LABELS_MAX)?;
     check_label_texts(field, labels)
@@ -242,7 +243,8 @@ fn check_health(check: &HealthCheck) -> Checked {
     at_least("interval", check.interval, INTERVAL_MIN)?;
     at_least("timeout", check.timeout, NOT_ZERO)?;
 
-    // Only allow printable text in what goes into the request, because a line break would start another header.
+    // Only allow printable text in what goes into the request, because a line break would start
+    // another header.
     let check_printable = |field: &str, text: &str| {
         let fits = text.len() <= PATH_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
         require(field, fits, || {
@@ -294,7 +296,8 @@ fn check_restart(policy: &RestartPolicy) -> Checked {
     at_least("on_disconnect", after, STOP_AFTER_MIN)
 }
 
-/// Refuses relative paths, and `..`, which could escape a directory that services are allowed to mount.
+/// Refuses relative paths, and `..`, which could escape a directory that services are allowed to
+/// mount.
 fn check_absolute(field: &str, path: &str) -> Checked {
     safe_text::check(path).map_err(|hidden| FieldError::new(field, hidden))?;
     at_most(field, path.len(), PATH_BYTES_MAX)?;

@@ -5,7 +5,8 @@ use crate::units::Weight;
 use std::fmt;
 use std::str::FromStr;
 
-/// How far the rollout of the declared version may go. It's only a ceiling: it skips no hold, hook or approval.
+/// How far the rollout of the declared version may go. It's only a ceiling: it skips no hold, hook
+/// or approval.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Advance {
     /// The new version is ready, and gets no traffic.

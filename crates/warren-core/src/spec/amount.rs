@@ -61,7 +61,8 @@ impl Amount {
 impl FromStr for Amount {
     type Err = String;
 
-    /// Accepts a number, a percentage in `%` or `pp` (percentage points), and a duration in `ms`, `s` or `m`.
+    /// Accepts a number, a percentage in `%` or `pp` (percentage points), and a duration in `ms`,
+    /// `s` or `m`.
     fn from_str(text: &str) -> Result<Self, String> {
         let begins_unit = |c: char| !(c.is_ascii_digit() || c == '.' || c == '-');
         let (number, unit) = text.split_at(text.find(begins_unit).unwrap_or(text.len()));
@@ -81,8 +82,8 @@ impl FromStr for Amount {
     }
 }
 
-/// Converts a decimal number to millionths. `unit` is the number of millionths in one unit of the text. `None` if the
-/// result is not a whole number.
+/// Converts a decimal number to millionths. `unit` is the number of millionths in one unit of the
+/// text. `None` if the result is not a whole number.
 fn millionths(text: &str, unit: i64) -> Option<i64> {
     let (sign, text) = text.strip_prefix('-').map_or((1, text), |text| (-1, text));
     let (whole, decimals) = text.split_once('.').unwrap_or((text, "0"));

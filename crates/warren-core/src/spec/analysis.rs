@@ -1,5 +1,5 @@
-//! The analysis settings: what Warren does with the requests to a new revision, which metrics it measures during a
-//! rollout, and what follows from them.
+//! The analysis settings: what Warren does with the requests to a new revision, which metrics it
+//! measures during a rollout, and what follows from them.
 
 use super::form::{As, is_unset, keyed, seconds};
 use crate::spec::{
@@ -15,13 +15,14 @@ use std::str::FromStr;
 use std::time::Duration;
 use strum::{Display, EnumIter, EnumString, VariantNames};
 
-/// Whether Warren judges a new revision by its metrics, and by the requests that proxies forward to it.
+/// Whether Warren judges a new revision by its metrics, and by the requests that proxies forward to
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[derive(Display, EnumIter, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
 pub enum Analysis {
-    /// A revision fails if it has more errors or higher latency than the stable one, or if its metrics breach their
-    /// thresholds. The default.
+    /// A revision fails if it has more errors or higher latency than the stable one, or if its
+    /// metrics breach their thresholds. The default.
     #[default]
     On,
     /// Warren reports such a revision, but the rollout continues.
@@ -34,8 +35,8 @@ pub enum Analysis {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AnalysisSettings {
-    /// What happens if the new version responds worse than the stable one, or a metric crosses its threshold: `on`
-    /// rolls it back, `observe` only reports it, and `off` measures nothing.
+    /// What happens if the new version responds worse than the stable one, or a metric crosses its
+    /// threshold: `on` rolls it back, `observe` only reports it, and `off` measures nothing.
     #[serde(rename = "analysis")]
     pub mode: Analysis,
     /// The metrics with their thresholds.
@@ -59,7 +60,8 @@ pub enum Baseline {
     /// All of them. The default.
     #[default]
     Stable,
-    /// Those that were started during the rollout, as many as the new revision has, so that both have cold caches.
+    /// Those that were started during the rollout, as many as the new revision has, so that both
+    /// have cold caches.
     Fresh,
 }
 
@@ -77,8 +79,8 @@ pub struct MetricSettings {
     pub templates: Vec<TemplateUse>,
     /// How metrics are measured unless they override it.
     pub defaults: Measuring,
-    /// The stable tasks to compare with: all of them (`stable`), or as many newly started ones as the new version has
-    /// (`fresh`).
+    /// The stable tasks to compare with: all of them (`stable`), or as many newly started ones as
+    /// the new version has (`fresh`).
     pub baseline: Baseline,
 }
 
@@ -95,7 +97,8 @@ impl MetricSettings {
         self.checks.iter().find(|check| check.name == *name)
     }
 
-    /// Adds a critical threshold. It replaces one of the same kind. If the metric is new, it must be a built-in one.
+    /// Adds a critical threshold. It replaces one of the same kind. If the metric is new, it must
+    /// be a built-in one.
     ///
     /// # Errors
     /// There is no such metric.
@@ -205,8 +208,8 @@ pub enum TriggerAction {
     Gradual,
 }
 
-/// A condition that rolls back from the first request to the new version until its monitoring ends, also in steps that
-/// do not wait for metrics.
+/// A condition that rolls back from the first request to the new version until its monitoring ends,
+/// also in steps that do not wait for metrics.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RollbackTrigger {

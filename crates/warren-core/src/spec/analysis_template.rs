@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 const ARG_BYTES_MAX: usize = 256;
 /// The prefix of an argument reference in a query.
 const ARG: &str = "{{args.";
-/// The placeholder for an argument without a default while a template is checked. It can be the name of a metric.
+/// The placeholder for an argument without a default while a template is checked. It can be the
+/// name of a metric.
 const ANY_VALUE: &str = "x";
 
 /// A set of metrics. Their queries may contain `{{args.NAME}}`, for which each service has a value.
@@ -19,7 +20,8 @@ const ANY_VALUE: &str = "x";
 pub struct AnalysisTemplate {
     /// The template's name: lower-case letters, digits and `_`.
     pub name: MetricName,
-    /// The arguments with their default values. Without a default, the value is empty and the service has to give one.
+    /// The arguments with their default values. Without a default, the value is empty and the
+    /// service has to give one.
     #[serde(default, skip_serializing_if = "is_unset")]
     #[schemars(schema_with = "keyed::<MetricName, String>")]
     pub args: BTreeMap<MetricName, String>,
@@ -86,7 +88,8 @@ impl AnalysisTemplate {
     }
 }
 
-/// Substitutes the arguments in a query. Substitution isn't recursive, or a few arguments could expand without bound.
+/// Substitutes the arguments in a query. Substitution isn't recursive, or a few arguments could
+/// expand without bound.
 fn fill_in(query: &str, args: &BTreeMap<MetricName, String>) -> String {
     let mut parts = query.split(ARG);
     let mut filled = parts.next().unwrap_or_default().to_owned();

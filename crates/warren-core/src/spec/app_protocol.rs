@@ -35,7 +35,8 @@ impl AppProtocol {
         matches!(self, Self::Http | Self::Http2)
     }
 
-    /// The protocol that a port's name stands for. Warren can't detect it in general, because some servers speak first.
+    /// The protocol that a port's name stands for. Warren can't detect it in general, because some
+    /// servers speak first.
     pub(crate) fn of(port: &Port) -> Self {
         let name = port.name.as_ref().map_or("", PortName::as_str);
         let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
@@ -49,8 +50,8 @@ impl AppProtocol {
     }
 }
 
-/// Which failed requests the proxy retries on another task. Requests that have not reached a task are always
-/// retried.
+/// Which failed requests the proxy retries on another task. Requests that have not reached a task
+/// are always retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[derive(Display, EnumIter, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]

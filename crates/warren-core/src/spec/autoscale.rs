@@ -22,7 +22,8 @@ pub struct Autoscale {
     /// The maximum number of tasks.
     #[schemars(range(min = 1, max = REPLICAS_MAX))]
     pub max: u32,
-    /// The target CPU usage, as a percentage of `resources.cpus`, or else of `resources.reserve_cpus`.
+    /// The target CPU usage, as a percentage of `resources.cpus`, or else of
+    /// `resources.reserve_cpus`.
     #[serde(default, with = "As::<Option<Percent>>", skip_serializing_if = "is_unset")]
     #[schemars(with = "Option<Percent>")]
     pub cpu: Option<u8>,
@@ -76,14 +77,15 @@ impl ServiceSpec {
         Some(MetricCheck { secret, ..MetricCheck::new(name, source, query) })
     }
 
-    /// The maximum number of replicas, whether fixed or set by its autoscaler. 0 for a mode without replicas.
+    /// The maximum number of replicas, whether fixed or set by its autoscaler. 0 for a mode without
+    /// replicas.
     pub(crate) fn replicas_max(&self) -> u32 {
         let limit = self.autoscale.as_ref().map(|autoscale| autoscale.max);
         limit.or_else(|| self.mode.replicas()).unwrap_or_default()
     }
 
-    /// Gives an autoscaled spec the number of tasks that the service has now, within its own limits. Unless `is_fixed`
-    /// by a user, who may exceed them.
+    /// Gives an autoscaled spec the number of tasks that the service has now, within its own
+    /// limits. Unless `is_fixed` by a user, who may exceed them.
     pub(crate) fn keep_replicas(&mut self, current: Option<u32>, is_fixed: bool) {
         let Some(Autoscale { min, max, .. }) = self.autoscale else { return };
         let count = current.unwrap_or(min);

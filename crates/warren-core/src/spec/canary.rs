@@ -14,7 +14,8 @@ impl UpdateSettings {
             || !self.analysis.metrics.is_empty()
     }
 
-    /// Whether the strategy uses the steps as they are. Blue-green only has gates, which carry no traffic.
+    /// Whether the strategy uses the steps as they are. Blue-green only has gates, which carry no
+    /// traffic.
     #[must_use]
     pub fn uses_its_steps(&self) -> bool {
         match self.strategy {
@@ -24,8 +25,8 @@ impl UpdateSettings {
         }
     }
 
-    /// Changes the steps. `weights` replace them and keep their holds and gates, `window` becomes the hold time of
-    /// every step, and `first` becomes the weight of the first one.
+    /// Changes the steps. `weights` replace them and keep their holds and gates, `window` becomes
+    /// the hold time of every step, and `first` becomes the weight of the first one.
     ///
     /// # Errors
     /// The strategy isn't canary, a value is 0, or `first` contradicts `weights`.
@@ -59,7 +60,8 @@ impl UpdateSettings {
         if !weights.is_empty() {
             self.steps = reweighted(&self.steps, weights);
         } else if self.steps.iter().all(Step::is_weightless) {
-            // Use the default steps if there are none, or only the gates that blue-green left behind.
+            // Use the default steps if there are none, or only the gates that blue-green left
+            // behind.
             self.steps = Self::default_steps(Self::CANARY_WINDOW);
         }
 
@@ -80,8 +82,9 @@ impl UpdateSettings {
     }
 }
 
-/// Steps with these `weights`, and with the holds and gates of the `old` ones. Each old step joins the last new one
-/// that has no more traffic than it had, so that a gate never comes later than it did.
+/// Steps with these `weights`, and with the holds and gates of the `old` ones. Each old step joins
+/// the last new one that has no more traffic than it had, so that a gate never comes later than it
+/// did.
 fn reweighted(old: &[Step], weights: &[Weight]) -> Vec<Step> {
     let old_hold = old.iter().map(hold_of).find(|hold| !hold.is_zero());
     let default_hold = old_hold.unwrap_or(UpdateSettings::CANARY_WINDOW);
@@ -128,7 +131,8 @@ fn group_by_new_weight(old: &[Step], weights: &[Weight]) -> BTreeMap<Weight, Vec
     joined
 }
 
-/// One step with `weight` and the longest hold of the `old` ones. Each further gate follows as a step without a weight.
+/// One step with `weight` and the longest hold of the `old` ones. Each further gate follows as a
+/// step without a weight.
 fn merged(weight: Weight, old: Vec<Step>) -> Vec<Step> {
     let hold = old.iter().map(|step| step.hold).max().unwrap_or_default();
     let mut steps: Vec<Step> = Vec::new();

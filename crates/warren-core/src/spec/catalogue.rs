@@ -5,11 +5,12 @@ use crate::spec::{
 };
 use strum::VariantNames as _;
 
-/// The metrics that applications commonly expose at `/metrics`, each with its query. An application that uses other
-/// names needs its own query.
+/// The metrics that applications commonly expose at `/metrics`, each with its query. An application
+/// that uses other names needs its own query.
 const SERVED: [(&str, &str); 12] = [
-    // Language model metrics, as vLLM reports them. The token rate of a single response hardly depends on the number of
-    // requests, unlike total throughput, so a new version with a tenth of the requests can still be compared.
+    // Language model metrics, as vLLM reports them. The token rate of a single response hardly
+    // depends on the number of requests, unlike total throughput, so a new version with a tenth of
+    // the requests can still be compared.
     (
         "tokens_per_second",
         "sum(rate(vllm:request_generation_tokens_sum)) / sum(rate(vllm:request_decode_time_seconds_sum))",
@@ -19,8 +20,8 @@ const SERVED: [(&str, &str); 12] = [
     ("tpot_p50", "histogram_quantile(0.5, rate(vllm:inter_token_latency_seconds_bucket))"),
     ("tpot_p95", "histogram_quantile(0.95, rate(vllm:inter_token_latency_seconds_bucket))"),
     ("tpot_p99", "histogram_quantile(0.99, rate(vllm:inter_token_latency_seconds_bucket))"),
-    // KV cache utilization. Old versions of vLLM call it `gpu_cache_usage_perc`, but they also name the token timings
-    // differently.
+    // KV cache utilization. Old versions of vLLM call it `gpu_cache_usage_perc`, but they also name
+    // the token timings differently.
     ("kv_cache", "avg(vllm:kv_cache_usage_perc)"),
     // The fraction of requests that are queued until the model has time and memory for them.
     (

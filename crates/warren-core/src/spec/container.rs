@@ -1,4 +1,5 @@
-//! Options of `docker run` that Warren passes on to the engine. Their keys and values are those of a compose file.
+//! Options of `docker run` that Warren passes on to the engine. Their keys and values are those of
+//! a compose file.
 
 use super::form::{Address, As, is_unset};
 use super::name::{ServiceName, checked_text};
@@ -36,14 +37,16 @@ const SYSCTLS: [&str; 6] =
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ContainerOptions {
-    /// The container's hostname. By default its ID, unless it writes to a volume or a bind mount. Then it's `SERVICE`
-    /// for the first task and `2-SERVICE` for the second, so that the name lasts as long as the data.
+    /// The container's hostname. By default its ID, unless it writes to a volume or a bind mount.
+    /// Then it's `SERVICE` for the first task and `2-SERVICE` for the second, so that the name
+    /// lasts as long as the data.
     #[serde(skip_serializing_if = "is_unset")]
     pub hostname: Option<String>,
     /// The container's NIS domain name, which `hostname --fqdn` appends to its hostname.
     #[serde(skip_serializing_if = "is_unset")]
     pub domainname: Option<String>,
-    /// Additional lines of `/etc/hosts`, such as `db.example:10.0.0.5`. The address `host-gateway` stands for the node.
+    /// Additional lines of `/etc/hosts`, such as `db.example:10.0.0.5`. The address `host-gateway`
+    /// stands for the node.
     #[serde(skip_serializing_if = "is_unset")]
     pub extra_hosts: Vec<ExtraHost>,
     /// Up to two DNS servers for names outside the cluster. By default, the node's.
@@ -64,8 +67,8 @@ pub struct ContainerOptions {
     /// Whether the root file system is read-only. Mounts stay writable.
     #[serde(skip_serializing_if = "is_unset")]
     pub read_only: bool,
-    /// Resource limits of the process, such as `nofile: 65536` or `nofile: "1024:65536"` (soft and hard). -1 is
-    /// unlimited. `nice` and `rtprio` need the role `host`.
+    /// Resource limits of the process, such as `nofile: 65536` or `nofile: "1024:65536"` (soft and
+    /// hard). -1 is unlimited. `nice` and `rtprio` need the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub ulimits: BTreeMap<String, Ulimit>,
     /// Kernel parameters of the container's namespaces, such as `net.core.somaxconn: 1024`.
@@ -80,7 +83,8 @@ pub struct ContainerOptions {
     /// Supplementary groups, by name or number.
     #[serde(skip_serializing_if = "is_unset")]
     pub group_add: Vec<String>,
-    /// Security options. All but `no-new-privileges` need the role `host`, such as `seccomp=unconfined`.
+    /// Security options. All but `no-new-privileges` need the role `host`, such as
+    /// `seccomp=unconfined`.
     #[serde(skip_serializing_if = "is_unset")]
     pub security_opt: Vec<String>,
     /// Whether the task gets all capabilities and devices of its node. Needs the role `host`.
@@ -89,8 +93,8 @@ pub struct ContainerOptions {
     /// Devices of the node, as `SOURCE[:TARGET][:PERMISSIONS]`. Needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub devices: Vec<Device>,
-    /// GPUs: `all`, a number, or `device=0,1`. The scheduler doesn't count them, so add a constraint. Needs the role
-    /// `host`.
+    /// GPUs: `all`, a number, or `device=0,1`. The scheduler doesn't count them, so add a
+    /// constraint. Needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub gpus: Option<Gpus>,
     /// The OCI runtime, such as `runsc` or `nvidia`. Needs the role `host`.
@@ -111,11 +115,12 @@ pub struct ContainerOptions {
     /// `host` opts out of an engine's user namespace remapping. Needs the role `host`.
     #[serde(skip_serializing_if = "is_unset")]
     pub userns_mode: Option<Namespace>,
-    /// `host` for the node's network, `service:NAME` for that of a service on the same node, or `none`. The first two
-    /// need the role `host`. Warren sends such tasks no traffic.
+    /// `host` for the node's network, `service:NAME` for that of a service on the same node, or
+    /// `none`. The first two need the role `host`. Warren sends such tasks no traffic.
     #[serde(skip_serializing_if = "is_unset")]
     pub network_mode: Option<NetworkMode>,
-    /// Whether each container waits until the service in `network_mode` passes its checks, rather than until it runs.
+    /// Whether each container waits until the service in `network_mode` passes its checks, rather
+    /// than until it runs.
     #[serde(skip_serializing_if = "is_unset")]
     pub wait_for_network: bool,
     /// The CPU weight, from 2 to 262144. By default 1024. More than 8192 needs the role `host`.
@@ -425,8 +430,8 @@ impl Logging {
     /// The driver of tasks that name none.
     pub const DEFAULT_DRIVER: &str = "json-file";
 
-    /// Whether the output stays with the container. Other drivers connect from the node's network, or read its files.
-    /// A buffer is in the engine's memory, where no limit of the task applies.
+    /// Whether the output stays with the container. Other drivers connect from the node's network,
+    /// or read its files. A buffer is in the engine's memory, where no limit of the task applies.
     #[must_use]
     pub fn is_local(&self) -> bool {
         [Self::DEFAULT_DRIVER, "local", "none"].contains(&self.driver.as_str())

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use strum::{Display, EnumIter, EnumString, VariantNames};
 
-/// The maximum number of secrets and configs per service. Each is a separate mount in every container.
+/// The maximum number of secrets and configs per service. Each is a separate mount in every
+/// container.
 pub const FILES_MAX: usize = 32;
 
 /// The [`FileRef::env`] of a file that has several variables.
@@ -63,12 +64,13 @@ pub struct FileRef {
     /// The owner's group ID, with the same default.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub gid: Option<u32>,
-    /// An environment variable that also gets the content, without a trailing newline. Unlike the file, it ends up on
-    /// the node's disk, in the container's configuration. With `*`, the content is a JSON object of variables, and
-    /// isn't mounted.
+    /// An environment variable that also gets the content, without a trailing newline. Unlike the
+    /// file, it ends up on the node's disk, in the container's configuration. With `*`, the content
+    /// is a JSON object of variables, and isn't mounted.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub env: Option<String>,
-    /// Whether the content is a `.tar.gz` archive, which becomes a directory. It may unpack to 32 MiB.
+    /// Whether the content is a `.tar.gz` archive, which becomes a directory. It may unpack to 32
+    /// MiB.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub archive: bool,
 }
@@ -120,7 +122,8 @@ pub(super) fn check(files: &[FileRef], mounts: &[&String]) -> Result<(), FieldEr
     let mut targets: BTreeSet<&String> = mounts.iter().copied().collect();
     for (i, file) in files.iter().enumerate() {
         if !targets.insert(&file.target) {
-            // Count only files of the same kind, because a manifest lists secrets and configs separately.
+            // Count only files of the same kind, because a manifest lists secrets and configs
+            // separately.
             let index = files[..i].iter().filter(|other| other.kind == file.kind).count();
             let problem = format!("{} is already used by another file or mount", file.target);
             return Err(FieldError::new(format!("{}s[{index}].target", file.kind), problem));

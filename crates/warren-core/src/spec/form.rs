@@ -13,11 +13,12 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The highest file mode. It allows the read, write and execute bits, but not setuid, setgid or sticky.
+/// The highest file mode. It allows the read, write and execute bits, but not setuid, setgid or
+/// sticky.
 pub const FILE_MODE_MAX: u16 = 0o777;
 
-/// Whether a field can be omitted. That freezes the meaning of its absence, so it's only for `None`, `false` and empty
-/// collections.
+/// Whether a field can be omitted. That freezes the meaning of its absence, so it's only for
+/// `None`, `false` and empty collections.
 pub(super) fn is_unset<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -113,7 +114,8 @@ impl Form for Span {
     }
 }
 
-/// Declares a newtype that is the text form of a value, from the value's format string and its parser.
+/// Declares a newtype that is the text form of a value, from the value's format string and its
+/// parser.
 macro_rules! forms {
     ($($(#[$doc:meta])* $vis:vis $name:ident($value:ty) = $format:literal, $parse:ident;)+) => { $(
         $(#[$doc])*

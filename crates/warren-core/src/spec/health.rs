@@ -68,7 +68,8 @@ pub struct HealthCheck {
     /// `update.healthy_deadline`.
     #[serde(with = "As::<Option<Span>>", default, skip_serializing_if = "is_unset")]
     pub start_period: Option<Duration>,
-    /// The number of consecutive failures after which the check fails. For readiness, the default is 1.
+    /// The number of consecutive failures after which the check fails. For readiness, the default
+    /// is 1.
     #[serde(default = "count::<3>")]
     #[schemars(range(min = 1))]
     pub retries: u32,
@@ -92,8 +93,8 @@ impl HealthCheck {
         }
     }
 
-    /// A readiness check with `probe` and default settings. It fails at once, because a task that can't respond should
-    /// get no traffic.
+    /// A readiness check with `probe` and default settings. It fails at once, because a task that
+    /// can't respond should get no traffic.
     #[must_use]
     pub fn readiness(probe: Probe) -> Self {
         Self { retries: 1, ..Self::new(probe) }

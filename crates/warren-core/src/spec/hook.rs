@@ -13,17 +13,19 @@ use strum::{Display, EnumIter, EnumString, VariantNames};
 
 /// The maximum number of hooks per service.
 pub const HOOKS_MAX: usize = 16;
-/// The maximum timeout for a hook's response. An external check that takes longer can send an approval instead.
+/// The maximum timeout for a hook's response. An external check that takes longer can send an
+/// approval instead.
 pub const HOOK_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// The maximum length of a hook's key. It is the block size of SHA-256, because HMAC hashes longer keys anyway.
+/// The maximum length of a hook's key. It is the block size of SHA-256, because HMAC hashes longer
+/// keys anyway.
 pub const HOOK_KEY_BYTES_MAX: usize = 64;
 /// What responses show instead of a hook's key. In a request, it stands for the current key.
 pub const REDACTED: &str = "***";
 /// The maximum length of a hook's URL.
 pub(super) const HOOK_URL_BYTES_MAX: usize = 2048;
 
-/// When a hook is called. The first four points are gates: the rollout waits for a 2xx response, and any other
-/// response fails the step. The last two are only notifications.
+/// When a hook is called. The first four points are gates: the rollout waits for a 2xx response,
+/// and any other response fails the step. The last two are only notifications.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[derive(Display, EnumIter, EnumString, VariantNames)]
 #[strum(serialize_all = "snake_case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
@@ -32,7 +34,8 @@ pub enum HookPoint {
     PreRollout,
     /// At the gate of each step.
     PerStep,
-    /// Before the new revision gets all traffic. Without an earlier step, as in a rolling update, that's at the start.
+    /// Before the new revision gets all traffic. Without an earlier step, as in a rolling update,
+    /// that's at the start.
     PrePromote,
     /// After the new revision has had all traffic for the required time, before it is accepted.
     PostPromote,
@@ -128,8 +131,8 @@ impl fmt::Debug for HookKey {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Hook {
-    /// When to call it. `pre_rollout`, `per_step`, `pre_promote` and `post_promote` are gates that need a 2xx response;
-    /// `rollback` and `event` only notify.
+    /// When to call it. `pre_rollout`, `per_step`, `pre_promote` and `post_promote` are gates that
+    /// need a 2xx response; `rollback` and `event` only notify.
     pub on: HookPoint,
     /// The URL to call.
     pub url: HookUrl,
@@ -139,7 +142,8 @@ pub struct Hook {
     /// The format of the request body: `json` or `slack`.
     #[serde(default)]
     pub format: HookFormat,
-    /// The key that signs the body with HMAC-SHA-256. It's shown as `***`, and writing `***` keeps the current key.
+    /// The key that signs the body with HMAC-SHA-256. It's shown as `***`, and writing `***` keeps
+    /// the current key.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub key: Option<HookKey>,
 }

@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 /// The accepted bcrypt costs. The highest takes about a second, which anyone can make a node spend.
 const COSTS: RangeInclusive<u32> = 4..=14;
 
-/// Parses lines of `USER:HASH` into the bcrypt hash of each user. Empty lines and comments are ignored.
+/// Parses lines of `USER:HASH` into the bcrypt hash of each user. Empty lines and comments are
+/// ignored.
 ///
 /// # Errors
 /// The first invalid line, without its content, which may be a password. Or there is no user.

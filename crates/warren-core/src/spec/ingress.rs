@@ -1,4 +1,5 @@
-//! How requests from outside reach a service by name, and what the name of a service resolves to in DNS.
+//! How requests from outside reach a service by name, and what the name of a service resolves to in
+//! DNS.
 
 use super::form::{is_unset, or};
 use super::name::checked_text;
@@ -22,13 +23,14 @@ pub const HTTPS_PORT: u16 = 443;
 /// The name of a route's default target port.
 const DEFAULT_PORT_NAME: &str = "http";
 
-/// A hostname of a route, in lower case: `shop.example`, or `*.shop.example` for all names with one more label. `*`
-/// stands for every name that no route has.
+/// A hostname of a route, in lower case: `shop.example`, or `*.shop.example` for all names with one
+/// more label. `*` stands for every name that no route has.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RouteHost(String);
 
 impl RouteHost {
-    /// Parses a hostname. It is converted to lower case, and an international one to Punycode, as browsers do.
+    /// Parses a hostname. It is converted to lower case, and an international one to Punycode, as
+    /// browsers do.
     ///
     /// # Errors
     /// The text, and how to write a hostname.
@@ -81,7 +83,8 @@ pub enum RouteTls {
     Off,
     /// Over HTTPS, with a certificate that Warren orders and renews.
     Auto,
-    /// Over HTTPS, with the certificate chain and the private key (PEM) in the newest version of this secret.
+    /// Over HTTPS, with the certificate chain and the private key (PEM) in the newest version of
+    /// this secret.
     Secret(FileName),
 }
 
@@ -112,7 +115,8 @@ impl FromStr for RouteTls {
             "inherit" => Ok(Self::Inherit),
             "off" => Ok(Self::Off),
             "auto" => Ok(Self::Auto),
-            // Other proxies accept these keywords, so they're unlikely to be meant as a secret's name.
+            // Other proxies accept these keywords, so they're unlikely to be meant as a secret's
+            // name.
             "on" | "true" | "false" => Err(invalid()),
             _ => FileName::parse(text).map(Self::Secret).map_err(|_| invalid()),
         }
@@ -130,18 +134,19 @@ impl fmt::Display for RouteTls {
     }
 }
 
-/// Maps a hostname and a path prefix to a service. Every entry point serves routes on ports 80 and 443, which all
-/// services share.
+/// Maps a hostname and a path prefix to a service. Every entry point serves routes on ports 80 and
+/// 443, which all services share.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "RouteForm", into = "RouteForm")]
 #[schemars(transform = or::<String>)]
 pub struct IngressRoute {
     /// The hostname.
     pub host: RouteHost,
-    /// The path prefix, `/` for all paths. It matches whole segments only: `/api` doesn't match `/apix`. Its
-    /// percent-encoding is normalized (RFC 3986, section 6.2.2).
+    /// The path prefix, `/` for all paths. It matches whole segments only: `/api` doesn't match
+    /// `/apix`. Its percent-encoding is normalized (RFC 3986, section 6.2.2).
     pub path: String,
-    /// The port of the tasks, with the same settings as a published port. Its own port number and address are ignored.
+    /// The port of the tasks, with the same settings as a published port. Its own port number and
+    /// address are ignored.
     pub port: PublishedPort,
     /// How clients reach it.
     pub tls: RouteTls,
@@ -153,13 +158,16 @@ pub struct IngressRoute {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RouteRules {
-    /// Redirects every request to this hostname, with the same path and query, instead of forwarding it.
+    /// Redirects every request to this hostname, with the same path and query, instead of
+    /// forwarding it.
     #[serde(skip_serializing_if = "is_unset")]
     pub redirect: Option<RouteHost>,
-    /// Whether to remove `path` from the start of each request's path. Tasks get it in `X-Forwarded-Prefix`.
+    /// Whether to remove `path` from the start of each request's path. Tasks get it in
+    /// `X-Forwarded-Prefix`.
     #[serde(skip_serializing_if = "is_unset")]
     pub strip: bool,
-    /// The name of a secret with the users who may pass, in the format of `htpasswd -B`. Its newest version applies.
+    /// The name of a secret with the users who may pass, in the format of `htpasswd -B`. Its newest
+    /// version applies.
     #[serde(skip_serializing_if = "is_unset")]
     pub basic_auth: Option<FileName>,
 }
@@ -167,8 +175,8 @@ pub struct RouteRules {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RouteForm {
-    /// The hostname, such as `shop.example`, `*.shop.example` for all names with one more label, or `*` for every name
-    /// that no route has. The certificate of `*` is the default certificate.
+    /// The hostname, such as `shop.example`, `*.shop.example` for all names with one more label, or
+    /// `*` for every name that no route has. The certificate of `*` is the default certificate.
     host: RouteHost,
     /// The path prefix, such as `/api`. It only matches whole segments, and the longest match wins.
     #[serde(default)]
@@ -176,11 +184,13 @@ struct RouteForm {
     /// The name or number of the tasks' port. By default, the port `http`, or their only TCP port.
     #[serde(default, skip_serializing_if = "is_unset")]
     to: Option<TargetPort>,
-    /// `auto` for HTTPS with a certificate that Warren orders and renews, the name of a secret with a certificate chain
-    /// and its key, or `off`. `inherit` follows the other routes of the hostname, and otherwise means `off`.
+    /// `auto` for HTTPS with a certificate that Warren orders and renews, the name of a secret with
+    /// a certificate chain and its key, or `off`. `inherit` follows the other routes of the
+    /// hostname, and otherwise means `off`.
     #[serde(default)]
     tls: RouteTls,
-    /// What the tasks speak: `http` or `http2`. By default, what the name of their port says, or else `http`.
+    /// What the tasks speak: `http` or `http2`. By default, what the name of their port says, or
+    /// else `http`.
     #[serde(default, skip_serializing_if = "is_unset")]
     protocol: Option<AppProtocol>,
     #[serde(flatten)]
@@ -253,7 +263,8 @@ impl FromStr for RoutePath {
 #[derive(Display, EnumIter, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
 pub enum AddressMode {
-    /// The short name `web` resolves to the service's virtual address, and `web.warren` to its ready tasks.
+    /// The short name `web` resolves to the service's virtual address, and `web.warren` to its
+    /// ready tasks.
     #[default]
     Auto,
     /// Both resolve to its ready tasks.
@@ -263,7 +274,8 @@ pub enum AddressMode {
 }
 
 impl IngressRoute {
-    /// A route over HTTP to the port `http` of the tasks, with default settings. `path` may end with a slash.
+    /// A route over HTTP to the port `http` of the tasks, with default settings. `path` may end
+    /// with a slash.
     ///
     /// # Errors
     /// What is wrong with the path.
@@ -297,8 +309,8 @@ impl IngressRoute {
         self.host == *host && self.path == path
     }
 
-    /// Whether both routes set TLS for the same hostname, but differently. A hostname has one certificate, and a
-    /// browser shares its cookies between all paths.
+    /// Whether both routes set TLS for the same hostname, but differently. A hostname has one
+    /// certificate, and a browser shares its cookies between all paths.
     #[must_use]
     pub fn conflicts_with(&self, other: &Self) -> bool {
         let are_set = self.tls != RouteTls::Inherit && other.tls != RouteTls::Inherit;
@@ -314,8 +326,8 @@ impl IngressRoute {
         }
     }
 
-    /// Targets the only TCP port of the tasks, if the route names none and they have no port `http`. A port whose
-    /// name says TLS gets HTTPS.
+    /// Targets the only TCP port of the tasks, if the route names none and they have no port
+    /// `http`. A port whose name says TLS gets HTTPS.
     pub(super) fn complete(&mut self, template: &Template) {
         self.complete_target(template);
         self.port.options.upstream_tls |= self.port.target(template).is_some_and(Port::speaks_tls);
@@ -381,8 +393,8 @@ fn default_target() -> TargetPort {
 impl FromStr for IngressRoute {
     type Err = String;
 
-    /// Parses `HOST[/PATH][,to=PORT][,tls=off|auto|SECRET][,OPTION=VALUE]…`. The options are those of a
-    /// published port, and `app=http2`.
+    /// Parses `HOST[/PATH][,to=PORT][,tls=off|auto|SECRET][,OPTION=VALUE]…`. The options are those
+    /// of a published port, and `app=http2`.
     fn from_str(text: &str) -> Result<Self, String> {
         let mut parts = text.split(',');
         let location = parts.next().unwrap_or_default();

@@ -26,14 +26,16 @@ const CATCH_UP_MAX: Duration = seconds::<{ 7 * 24 * 3600 }>();
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct JobSettings {
-    /// When a job runs on its own. It may be just the cron expression. With a schedule, `mode` defaults to `job`.
+    /// When a job runs on its own. It may be just the cron expression. With a schedule, `mode`
+    /// defaults to `job`.
     #[serde(skip_serializing_if = "is_unset")]
     pub schedule: Option<Schedule>,
-    /// How long a run of a job may take before it's stopped, and how long it may wait for a node. By default `1h`.
+    /// How long a run of a job may take before it's stopped, and how long it may wait for a node.
+    /// By default `1h`.
     #[serde(with = "As::<Option<Span>>", skip_serializing_if = "is_unset")]
     pub timeout: Option<Duration>,
-    /// How often a failed run of a job is repeated, with the backoff of `restart`. Runs that are lost, stopped or timed
-    /// out are never repeated. By default 0.
+    /// How often a failed run of a job is repeated, with the backoff of `restart`. Runs that are
+    /// lost, stopped or timed out are never repeated. By default 0.
     #[serde(skip_serializing_if = "is_unset")]
     #[schemars(range(max = RETRIES_MAX))]
     pub retries: Option<u32>,
@@ -44,7 +46,8 @@ pub struct JobSettings {
 #[serde(deny_unknown_fields)]
 #[schemars(transform = or::<String>)]
 pub struct Schedule {
-    /// Five cron fields, such as `0 3 * * *`, or `@hourly`, `@daily`, `@weekly`, `@monthly` or `@yearly`.
+    /// Five cron fields, such as `0 3 * * *`, or `@hourly`, `@daily`, `@weekly`, `@monthly` or
+    /// `@yearly`.
     pub cron: String,
     /// The IANA time zone of `cron`, such as `Europe/Berlin`.
     #[serde(default = "utc")]
@@ -52,7 +55,8 @@ pub struct Schedule {
     /// Whether to `skip` a run while the previous one hasn't ended, or `allow` it.
     #[serde(default)]
     pub overlap: Overlap,
-    /// How late a run may still start after an outage, from `10s` to a week. Only the latest missed time runs.
+    /// How late a run may still start after an outage, from `10s` to a week. Only the latest missed
+    /// time runs.
     #[serde(with = "As::<Span>", default = "seconds::<3600>")]
     pub catch_up: Duration,
 }
@@ -91,7 +95,8 @@ impl Schedule {
 }
 
 impl RunSpec {
-    /// The template of a run of a service that has the template `base`. A run has neither ports nor checks.
+    /// The template of a run of a service that has the template `base`. A run has neither ports nor
+    /// checks.
     #[must_use]
     pub fn template(&self, base: &Template) -> Template {
         let mut template = Template {
@@ -121,8 +126,9 @@ impl RunSpec {
         template
     }
 
-    /// Passes the arguments to the service's own entrypoint, as `docker compose run` does, unless the run names another
-    /// one or another image. It often sets up what they need, such as a database's URL.
+    /// Passes the arguments to the service's own entrypoint, as `docker compose run` does, unless
+    /// the run names another one or another image. It often sets up what they need, such as a
+    /// database's URL.
     pub fn inherit_entrypoint(&mut self, base: &Template) {
         if self.command.is_empty() && self.image.is_none() && !self.args.is_empty() {
             self.command.clone_from(&base.command);

@@ -1,5 +1,5 @@
-//! The units of thresholds. With the wrong unit, a threshold would never be reached: `latency_p95 > 500` means 500
-//! seconds.
+//! The units of thresholds. With the wrong unit, a threshold would never be reached:
+//! `latency_p95 > 500` means 500 seconds.
 
 use crate::spec::{
     Amount, Bound, ContainerMetric, FieldError, MetricCheck, MetricLimits, MetricSource,

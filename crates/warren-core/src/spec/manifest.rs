@@ -1,7 +1,8 @@
 //! The top level of a manifest, which is also the serde form of [`ServiceSpec`].
 //!
-//! The spec groups its fields by what a change to them does, while a manifest has the template's keys at its top level,
-//! and three sections for rollouts. Everything below the top level has the same shape in both.
+//! The spec groups its fields by what a change to them does, while a manifest has the template's
+//! keys at its top level, and three sections for rollouts. Everything below the top level has the
+//! same shape in both.
 
 use super::form::{As, is_unset, keyed};
 use super::publish::PublishedPortForm;
@@ -19,16 +20,18 @@ use std::time::Duration;
 use strum::{Display, EnumString, VariantNames};
 
 /// A Warren service.
-// No `deny_unknown_fields`, which serde can't combine with nested `flatten`. The template gets all other keys, and
-// refuses those that it doesn't know.
+// No `deny_unknown_fields`, which serde can't combine with nested `flatten`. The template gets all
+// other keys, and refuses those that it doesn't know.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub struct Manifest {
     /// The service's name in the API and in DNS: one DNS label, such as `web`.
     name: ServiceName,
-    /// `replicated`, `global` for one task on every node, or `job` for a command that runs on a schedule or on demand.
+    /// `replicated`, `global` for one task on every node, or `job` for a command that runs on a
+    /// schedule or on demand.
     #[serde(default)]
     mode: ModeName,
-    /// The number of tasks, 1 in a new service. If it's absent, `warren apply` keeps the current number.
+    /// The number of tasks, 1 in a new service. If it's absent, `warren apply` keeps the current
+    /// number.
     #[serde(default, skip_serializing_if = "is_unset")]
     #[schemars(range(max = REPLICAS_MAX))]
     replicas: Option<u32>,
@@ -47,12 +50,12 @@ pub struct Manifest {
     /// Ports that every node opens and forwards to the ready tasks. At most 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     publish: Vec<PublishedPortForm>,
-    /// Hostnames and paths that every entry point routes to the ready tasks, on ports 80 and 443. An item may also be
-    /// the text that `--route` takes. At most 64.
+    /// Hostnames and paths that every entry point routes to the ready tasks, on ports 80 and 443.
+    /// An item may also be the text that `--route` takes. At most 64.
     #[serde(default, skip_serializing_if = "is_unset")]
     routes: Vec<IngressRoute>,
-    /// What the service's names resolve to. With `auto`, `web` is a stable virtual address and `web.warren` lists the
-    /// ready tasks. With `tasks` or `virtual`, both names have that form.
+    /// What the service's names resolve to. With `auto`, `web` is a stable virtual address and
+    /// `web.warren` lists the ready tasks. With `tasks` or `virtual`, both names have that form.
     #[serde(default)]
     address: AddressMode,
     /// Where tasks may run.
@@ -64,8 +67,8 @@ pub struct Manifest {
     /// How changes are rolled out.
     #[serde(default)]
     update: UpdateSettings,
-    /// How far a canary or blue-green rollout may go: `preview`, a weight such as `25%`, `switched` or `finished`.
-    /// Changing it starts no rollout, and lowering it moves the traffic back.
+    /// How far a canary or blue-green rollout may go: `preview`, a weight such as `25%`, `switched`
+    /// or `finished`. Changing it starts no rollout, and lowering it moves the traffic back.
     #[serde(default)]
     advance: Advance,
     /// The steps of a canary, or the gates before a blue-green switch.
@@ -97,11 +100,12 @@ pub enum ModeName {
 #[derive(PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct Canary {
-    /// The steps, by default 10%, 25%, 50% and 100%. A plain number is a traffic weight that's held for `window`. At
-    /// most 100, with rising weights.
+    /// The steps, by default 10%, 25%, 50% and 100%. A plain number is a traffic weight that's held
+    /// for `window`. At most 100, with rising weights.
     #[serde(skip_serializing_if = "is_unset")]
     steps: Vec<Step>,
-    /// Instead of `steps`: the traffic weight of the first step. Later steps that don't exceed it are dropped.
+    /// Instead of `steps`: the traffic weight of the first step. Later steps that don't exceed it
+    /// are dropped.
     #[serde(skip_serializing_if = "is_unset")]
     weight: Option<Weight>,
     /// How long to hold each step that has no time of its own, by default `5m`.

@@ -3,7 +3,8 @@
 use crate::spec::{FieldError, MetricSource, Protocol, ScrapeTarget, ServiceSpec, profile};
 
 impl ServiceSpec {
-    /// Why no metric from `source` can be measured for this service, as the rest of a sentence. `None` if some can.
+    /// Why no metric from `source` can be measured for this service, as the rest of a sentence.
+    /// `None` if some can.
     #[must_use]
     pub fn obstacle_to(&self, source: &MetricSource) -> Option<&'static str> {
         match source {
@@ -25,8 +26,8 @@ impl ServiceSpec {
         }
     }
 
-    /// Where the tasks serve the metrics of `target`. If the service lists no TCP port, this is the first one that a
-    /// published port or a route targets.
+    /// Where the tasks serve the metrics of `target`. If the service lists no TCP port, this is the
+    /// first one that a published port or a route targets.
     #[must_use]
     pub fn scrape_target(&self, target: &ScrapeTarget) -> ScrapeTarget {
         if target.port_of(&self.template.ports).is_some() {
@@ -43,9 +44,9 @@ impl ServiceSpec {
         ScrapeTarget { port, ..target.clone() }
     }
 
-    /// Rejects user-defined metrics that can never be measured. Those of a profile are left out instead, or a service
-    /// could not be updated with it. Another version of Warren may have other thresholds there, so only the names
-    /// count.
+    /// Rejects user-defined metrics that can never be measured. Those of a profile are left out
+    /// instead, or a service could not be updated with it. Another version of Warren may have other
+    /// thresholds there, so only the names count.
     pub(super) fn check_measured(&self) -> Result<(), FieldError> {
         let metrics = &self.update.analysis.metrics;
         let from_profile = self.update.profile.map(profile).unwrap_or_default().analysis.metrics;

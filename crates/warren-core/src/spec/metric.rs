@@ -1,5 +1,5 @@
-//! Metrics of a service: where they come from, and which values are bad. During a rollout, Warren measures them for the
-//! new revision.
+//! Metrics of a service: where they come from, and which values are bad. During a rollout, Warren
+//! measures them for the new revision.
 
 use super::form::{As, is_unset};
 use crate::spec::{Amount, FailureAction, FieldError, HookUrl, SPAN_MAX, ScrapeTarget};
@@ -21,8 +21,8 @@ pub const METRIC_WINDOW_MAX: Duration = Duration::from_secs(900);
 /// The minimum blind limit. A metrics server may take a minute to restart.
 const BLIND_LIMIT_MIN: Duration = Duration::from_secs(120);
 
-/// Where a metric comes from. As text: `proxy`, `container`, `gpu`, `scrape`, `scrape=PORT/PATH`, `prometheus`,
-/// `prometheus=URL` or `webhook=URL`.
+/// Where a metric comes from. As text: `proxy`, `container`, `gpu`, `scrape`, `scrape=PORT/PATH`,
+/// `prometheus`, `prometheus=URL` or `webhook=URL`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MetricSource {
     /// The requests that proxies forward. The query is a [`RequestMetric`].
@@ -32,10 +32,11 @@ pub enum MetricSource {
     /// The GPUs that a task uses. The query is a [`GpuMetric`].
     Gpu,
     /// The metrics that each task exposes in the Prometheus text format. The query is an
-    /// [`Expression`](crate::analysis::checks::Expression), such as `sum(rate(jobs_total))`. It has no range selectors
-    /// such as `[5m]`.
+    /// [`Expression`](crate::analysis::checks::Expression), such as `sum(rate(jobs_total))`. It has
+    /// no range selectors such as `[5m]`.
     Scrape(ScrapeTarget),
-    /// A Prometheus server: this one, or the one in the configuration of the managers. The query is in PromQL.
+    /// A Prometheus server: this one, or the one in the configuration of the managers. The query is
+    /// in PromQL.
     Prometheus(Option<HookUrl>),
     /// A webhook that responds with JSON. The query is a JSON pointer to a number.
     Webhook(HookUrl),
@@ -150,15 +151,15 @@ pub struct MetricLimits {
     /// Thresholds beyond which a value is only reported, such as `{max: 0.5%}`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub warning: Limits,
-    /// Thresholds beyond which a measurement fails. `max` and `min` bound the value itself; `ratio_max`, `ratio_min`,
-    /// `delta_max` and `delta_min` compare it with the stable version's.
+    /// Thresholds beyond which a measurement fails. `max` and `min` bound the value itself;
+    /// `ratio_max`, `ratio_min`, `delta_max` and `delta_min` compare it with the stable version's.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub critical: Limits,
 }
 
 impl MetricLimits {
-    /// These thresholds, except those that `other` replaces. It replaces all warnings, or all critical thresholds, or
-    /// both.
+    /// These thresholds, except those that `other` replaces. It replaces all warnings, or all
+    /// critical thresholds, or both.
     #[must_use]
     pub fn replaced_by(&self, other: &Self) -> Self {
         let choose = |new: &Limits, old: &Limits| if new.is_empty() { old } else { new }.clone();
@@ -169,7 +170,8 @@ impl MetricLimits {
     }
 }
 
-/// The confidence that a measurement needs before it counts as good. Only a request metric can be uncertain.
+/// The confidence that a measurement needs before it counts as good. Only a request metric can be
+/// uncertain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[derive(Display, EnumIter, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
@@ -195,14 +197,15 @@ pub struct Measuring {
     pub min_requests: u32,
     /// `point` accepts the measured value; `proven` needs enough requests for 95% confidence.
     pub confidence: Confidence,
-    /// The number of consecutive failed measurements after which the metric fails. Twice as many in one step also fail
-    /// it.
+    /// The number of consecutive failed measurements after which the metric fails. Twice as many in
+    /// one step also fail it.
     pub failures: u32,
     /// What happens at a gate with too little data: `pause`, `rollback` or `continue`.
     pub on_no_data: FailureAction,
     /// What happens at a gate if the source keeps failing.
     pub on_error: FailureAction,
-    /// How long the source may be unavailable before a rollout that waits for the metric fails. At least `2m`.
+    /// How long the source may be unavailable before a rollout that waits for the metric fails. At
+    /// least `2m`.
     #[serde(with = "As::<Span>")]
     pub blind_limit: Duration,
 }

@@ -19,12 +19,12 @@ use std::time::Duration;
 pub struct MetricCheck {
     /// A built-in metric such as `error_rate`, or any name together with `source` and `query`.
     pub name: MetricName,
-    /// `proxy`, `container`, `gpu`, `scrape`, `scrape=PORT/PATH`, `prometheus`, `prometheus=URL` or `webhook=URL`. A
-    /// built-in metric has its own.
+    /// `proxy`, `container`, `gpu`, `scrape`, `scrape=PORT/PATH`, `prometheus`, `prometheus=URL` or
+    /// `webhook=URL`. A built-in metric has its own.
     #[schemars(with = "Option<MetricSource>")]
     pub source: MetricSource,
-    /// What to ask the source for: the name of a built-in metric, a PromQL expression, or a JSON pointer into a
-    /// webhook's response.
+    /// What to ask the source for: the name of a built-in metric, a PromQL expression, or a JSON
+    /// pointer into a webhook's response.
     #[serde(default)]
     pub query: String,
     /// The secret that a Prometheus server or a webhook gets in the header `Authorization`.
@@ -66,8 +66,8 @@ impl MetricCheck {
         Ok(Self::new(name, source, query))
     }
 
-    /// A metric from `source`. It has no query yet, unless there is a built-in metric of this name for such a source.
-    /// Without a source, as [`Self::built_in`].
+    /// A metric from `source`. It has no query yet, unless there is a built-in metric of this name
+    /// for such a source. Without a source, as [`Self::built_in`].
     ///
     /// # Errors
     /// As [`Self::built_in`].

@@ -1,5 +1,6 @@
-//! The specification of a service: what a user wants to run. Values of these types are always valid. Each field is
-//! parsed on input, and [`ServiceSpec::checked`] checks how the fields fit together.
+//! The specification of a service: what a user wants to run. Values of these types are always
+//! valid. Each field is parsed on input, and [`ServiceSpec::checked`] checks how the fields fit
+//! together.
 
 mod admission;
 mod advance;
@@ -138,7 +139,8 @@ impl FieldError {
         Self { field: field.into(), problem: problem.to_string() }
     }
 
-    /// The same error about a field or an item inside `parent`, or about `parent` itself if no field is named.
+    /// The same error about a field or an item inside `parent`, or about `parent` itself if no
+    /// field is named.
     #[must_use]
     pub fn within(self, parent: &str) -> Self {
         let dot = if parent.is_empty() || self.field.is_empty() || self.field.starts_with('[') {
@@ -190,7 +192,8 @@ pub struct ServiceSpec {
     pub name: ServiceName,
     /// The number of tasks.
     pub mode: Mode,
-    /// How the number of tasks follows the load. `mode` then has the current number, which updates leave alone.
+    /// How the number of tasks follows the load. `mode` then has the current number, which updates
+    /// leave alone.
     pub autoscale: Option<Autoscale>,
     /// What each task runs. A change of the template creates a new revision.
     pub template: Template,
@@ -204,11 +207,11 @@ pub struct ServiceSpec {
     pub advance: Advance,
     /// Labels of the service, for information and for selection.
     pub labels: BTreeMap<LabelKey, String>,
-    /// Ports on every node that forward to the tasks. Changing them starts no rollout and a rollback leaves them alone,
-    /// so they may name ports that an earlier template doesn't have.
+    /// Ports on every node that forward to the tasks. Changing them starts no rollout and a
+    /// rollback leaves them alone, so they may name ports that an earlier template doesn't have.
     pub publish: Vec<PublishedPort>,
-    /// Hostnames and paths that every entry point routes to the tasks, on ports 80 and 443. Like published ports, they
-    /// do not belong to a revision.
+    /// Hostnames and paths that every entry point routes to the tasks, on ports 80 and 443. Like
+    /// published ports, they do not belong to a revision.
     pub routes: Vec<IngressRoute>,
     /// What the name of the service resolves to in DNS.
     pub address: AddressMode,
@@ -243,8 +246,8 @@ impl ServiceSpec {
         }
     }
 
-    /// Whether proxies forward requests to the tasks: through published ports, routes, or an HTTP port of the virtual
-    /// address.
+    /// Whether proxies forward requests to the tasks: through published ports, routes, or an HTTP
+    /// port of the virtual address.
     #[must_use]
     pub fn is_proxied(&self) -> bool {
         let mut ports = self.template.ports.iter();
@@ -254,14 +257,16 @@ impl ServiceSpec {
         !self.publish.is_empty() || !self.routes.is_empty() || is_virtual
     }
 
-    /// Whether the requests to a new revision are analysed. Proxies count only those that they forward.
+    /// Whether the requests to a new revision are analysed. Proxies count only those that they
+    /// forward.
     #[must_use]
     pub fn is_analysed(&self) -> bool {
         let has_tasks = self.mode.replicas() != Some(0);
         self.update.analysis.mode != Analysis::Off && self.is_proxied() && has_tasks
     }
 
-    /// Whether the service runs a command to completion, like a migration: it's never restarted, and serves nothing.
+    /// Whether the service runs a command to completion, like a migration: it's never restarted,
+    /// and serves nothing.
     #[must_use]
     pub fn is_one_off(&self) -> bool {
         let Template { ports, health, readiness, .. } = &self.template;

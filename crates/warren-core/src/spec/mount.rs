@@ -51,8 +51,8 @@ const TMPFS_OPTIONS_MAX: usize = 4;
 pub enum MountKind {
     /// A path on the node. It needs the role `host`, unless it's one of the managers' `open_paths`.
     Bind(String),
-    /// A volume that all tasks of the service share. It belongs to one node, where they all run. Warren creates it if
-    /// it is missing.
+    /// A volume that all tasks of the service share. It belongs to one node, where they all run.
+    /// Warren creates it if it is missing.
     Volume(VolumeName),
     /// A file system in memory, which is deleted with the task.
     Tmpfs {
@@ -63,7 +63,8 @@ pub enum MountKind {
         #[serde(default, skip_serializing_if = "is_unset")]
         options: Vec<String>,
     },
-    /// A volume for each task, which belongs to that task's node: `data` stands for `data-1`, `data-2` and so on.
+    /// A volume for each task, which belongs to that task's node: `data` stands for `data-1`,
+    /// `data-2` and so on.
     VolumePerTask(VolumeName),
 }
 
@@ -118,19 +119,20 @@ pub struct Mount {
     /// Whether the mount is read-only.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub read_only: bool,
-    /// Whether a missing `bind` path is created as a directory, as with `docker run --volume`. Otherwise it must exist.
+    /// Whether a missing `bind` path is created as a directory, as with `docker run --volume`.
+    /// Otherwise it must exist.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub create: bool,
-    /// Whether mounts below a `bind` path are passed on: `slave` from the node, `shared` in both directions, or
-    /// `rslave` and `rshared` to include submounts. Needs the role `host`.
+    /// Whether mounts below a `bind` path are passed on: `slave` from the node, `shared` in both
+    /// directions, or `rslave` and `rshared` to include submounts. Needs the role `host`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub propagation: Option<Propagation>,
-    /// The options with which Docker's `local` driver creates a missing `volume`, such as an NFS export: `type`, `o`,
-    /// `device` and `size`. Needs the role `host`.
+    /// The options with which Docker's `local` driver creates a missing `volume`, such as an NFS
+    /// export: `type`, `o`, `device` and `size`. Needs the role `host`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub driver_opts: BTreeMap<String, String>,
-    /// The name of the volume that stands for a `bind` path, so that it gets snapshots and backups. All tasks then run
-    /// on one node. `warren deploy` sets it. Needs the role `host`.
+    /// The name of the volume that stands for a `bind` path, so that it gets snapshots and backups.
+    /// All tasks then run on one node. `warren deploy` sets it. Needs the role `host`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub as_volume: Option<VolumeName>,
 }
@@ -185,7 +187,8 @@ impl Mount {
         self.as_volume.as_ref() == Some(volume) || self.kind.may_be(volume)
     }
 
-    /// The path on the node, if it's a bind mount with an app's own files, even read-only ones. It's normalized.
+    /// The path on the node, if it's a bind mount with an app's own files, even read-only ones.
+    /// It's normalized.
     #[must_use]
     pub fn app_path(&self) -> Option<String> {
         let MountKind::Bind(path) = &self.kind else { return None };
@@ -193,7 +196,8 @@ impl Mount {
         (!is_system_path(&path) && !path.ends_with(".sock")).then_some(path)
     }
 
-    /// Whether an app with this mount must stay on one node, because its tasks would find other files on another.
+    /// Whether an app with this mount must stay on one node, because its tasks would find other
+    /// files on another.
     #[must_use]
     pub fn ties_to_node(&self) -> bool {
         if let Some(device) = self.driver_opts.get("device") {
@@ -203,7 +207,8 @@ impl Mount {
 
         let MountKind::Bind(path) = &self.kind else { return false };
 
-        // Without `create`, a task fails on a node that lacks the path, rather than reading an empty directory.
+        // Without `create`, a task fails on a node that lacks the path, rather than reading an
+        // empty directory.
         !self.read_only || (self.create && !is_system_path(path))
     }
 
@@ -234,7 +239,8 @@ impl Mount {
         }
 
         match &self.kind {
-            // Docker takes these as `SOURCE:TARGET:OPTIONS`, where a colon could smuggle in other options.
+            // Docker takes these as `SOURCE:TARGET:OPTIONS`, where a colon could smuggle in other
+            // options.
             MountKind::Bind(path) if self.create => {
                 let has_colon = path.contains(':') || self.target.contains(':');
                 require("create", !has_colon, || "Docker can't create a mount with ':' in a path")
@@ -252,7 +258,8 @@ impl Mount {
         }
     }
 
-    /// Whether a task can store something in it that outlives the task. A socket, such as Docker's, holds no data.
+    /// Whether a task can store something in it that outlives the task. A socket, such as Docker's,
+    /// holds no data.
     #[must_use]
     pub fn holds_data(&self) -> bool {
         let is_lasting = match &self.kind {
@@ -264,7 +271,8 @@ impl Mount {
     }
 }
 
-/// Spells an absolute path without `.`, `..`, and repeated or trailing slashes, as Docker does before it mounts one.
+/// Spells an absolute path without `.`, `..`, and repeated or trailing slashes, as Docker does
+/// before it mounts one.
 #[must_use]
 pub fn normalize_path(path: &str) -> String {
     let mut names = Vec::new();

@@ -18,7 +18,8 @@ pub struct InvalidName {
     rule: &'static str,
 }
 
-/// Implements parsing, display and serde for a validated string type. The type needs a `parse` function.
+/// Implements parsing, display and serde for a validated string type. The type needs a `parse`
+/// function.
 macro_rules! checked_text {
     ($name:ident, $error:ty) => {
         impl $name {
@@ -99,7 +100,8 @@ name!(
     |text| is_dns_label(text) && text != "node"
 );
 name!(
-    /// The name of an app. It has no `_`, so the prefix `APP_` of a secret or a network is unambiguous.
+    /// The name of an app. It has no `_`, so the prefix `APP_` of a secret or a network is
+    /// unambiguous.
     AppName,
     "an app name",
     "1 to 30 of a-z, 0-9 and '-', from a letter to a letter or digit",
@@ -113,7 +115,8 @@ name!(
     is_file_name
 );
 name!(
-    /// Another name of a service in DNS. Unlike a hostname, it may have `_`, as the names of compose services do.
+    /// Another name of a service in DNS. Unlike a hostname, it may have `_`, as the names of
+    /// compose services do.
     Alias,
     "an alias",
     "labels of a-z, 0-9, '_' and '-' separated by dots, 253 characters at most",
@@ -187,7 +190,8 @@ name!(
     }
 );
 name!(
-    /// The key of a label. Only Warren sets keys that start with `warren.`. The API refuses them from users.
+    /// The key of a label. Only Warren sets keys that start with `warren.`. The API refuses them
+    /// from users.
     LabelKey,
     "a label key",
     "1 to 256 of a-z, A-Z, 0-9 and _.-/[]@:*+, starting with a letter or digit",
@@ -223,18 +227,21 @@ name!(
 const DASHBOARD: &str = "warren-dashboard";
 
 impl ServiceName {
-    /// The service on whose routes nodes serve the dashboard. Users enter their access tokens there, so only
-    /// administrators can change it, and no other service can have a route on its hostnames.
+    /// The service on whose routes nodes serve the dashboard. Users enter their access tokens
+    /// there, so only administrators can change it, and no other service can have a route on its
+    /// hostnames.
     #[must_use]
     pub fn dashboard() -> Self {
         Self(DASHBOARD.to_owned())
     }
 
-    /// The default hostname of this service's task in `slot`, if it has data. Docker's is the container's ID, but
-    /// RabbitMQ and others file their data under the hostname, and the slot's next container would start empty.
+    /// The default hostname of this service's task in `slot`, if it has data. Docker's is the
+    /// container's ID, but RabbitMQ and others file their data under the hostname, and the slot's
+    /// next container would start empty.
     #[must_use]
     pub fn default_hostname(&self, slot: Slot) -> String {
-        // The number comes first, because no service can have such a name and hide the task from its peers.
+        // The number comes first, because no service can have such a name and hide the task from
+        // its peers.
         let name = if slot.0 == 1 { self.to_string() } else { format!("{slot}-{self}") };
         format!("{name:.63}").trim_end_matches('-').to_owned()
     }
@@ -247,11 +254,12 @@ impl ServiceName {
 }
 
 impl VolumeName {
-    /// What the names of copies have in the container engine. No volume's name has it, so no task can mount a snapshot.
+    /// What the names of copies have in the container engine. No volume's name has it, so no task
+    /// can mount a snapshot.
     pub const COPY_INFIX: &str = ".copy_";
 
-    /// The name for a [normalized](super::normalize_path) path that `app` mounts, as in `shop_data-5f3a91c2`. Backups
-    /// are stored under it, so it must never change.
+    /// The name for a [normalized](super::normalize_path) path that `app` mounts, as in
+    /// `shop_data-5f3a91c2`. Backups are stored under it, so it must never change.
     #[must_use]
     pub fn of_path(app: &AppName, path: &str) -> Self {
         const LABEL_CHARS_MAX: usize = 20;
@@ -284,8 +292,8 @@ impl VolumeName {
 }
 
 impl Image {
-    /// Whether the process runtime might run this image, because it is a path or the plain hash of an executable or
-    /// image.
+    /// Whether the process runtime might run this image, because it is a path or the plain hash of
+    /// an executable or image.
     #[must_use]
     pub fn may_be_executable(&self) -> bool {
         self.0.starts_with('/') || self.0.starts_with("sha256:")
@@ -296,8 +304,8 @@ fn is_executable_path(text: &str) -> bool {
     text.split('/').all(|part| part != "..")
 }
 
-/// Checks for `[REGISTRY/]NAME[/NAME…][:TAG][@DIGEST]` by the rules of OCI registries. Container engines put references
-/// into URLs, so anything else must be rejected.
+/// Checks for `[REGISTRY/]NAME[/NAME…][:TAG][@DIGEST]` by the rules of OCI registries. Container
+/// engines put references into URLs, so anything else must be rejected.
 fn is_reference(text: &str) -> bool {
     let (name, digest) =
         text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
@@ -326,7 +334,8 @@ fn is_registry(text: &str) -> bool {
         && port.is_none_or(|port| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit()))
 }
 
-/// Checks for lower-case letters and digits, with a dot, one or two underscores, or dashes between them.
+/// Checks for lower-case letters and digits, with a dot, one or two underscores, or dashes between
+/// them.
 fn is_repository_part(part: &str) -> bool {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_separator =

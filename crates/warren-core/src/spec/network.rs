@@ -13,15 +13,18 @@ pub const DEFAULT_NETWORK: &str = "default";
 /// The maximum number of a service's networks, and separately of its aliases.
 const NAMES_MAX: usize = 32;
 
-/// The networks of a service. A network is only a name: tasks can connect to each other if they share one.
+/// The networks of a service. A network is only a name: tasks can connect to each other if they
+/// share one.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct NetworkSettings {
-    /// The networks that the service is in, by default `default`. Tasks can only connect to services that share one
-    /// with them, but published ports and routes are open to all. At most 32.
+    /// The networks that the service is in, by default `default`. Tasks can only connect to
+    /// services that share one with them, but published ports and routes are open to all. At
+    /// most 32.
     #[serde(skip_serializing_if = "is_unset")]
     pub networks: BTreeSet<NetworkName>,
-    /// Other names of the service, for tasks that share a network other than `default` with it. At most 32.
+    /// Other names of the service, for tasks that share a network other than `default` with it. At
+    /// most 32.
     #[serde(skip_serializing_if = "is_unset")]
     pub aliases: BTreeSet<Alias>,
     /// Whether its tasks are barred from connecting to anything outside the cluster.

@@ -18,15 +18,16 @@ pub(crate) struct NodePorts {
 enum NodePortKind {
     /// They are published.
     Published,
-    /// They are the host ports of tasks. Services may have the same ones, because their tasks run on different nodes.
+    /// They are the host ports of tasks. Services may have the same ones, because their tasks run
+    /// on different nodes.
     Host,
     /// Its routes use them, together with those of other services.
     Routes,
 }
 
 impl NodePorts {
-    /// The published ports of a service whose tasks run `template`, followed by the host ports of these tasks, and the
-    /// ports of its routes.
+    /// The published ports of a service whose tasks run `template`, followed by the host ports of
+    /// these tasks, and the ports of its routes.
     pub(crate) fn of(spec: &ServiceSpec, template: &Template) -> impl Iterator<Item = Self> {
         let published = spec.publish.iter().map(move |port| Self::published(port, template));
 

@@ -109,7 +109,8 @@ impl std::str::FromStr for Constraint {
     }
 }
 
-/// Whether a condition for the role only names roles that exist. No node would ever meet another one.
+/// Whether a condition for the role only names roles that exist. No node would ever meet another
+/// one.
 fn names_roles(operator: &Operator) -> bool {
     let is_role = |value: &String| ["manager", "worker"].contains(&value.as_str());
     match operator {

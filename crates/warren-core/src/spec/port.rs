@@ -23,8 +23,8 @@ pub enum Protocol {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Port {
-    /// The port's name, for routes and SRV queries. `http…`, `grpc…` and `h2c…` also tell Warren that it carries HTTP.
-    /// `tcp-http…` is plain TCP whose pages and requests are checked too.
+    /// The port's name, for routes and SRV queries. `http…`, `grpc…` and `h2c…` also tell Warren
+    /// that it carries HTTP. `tcp-http…` is plain TCP whose pages and requests are checked too.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub name: Option<PortName>,
     /// The port in the container.
@@ -33,21 +33,23 @@ pub struct Port {
     /// `tcp` or `udp`.
     #[serde(default)]
     pub protocol: Protocol,
-    /// A port of the task's own node that forwards to it. A node then runs at most one task of the service.
+    /// A port of the task's own node that forwards to it. A node then runs at most one task of the
+    /// service.
     #[serde(default, skip_serializing_if = "is_unset")]
     #[schemars(range(min = 1))]
     pub host: Option<u16>,
 }
 
 impl Port {
-    /// Whether the port's name says that it responds to HTTP/1, but may speak other protocols too. Its bytes pass
-    /// unchanged, and it's checked like one of the usual web ports.
+    /// Whether the port's name says that it responds to HTTP/1, but may speak other protocols too.
+    /// Its bytes pass unchanged, and it's checked like one of the usual web ports.
     pub(crate) fn is_tcp_with_http(&self) -> bool {
         let name = self.name.as_ref().map_or("", PortName::as_str);
         self.protocol == Protocol::Tcp && name.starts_with("tcp-http")
     }
 
-    /// Whether the port's name says that it's encrypted, as in `https`, `https-admin` or `grpc-tls`.
+    /// Whether the port's name says that it's encrypted, as in `https`, `https-admin` or
+    /// `grpc-tls`.
     pub(super) fn speaks_tls(&self) -> bool {
         let words = self.name.as_ref().map_or("", PortName::as_str).split('-');
         let mut words = words.map(|word| word.trim_end_matches(|c: char| c.is_ascii_digit()));

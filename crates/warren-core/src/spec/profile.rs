@@ -12,7 +12,8 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The settings of a profile. Each profile implements the table of one source document, which the requirement IDs name.
+/// The settings of a profile. Each profile implements the table of one source document, which the
+/// requirement IDs name.
 #[must_use]
 pub fn profile(name: ProfileName) -> UpdateSettings {
     let analysis = AnalysisSettings { metrics: metrics(name), ..AnalysisSettings::default() };
@@ -77,8 +78,9 @@ pub fn profile(name: ProfileName) -> UpdateSettings {
 }
 
 impl UpdateSettings {
-    /// The settings of a profile, with those of these settings that no profile sets: the hooks, the approval, the match
-    /// rules, sticky users, mirroring, the smoke test, `share_volumes` and `on_changed_data`.
+    /// The settings of a profile, with those of these settings that no profile sets: the hooks, the
+    /// approval, the match rules, sticky users, mirroring, the smoke test, `share_volumes` and
+    /// `on_changed_data`.
     #[must_use]
     pub fn with_profile(self, name: ProfileName) -> Self {
         let Self { hooks, approve, match_rules, sticky, mirror, smoke, on_changed_data, .. } = self;
@@ -137,10 +139,11 @@ fn metrics(name: ProfileName) -> MetricSettings {
             defaults: lenient(),
             ..settings
         },
-        // A10 to A16. The latency of a model is its time per token. The token rate also depends on the prompts, so it
-        // takes one more bad measurement to fail. A busy GPU is healthy as long as no more requests wait than before,
-        // and some servers reserve nearly all of its memory at startup. So both only warn. A full cache and a longer
-        // queue also delay the first token. They come first, because users read the first failed metric as the reason.
+        // A10 to A16. The latency of a model is its time per token. The token rate also depends on
+        // the prompts, so it takes one more bad measurement to fail. A busy GPU is healthy as long
+        // as no more requests wait than before, and some servers reserve nearly all of its memory
+        // at startup. So both only warn. A full cache and a longer queue also delay the first
+        // token. They come first, because users read the first failed metric as the reason.
         ProfileName::Llm => MetricSettings {
             checks: vec![
                 metric("error_rate", "", "max 1%"),
@@ -165,7 +168,8 @@ fn metrics(name: ProfileName) -> MetricSettings {
                 metric("error_rate", "", "max 1%"),
                 metric("latency_p99", "", "max 200ms"),
                 metric("queue_depth", "max 0", "max 10000"),
-                // The queue must be empty or stable. One that merely fluctuates rarely grows four minutes in a row.
+                // The queue must be empty or stable. One that merely fluctuates rarely grows four
+                // minutes in a row.
                 failing_after(4, metric("queue_growth", "", "max 0")),
             ],
             defaults: lenient(),
@@ -251,15 +255,16 @@ fn enterprise_metrics() -> MetricSettings {
     }
 }
 
-/// The name of the metric that proves in each stage of the enterprise profile that fewer than 1 in 1,000 requests fail.
-/// That takes 2,995 requests without an error.
+/// The name of the metric that proves in each stage of the enterprise profile that fewer than 1 in
+/// 1,000 requests fail. That takes 2,995 requests without an error.
 const STAGE_ERRORS: &str = "stage_error_rate";
 
-/// The name of the metric that fails the internal stage of the enterprise profile at its first error.
+/// The name of the metric that fails the internal stage of the enterprise profile at its first
+/// error.
 const INTERNAL_ERRORS: &str = "internal_error_rate";
 
-/// The gate of a stage of the enterprise profile. Latency buckets are 9% apart, so a version that is as fast as the
-/// stable one can seem to be a little slower.
+/// The gate of a stage of the enterprise profile. Latency buckets are 9% apart, so a version that
+/// is as fast as the stable one can seem to be a little slower.
 fn proof() -> StepAnalysis {
     gate(&[(STAGE_ERRORS, "max 0.1%"), ("latency_p95", "max 200ms, ratio_max 1.1")])
 }
@@ -311,8 +316,8 @@ fn failing_after(failures: u32, check: MetricCheck) -> MetricCheck {
     MetricCheck { measuring: MeasuringChanges { failures, ..check.measuring }, ..check }
 }
 
-/// How metrics are measured if a rollout continues without them. Otherwise, a service with few requests would wait for
-/// an operator in each step.
+/// How metrics are measured if a rollout continues without them. Otherwise, a service with few
+/// requests would wait for an operator in each step.
 fn lenient() -> Measuring {
     Measuring {
         on_no_data: FailureAction::Continue,

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The maximum number of a cluster's trusted networks. Cloudflare has 22, and Amazon's CDN about 200.
+/// The maximum number of a cluster's trusted networks. Cloudflare has 22, and Amazon's CDN
+/// about 200.
 const CLUSTER_PROXIES_MAX: usize = 256;
 /// The maximum number of fixed response headers.
 const HEADERS_MAX: usize = 32;
@@ -28,22 +29,26 @@ pub(super) const OPTIONS: &str = "timeout=TIME, affinity, allow=NETWORK, compres
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ProxyOptions {
-    /// Which failed requests are retried on another task: `never`, or `idempotent` for GET and HEAD. HTTP only.
+    /// Which failed requests are retried on another task: `never`, or `idempotent` for GET and
+    /// HEAD. HTTP only.
     pub retry: RetryPolicy,
     /// The maximum size of a request body, such as `10Mi`. Unlimited by default. HTTP only.
     #[serde(skip_serializing_if = "is_unset")]
     pub max_body: Option<Bytes>,
-    /// Networks of load balancers whose `X-Forwarded-For` header is trusted, such as `10.0.0.0/8`, in addition to those
-    /// of the cluster. At most 64.
+    /// Networks of load balancers whose `X-Forwarded-For` header is trusted, such as `10.0.0.0/8`,
+    /// in addition to those of the cluster. At most 64.
     #[serde(with = "As::<Vec<Network>>", skip_serializing_if = "is_unset")]
     pub trusted_proxies: Vec<IpNet>,
-    /// Whether to `send` the PROXY protocol to tasks, `accept` it from trusted proxies, or do `both`. Routes can only
-    /// send it; accepting it on ports 80 and 443 is a setting of the cluster.
+    /// Whether to `send` the PROXY protocol to tasks, `accept` it from trusted proxies, or do
+    /// `both`. Routes can only send it; accepting it on ports 80 and 443 is a setting of the
+    /// cluster.
     pub proxy_protocol: ProxyProtocol,
-    /// How long a task may take to start its response. At most `1h`. By default `1m`, and `1h` for gRPC. HTTP only.
+    /// How long a task may take to start its response. At most `1h`. By default `1m`, and `1h` for
+    /// gRPC. HTTP only.
     #[serde(with = "As::<Option<Span>>", skip_serializing_if = "is_unset")]
     pub timeout: Option<Duration>,
-    /// Whether a cookie keeps each client on one task, for as long as that task gets traffic. HTTP only.
+    /// Whether a cookie keeps each client on one task, for as long as that task gets traffic. HTTP
+    /// only.
     #[serde(skip_serializing_if = "is_unset")]
     pub affinity: bool,
     /// The only networks that clients may come from. By default, all. At most 64.
@@ -52,14 +57,16 @@ pub struct ProxyOptions {
     /// Whether to compress text responses with gzip. HTTP only.
     #[serde(skip_serializing_if = "is_unset")]
     pub compress: bool,
-    /// The `max-age` of a `Strict-Transport-Security` header on responses over HTTPS, such as `365d`. HTTP only.
+    /// The `max-age` of a `Strict-Transport-Security` header on responses over HTTPS, such as
+    /// `365d`. HTTP only.
     #[serde(with = "As::<Option<Span>>", skip_serializing_if = "is_unset")]
     pub hsts: Option<Duration>,
-    /// Headers to set on every response, replacing the task's. An empty value removes the header. HTTP only.
+    /// Headers to set on every response, replacing the task's. An empty value removes the header.
+    /// HTTP only.
     #[serde(skip_serializing_if = "is_unset")]
     pub headers: BTreeMap<String, String>,
-    /// Whether the tasks speak HTTPS. Their certificates aren't verified. A route to a port named `https` sets this
-    /// itself. HTTP only.
+    /// Whether the tasks speak HTTPS. Their certificates aren't verified. A route to a port named
+    /// `https` sets this itself. HTTP only.
     #[serde(skip_serializing_if = "is_unset")]
     pub upstream_tls: bool,
 }
@@ -230,7 +237,8 @@ pub struct ClusterProxies {
     /// Their networks. They count as `trusted_proxies` of every route and published port.
     #[serde(with = "As::<Vec<Network>>")]
     pub trusted: Vec<IpNet>,
-    /// Whether their connections to ports 80 and 443 start with a PROXY protocol header. Other clients never send one.
+    /// Whether their connections to ports 80 and 443 start with a PROXY protocol header. Other
+    /// clients never send one.
     pub proxy_protocol: bool,
 }
 

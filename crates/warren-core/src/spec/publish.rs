@@ -16,12 +16,13 @@ use std::str::FromStr;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(into = "PublishedPortForm", try_from = "PublishedPortForm")]
 pub struct PublishedPort {
-    /// The address on which the nodes listen. Absent: all addresses of each node. Nodes without the address do not open
-    /// the port.
+    /// The address on which the nodes listen. Absent: all addresses of each node. Nodes without the
+    /// address do not open the port.
     pub address: Option<IpAddr>,
     /// The first port of the nodes, 1 to 65535.
     pub port: u16,
-    /// The length of the port range, at least 1. It maps to a range of the same length on the tasks.
+    /// The length of the port range, at least 1. It maps to a range of the same length on the
+    /// tasks.
     pub count: u16,
     /// The first port of the tasks.
     pub to: TargetPort,
@@ -150,7 +151,8 @@ pub(super) struct PublishedPortForm {
     /// The address on which nodes listen. By default, all of their addresses.
     #[serde(with = "As::<Option<Address>>", default, skip_serializing_if = "is_unset")]
     address: Option<IpAddr>,
-    /// `tcp`, `udp`, `http` or `http2`. By default, what the name of the tasks' port says, or else `tcp`.
+    /// `tcp`, `udp`, `http` or `http2`. By default, what the name of the tasks' port says, or else
+    /// `tcp`.
     #[serde(default, skip_serializing_if = "is_unset")]
     protocol: Option<AppProtocol>,
     #[serde(flatten)]

@@ -17,7 +17,8 @@ use strum::{Display, EnumString, VariantNames};
 pub enum RestartCondition {
     /// Always. The default.
     Any,
-    /// After an exit code other than 0, a signal, a failed health check, or an interruption such as a reboot.
+    /// After an exit code other than 0, a signal, a failed health check, or an interruption such as
+    /// a reboot.
     OnFailure,
     /// Never. The task stays Completed or Failed.
     Never,
@@ -26,12 +27,13 @@ pub enum RestartCondition {
 /// What happens to a task when its node loses contact with the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum OnDisconnect {
-    /// The task keeps running. When its node counts as down, another task replaces it, so both may run for a while. The
-    /// default.
+    /// The task keeps running. When its node counts as down, another task replaces it, so both may
+    /// run for a while. The default.
     #[default]
     Keep,
-    /// The node stops the task after this time without hearing from a leader. A replacement starts only when the task
-    /// must have stopped. The task never runs twice, but does not run at all for a while.
+    /// The node stops the task after this time without hearing from a leader. A replacement starts
+    /// only when the task must have stopped. The task never runs twice, but does not run at all for
+    /// a while.
     StopAfter(Duration),
 }
 
@@ -67,8 +69,9 @@ impl fmt::Display for OnDisconnect {
     }
 }
 
-/// The restart policy of a service. The agent restarts a container in place and doubles the delay each time. When the
-/// attempts within the window are used up, the task is Failed, and the leader places a new one, with backoff.
+/// The restart policy of a service. The agent restarts a container in place and doubles the delay
+/// each time. When the attempts within the window are used up, the task is Failed, and the leader
+/// places a new one, with backoff.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RestartPolicy {
@@ -85,8 +88,8 @@ pub struct RestartPolicy {
     /// How long a restart counts towards `attempts` and the backoff.
     #[serde(with = "As::<Span>")]
     pub window: Duration,
-    /// What a node does with the task when it can't reach the leader: `keep` it, or stop it, as in `stop-after=30s`, so
-    /// that it never runs twice. At least `10s`.
+    /// What a node does with the task when it can't reach the leader: `keep` it, or stop it, as in
+    /// `stop-after=30s`, so that it never runs twice. At least `10s`.
     pub on_disconnect: OnDisconnect,
 }
 
@@ -104,7 +107,8 @@ impl Default for RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// The delay before restart number `attempt` (from 0) of the window. It doubles each time, up to `delay_max`.
+    /// The delay before restart number `attempt` (from 0) of the window. It doubles each time, up
+    /// to `delay_max`.
     #[must_use]
     pub fn backoff(&self, attempt: u32) -> Duration {
         let factor = 1_u32.checked_shl(attempt.min(30)).unwrap_or(u32::MAX);

@@ -18,8 +18,8 @@ pub struct RunSpec {
     /// The digest that `image` resolved to. Warren sets it, and ignores it in a manifest.
     #[serde(skip_serializing_if = "is_unset")]
     pub pinned: Option<PinnedImage>,
-    /// Replaces the image's entrypoint. If you set `command`, `args` or `image`, the service's `command` and `args`
-    /// don't apply.
+    /// Replaces the image's entrypoint. If you set `command`, `args` or `image`, the service's
+    /// `command` and `args` don't apply.
     #[serde(skip_serializing_if = "is_unset")]
     pub command: Vec<String>,
     /// Replaces the image's arguments.

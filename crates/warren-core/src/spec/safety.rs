@@ -27,7 +27,8 @@ impl UpdateSettings {
         self.max_failure_percent = checks.max_failure_percent;
     }
 
-    /// Puts back each of the `usual` checks that these settings weaken. Returns the flags that had weakened them.
+    /// Puts back each of the `usual` checks that these settings weaken. Returns the flags that had
+    /// weakened them.
     pub fn restore_weakened(&mut self, usual: SafetyChecks) -> Vec<String> {
         let mut flags = Vec::new();
 

@@ -10,7 +10,8 @@ const PORT_NAME: &str = "metrics";
 /// Where a task serves its metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScrapeTarget {
-    /// The port in the container. Absent: the TCP port with the name `metrics`, or else the first one.
+    /// The port in the container. Absent: the TCP port with the name `metrics`, or else the first
+    /// one.
     pub port: Option<u16>,
     /// The path with its query, from `/`.
     pub path: String,

@@ -13,13 +13,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of steps per rollout, with ramps expanded. It is more than a user can follow, and it limits the
-/// size of the replicated state.
+/// The maximum number of steps per rollout, with ramps expanded. It is more than a user can follow,
+/// and it limits the size of the replicated state.
 pub const STEPS_MAX: usize = 100;
 /// The maximum number of roles that one approval rule may name.
 pub const APPROVAL_ROLES_MAX: usize = 16;
 
-/// One step of a rollout. It starts tasks, changes the traffic weight, holds it, and then passes a gate.
+/// One step of a rollout. It starts tasks, changes the traffic weight, holds it, and then passes a
+/// gate.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(transform = or::<Weight>)]
@@ -27,15 +28,17 @@ pub struct Step {
     /// The new version's traffic weight in percent. By default, that of the previous step.
     #[serde(skip_serializing_if = "is_unset")]
     pub weight: Option<Weight>,
-    /// The number of tasks of the new version, such as `3` or `25%`, if it should exceed what the weight needs.
+    /// The number of tasks of the new version, such as `3` or `25%`, if it should exceed what the
+    /// weight needs.
     #[serde(skip_serializing_if = "is_unset")]
     pub scale: Option<Quantity>,
-    /// How long to hold the step, counting only time in which enough tasks are ready. A step with a weight defaults to
-    /// `canary.window`.
+    /// How long to hold the step, counting only time in which enough tasks are ready. A step with a
+    /// weight defaults to `canary.window`.
     #[serde(with = "As::<Span>")]
     pub hold: Duration,
-    /// `true` holds the step until the new version has had enough requests to be judged and all metrics are good.
-    /// Thresholds, as in `{error_rate: {critical: {max: 1%}}}`, do the same and apply to this step only.
+    /// `true` holds the step until the new version has had enough requests to be judged and all
+    /// metrics are good. Thresholds, as in `{error_rate: {critical: {max: 1%}}}`, do the same and
+    /// apply to this step only.
     #[serde(with = "As::<Thresholds>", skip_serializing_if = "is_unset")]
     pub analyze: StepAnalysis,
     /// Who must approve before the rollout continues.
@@ -52,8 +55,8 @@ pub struct Step {
     pub match_rules: Vec<TrafficRule>,
 }
 
-/// Whether the gate of a step waits until the new revision has had enough requests, and until all metrics are good. It
-/// has no effect if nothing is analysed.
+/// Whether the gate of a step waits until the new revision has had enough requests, and until all
+/// metrics are good. It has no effect if nothing is analysed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum StepAnalysis {
     /// It does not.
@@ -152,8 +155,8 @@ impl Step {
     }
 }
 
-/// Expands the ramps, and makes sure that the last step has all traffic. If it has less, another step follows, which is
-/// held as long as the one before. An empty list stays empty.
+/// Expands the ramps, and makes sure that the last step has all traffic. If it has less, another
+/// step follows, which is held as long as the one before. An empty list stays empty.
 #[must_use]
 pub fn expand(steps: &[Step]) -> Vec<Step> {
     let mut expanded: Vec<Step> = Vec::new();
@@ -191,8 +194,8 @@ pub fn expand(steps: &[Step]) -> Vec<Step> {
 /// Checks a list of steps.
 ///
 /// # Errors
-/// The invalid field: a weight that does not increase, a ramp without effect, a metric that is not among `metrics`, or
-/// more than [`STEPS_MAX`] steps.
+/// The invalid field: a weight that does not increase, a ramp without effect, a metric that is not
+/// among `metrics`, or more than [`STEPS_MAX`] steps.
 pub(super) fn check(steps: &[Step], metrics: &MetricSettings) -> Result<(), FieldError> {
     let mut reached: Option<Weight> = None;
     for (i, step) in steps.iter().enumerate() {

@@ -90,7 +90,8 @@ impl fmt::Display for Signal {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Stop {
-    /// The signal that asks a task to stop. By default, the image's `STOPSIGNAL`, or else `SIGTERM`.
+    /// The signal that asks a task to stop. By default, the image's `STOPSIGNAL`, or else
+    /// `SIGTERM`.
     #[serde(skip_serializing_if = "is_unset")]
     pub signal: Option<Signal>,
     /// How long a task may take to stop before it's killed.
@@ -108,13 +109,15 @@ impl Default for Stop {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Template {
-    /// The image reference, such as `nginx:1.27`. With the process runtime, the path of an executable.
+    /// The image reference, such as `nginx:1.27`. With the process runtime, the path of an
+    /// executable.
     pub image: Image,
-    /// The digest that the image resolved to when the version was created. Warren sets it, and ignores it in a
-    /// manifest.
+    /// The digest that the image resolved to when the version was created. Warren sets it, and
+    /// ignores it in a manifest.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub pinned: Option<PinnedImage>,
-    /// When to pull the image: if it's `missing` on the node, `always` for a new version or a deploy, or `never`.
+    /// When to pull the image: if it's `missing` on the node, `always` for a new version or a
+    /// deploy, or `never`.
     #[serde(default)]
     pub pull: PullPolicy,
     /// Replaces the image's entrypoint; `[""]` clears it. At most 128 KiB, together with `args`.
@@ -126,8 +129,8 @@ pub struct Template {
     /// Environment variables, at most 128 KiB in total.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub env: BTreeMap<String, String>,
-    /// The user to run as: `name`, `uid` or `uid:gid`. By default, the image's. With the process runtime, it needs the
-    /// role `host`.
+    /// The user to run as: `name`, `uid` or `uid:gid`. By default, the image's. With the process
+    /// runtime, it needs the role `host`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub user: Option<String>,
     /// The working directory. By default, the image's.
@@ -145,15 +148,16 @@ pub struct Template {
     /// Resource limits and reservations.
     #[serde(default)]
     pub resources: Resources,
-    /// The health check. An unhealthy task gets no traffic, and is restarted. By default, the image's `HEALTHCHECK`, or
-    /// else a connection to each named TCP port.
+    /// The health check. An unhealthy task gets no traffic, and is restarted. By default, the
+    /// image's `HEALTHCHECK`, or else a connection to each named TCP port.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub health: Option<HealthCheck>,
-    /// The readiness check. A task that fails it gets no traffic. Without one, a healthy task is ready.
+    /// The readiness check. A task that fails it gets no traffic. Without one, a healthy task is
+    /// ready.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub readiness: Option<HealthCheck>,
-    /// Commands such as migrations that run once, in order, before a new version gets its first task. If one fails, the
-    /// rollout doesn't start. At most 8.
+    /// Commands such as migrations that run once, in order, before a new version gets its first
+    /// task. If one fails, the rollout doesn't start. At most 8.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub pre_start: Vec<RunSpec>,
     /// Whether Docker's init process runs as PID 1, to reap orphans and forward signals.
@@ -215,8 +219,9 @@ impl Template {
         self.mounts.iter().any(|mount| mount.may_be(volume))
     }
 
-    /// A volume that has a single writer in a service of `replicas` tasks, so a task must exit before its replacement
-    /// starts. `None` if there is no such volume. Tasks that share a volume are assumed to support concurrent writers.
+    /// A volume that has a single writer in a service of `replicas` tasks, so a task must exit
+    /// before its replacement starts. `None` if there is no such volume. Tasks that share a volume
+    /// are assumed to support concurrent writers.
     #[must_use]
     pub fn exclusive_volume(&self, replicas: u32) -> Option<&VolumeName> {
         let mut writable = self.mounts.iter().filter(|mount| !mount.read_only);
@@ -227,7 +232,8 @@ impl Template {
         })
     }
 
-    /// Whether a mount, a secret or a config is at exactly this path. A trailing slash doesn't matter.
+    /// Whether a mount, a secret or a config is at exactly this path. A trailing slash doesn't
+    /// matter.
     #[must_use]
     pub fn has_mount_at(&self, path: &str) -> bool {
         let mounts = self.mounts.iter().map(|mount| &mount.target);
@@ -241,8 +247,9 @@ impl Template {
         self.mounts.iter().any(Mount::holds_data)
     }
 
-    /// The mounts that the tasks of `next` wouldn't find. One that moves to another path only counts if something else
-    /// takes its place, or if the image stays: a new one may expect its data elsewhere.
+    /// The mounts that the tasks of `next` wouldn't find. One that moves to another path only
+    /// counts if something else takes its place, or if the image stays: a new one may expect its
+    /// data elsewhere.
     pub fn mounts_left_behind(&self, next: &Self) -> impl Iterator<Item = &Mount> {
         self.mounts.iter().filter(|old| {
             let volume = old.kind.volume(Slot(1));
@@ -271,7 +278,8 @@ impl Template {
         self.mounts.iter().filter(|mount| mount.holds_data()).any(is_shared)
     }
 
-    /// Replaces all digests with those of `known`. A `pre_start` step gets none if its image is new.
+    /// Replaces all digests with those of `known`. A `pre_start` step gets none if its image is
+    /// new.
     pub fn copy_pins(&mut self, known: &Self) {
         self.pinned.clone_from(&known.pinned);
         for step in &mut self.pre_start {

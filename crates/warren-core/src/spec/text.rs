@@ -1,4 +1,5 @@
-//! Values that manifests, the API and storage all write as text, such as `64Mi`, `30s` or `blue-green`.
+//! Values that manifests, the API and storage all write as text, such as `64Mi`, `30s` or
+//! `blue-green`.
 
 use super::form::{Address, FileMode, Network, Percent, Ratio};
 use super::ingress::RoutePath;
@@ -22,7 +23,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
 use strum::VariantNames as _;
 
-/// Derives serde and a JSON Schema from `FromStr` and `Display`. For `words`, the schema also lists the values.
+/// Derives serde and a JSON Schema from `FromStr` and `Display`. For `words`, the schema also lists
+/// the values.
 macro_rules! text {
     (words: $($word:ident),+; others: $($other:ident),+) => {
         $(text!($word, "enum": $word::VARIANTS);)+

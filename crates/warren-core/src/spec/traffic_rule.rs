@@ -1,4 +1,5 @@
-//! Rules that route specific requests to the new version during a rollout, regardless of its traffic weight.
+//! Rules that route specific requests to the new version during a rollout, regardless of its
+//! traffic weight.
 
 use super::form::{Form, is_unset, keyed, or};
 use crate::spec::{FieldError, MATCH_RULES_MAX, RULE_BYTES_MAX, TokenName};
@@ -11,8 +12,8 @@ use std::str::FromStr;
 
 /// The cookie by which Warren recognizes a user with [`Sticky::Cookie`].
 pub const STICKY_COOKIE: &str = "warren_user";
-/// The maximum size of a compiled regular expression. Patterns of [`RULE_BYTES_MAX`] need more only if they have large
-/// repetitions.
+/// The maximum size of a compiled regular expression. Patterns of [`RULE_BYTES_MAX`] need more only
+/// if they have large repetitions.
 const REGEX_BYTES_MAX: usize = 64 * 1024;
 
 /// A match rule. Matching requests go to the new version, regardless of its traffic weight.
@@ -45,8 +46,8 @@ pub enum RuleValue {
     Regex(String),
 }
 
-/// Whether a user stays with one version during a rollout, and how Warren recognizes users. As text: `off`, `cookie`,
-/// `address` or `header:NAME`.
+/// Whether a user stays with one version during a rollout, and how Warren recognizes users. As
+/// text: `off`, `cookie`, `address` or `header:NAME`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Sticky {
     /// Each request is routed independently.
@@ -90,8 +91,8 @@ pub(super) struct Matches(Vec<Match>);
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct Match {
-    /// Values by header name: an exact value, a prefix as in `staff-*`, or a regular expression as in `~(anna|ben)`.
-    /// A request needs to match only one.
+    /// Values by header name: an exact value, a prefix as in `staff-*`, or a regular expression as
+    /// in `~(anna|ben)`. A request needs to match only one.
     #[serde(skip_serializing_if = "is_unset")]
     #[schemars(schema_with = "keyed::<TokenName, RuleValue>")]
     header: BTreeMap<String, RuleValue>,
@@ -197,8 +198,8 @@ impl fmt::Display for Sticky {
     }
 }
 
-/// Compiles an anchored regular expression. Matching takes linear time, so a client can't cause catastrophic
-/// backtracking.
+/// Compiles an anchored regular expression. Matching takes linear time, so a client can't cause
+/// catastrophic backtracking.
 ///
 /// # Errors
 /// The pattern is not valid, or too large.

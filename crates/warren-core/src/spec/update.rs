@@ -45,10 +45,12 @@ pub enum Order {
 #[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
 pub enum OnUpdate {
-    /// The earlier rollout ends as superseded, and the new one starts from the stable revision. The default.
+    /// The earlier rollout ends as superseded, and the new one starts from the stable revision. The
+    /// default.
     #[default]
     Replace,
-    /// The new update waits for the end of the earlier rollout. Only the latest queued update is kept.
+    /// The new update waits for the end of the earlier rollout. Only the latest queued update is
+    /// kept.
     Queue,
     /// The new update is refused.
     Reject,
@@ -59,14 +61,16 @@ pub enum OnUpdate {
 #[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
 pub enum OnChangedData {
-    /// As with `Restore` where that's certain to lose nothing and is quick, and otherwise as with `Pause`. The default.
+    /// As with `Restore` where that's certain to lose nothing and is quick, and otherwise as with
+    /// `Pause`. The default.
     #[default]
     Auto,
     /// The rollout pauses, and the new image stays.
     Pause,
     /// The old image starts on the changed data.
     Rollback,
-    /// The old image gets a snapshot of its own data, if the new one never got traffic. Otherwise, as with `Pause`.
+    /// The old image gets a snapshot of its own data, if the new one never got traffic. Otherwise,
+    /// as with `Pause`.
     Restore,
 }
 
@@ -76,18 +80,20 @@ pub enum OnChangedData {
 pub struct UpdateSettings {
     /// `rolling`, `blue-green`, `canary` or `recreate`.
     pub strategy: Strategy,
-    /// A named set of defaults for `update`, `canary` and `analysis`. `warren rollout profile ls` lists them.
+    /// A named set of defaults for `update`, `canary` and `analysis`. `warren rollout profile ls`
+    /// lists them.
     #[serde(skip_serializing_if = "is_unset")]
     pub profile: Option<ProfileName>,
-    /// The number of tasks to replace at a time. With 0, only `max_surge` and `max_unavailable` limit it.
+    /// The number of tasks to replace at a time. With 0, only `max_surge` and `max_unavailable`
+    /// limit it.
     pub parallelism: u32,
     /// The pause between batches.
     #[serde(with = "As::<Span>")]
     pub delay: Duration,
     /// `start-first` starts a new task before the old one stops; `stop-first` doesn't.
     pub order: Order,
-    /// Whether an old and a new task may write to the same volume at once. Without this, a single replica with a volume
-    /// stops first, whatever `order` says. Most databases don't survive it.
+    /// Whether an old and a new task may write to the same volume at once. Without this, a single
+    /// replica with a volume stops first, whatever `order` says. Most databases don't survive it.
     #[serde(skip_serializing_if = "is_unset")]
     pub share_volumes: bool,
     /// How many extra tasks may run during a rollout, such as `1` or `25%`, rounded up.
@@ -105,31 +111,34 @@ pub struct UpdateSettings {
     pub progress_deadline: Duration,
     /// What happens when a rollout fails: `rollback`, `pause` or `continue`.
     pub failure_action: FailureAction,
-    /// Whether a new task must serve its front page as well as an old one before it gets traffic: `on`, `off`, or up
-    /// to 6 more paths that must work, as in `/login /cart`. By default `on`.
+    /// Whether a new task must serve its front page as well as an old one before it gets traffic:
+    /// `on`, `off`, or up to 6 more paths that must work, as in `/login /cart`. By default `on`.
     #[serde(skip_serializing_if = "is_unset")]
     pub smoke: Smoke,
-    /// What a stop-first rollout does if a new image fails after changing the data in its mounts: `pause`, `rollback`
-    /// if the old image can use that data, or `restore` to bring back a snapshot. The default, `auto`, restores
-    /// where that's certain to lose nothing, and otherwise pauses.
+    /// What a stop-first rollout does if a new image fails after changing the data in its mounts:
+    /// `pause`, `rollback` if the old image can use that data, or `restore` to bring back a
+    /// snapshot. The default, `auto`, restores where that's certain to lose nothing, and otherwise
+    /// pauses.
     #[serde(skip_serializing_if = "is_unset")]
     pub on_changed_data: OnChangedData,
-    /// The fraction of tasks that may fail, such as `0.25` or `25%`, rounded down. At 10%, none may fail in a service
-    /// of fewer than 10 tasks.
+    /// The fraction of tasks that may fail, such as `0.25` or `25%`, rounded down. At 10%, none may
+    /// fail in a service of fewer than 10 tasks.
     #[serde(rename = "max_failure_ratio", with = "As::<Ratio>")]
     pub max_failure_percent: u8,
-    /// What an update does while another rollout is in progress: `replace` it, `queue`, or `reject` the update.
+    /// What an update does while another rollout is in progress: `replace` it, `queue`, or `reject`
+    /// the update.
     pub on_update: OnUpdate,
     /// The steps of a canary. If empty, [`UpdateSettings::default_steps`] apply.
     #[serde(skip_serializing_if = "is_unset")]
     #[schemars(skip)]
     pub steps: Vec<Step>,
-    /// How long to watch the new version with all traffic before accepting it. By default 5m for blue-green, and the
-    /// last step's hold for a canary. For the others, up to 1m if requests are analysed, otherwise 0s.
+    /// How long to watch the new version with all traffic before accepting it. By default 5m for
+    /// blue-green, and the last step's hold for a canary. For the others, up to 1m if requests are
+    /// analysed, otherwise 0s.
     #[serde(with = "As::<Option<Span>>", default, skip_serializing_if = "is_unset")]
     pub monitor: Option<Duration>,
-    /// How long after a rolling update or `recreate` a failure still rolls it back. Commands don't wait for this. By
-    /// default 5m.
+    /// How long after a rolling update or `recreate` a failure still rolls it back. Commands don't
+    /// wait for this. By default 5m.
     #[serde(with = "As::<Option<Span>>", default, skip_serializing_if = "is_unset")]
     pub probation: Option<Duration>,
     /// How long blue-green keeps the old version at full size after accepting the new one.
@@ -150,15 +159,19 @@ pub struct UpdateSettings {
     /// How Warren analyses the new revision.
     #[serde(flatten)]
     pub analysis: AnalysisSettings,
-    /// Requests that get the new version during a rollout, whatever its traffic weight. At most 16 headers and cookies.
+    /// Requests that get the new version during a rollout, whatever its traffic weight. At most 16
+    /// headers and cookies.
     #[serde(rename = "match", with = "As::<Matches>", skip_serializing_if = "is_unset")]
     pub match_rules: Vec<TrafficRule>,
-    /// How to keep each user on one version during a rollout: `off`, `cookie`, `address` or `header:NAME`.
+    /// How to keep each user on one version during a rollout: `off`, `cookie`, `address` or
+    /// `header:NAME`.
     pub sticky: Sticky,
-    /// The percentage of GET and HEAD requests that are mirrored to the new version. Its responses are discarded.
+    /// The percentage of GET and HEAD requests that are mirrored to the new version. Its responses
+    /// are discarded.
     #[serde(with = "As::<Percent>")]
     pub mirror: u8,
-    /// Checks for the one rollout that this update starts. Only updates have them; the stored service never does.
+    /// Checks for the one rollout that this update starts. Only updates have them; the stored
+    /// service never does.
     #[serde(skip_serializing_if = "is_unset")]
     #[schemars(skip)]
     pub once: Option<SafetyChecks>,

@@ -23,8 +23,8 @@ impl UpdateSettings {
         self.check_deadlines()?;
 
         self.analysis.metrics.check().map_err(|error| error.within("analysis"))?;
-        // Check a profile's unchanged steps against its own metrics. Their thresholds name those, and the service may
-        // have replaced them.
+        // Check a profile's unchanged steps against its own metrics. Their thresholds name those,
+        // and the service may have replaced them.
         let preset = self.profile.map(profile).filter(|preset| preset.steps == self.steps);
         let analysis = preset.as_ref().map_or(&self.analysis, |preset| &preset.analysis);
         step::check(&self.steps, &analysis.metrics).map_err(|error| error.within("canary"))?;
@@ -44,7 +44,8 @@ impl UpdateSettings {
         Ok(())
     }
 
-    /// Checks that a rollout cannot exceed its progress deadline while a task still has time to become ready.
+    /// Checks that a rollout cannot exceed its progress deadline while a task still has time to
+    /// become ready.
     fn check_deadlines(&self) -> Result<(), FieldError> {
         if self.progress_deadline >= self.healthy_deadline {
             return Ok(());

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Normalizes a path (RFC 3986, section 6.2.2). Unreserved characters (letters, digits and `-._~`) are decoded, and all
-/// other escapes use upper-case hex digits: `/%7ea%2f` becomes `/~a%2F`. Non-ASCII characters are percent-encoded byte
-/// by byte, as in browsers. So is a `%` that doesn't start an escape.
+/// Normalizes a path (RFC 3986, section 6.2.2). Unreserved characters (letters, digits and `-._~`)
+/// are decoded, and all other escapes use upper-case hex digits: `/%7ea%2f` becomes `/~a%2F`.
+/// Non-ASCII characters are percent-encoded byte by byte, as in browsers. So is a `%` that doesn't
+/// start an escape.
 pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     if path.is_ascii() && !path.contains('%') {
         return Cow::Borrowed(path);
@@ -38,9 +39,9 @@ pub(crate) fn is_below(path: &str, start: &str) -> bool {
 
 /// Whether some framework would take `path` for one below `start`.
 ///
-/// Express and ASP.NET ignore case. Rails and Apache's content negotiation ignore a suffix such as `.json`, Spring and
-/// Flask trim whitespace, and PHP's front controllers also serve `/admin` as `/index.php/admin`. nginx is often
-/// set up to serve `/admin.php` as `/admin`.
+/// Express and ASP.NET ignore case. Rails and Apache's content negotiation ignore a suffix such as
+/// `.json`, Spring and Flask trim whitespace, and PHP's front controllers also serve `/admin` as
+/// `/index.php/admin`. nginx is often set up to serve `/admin.php` as `/admin`.
 pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
     let is_ignored =
         |c: char| c.is_whitespace() || c.is_control() || "\u{feff}\u{fffd}".contains(c);
@@ -52,8 +53,8 @@ pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
         })
     };
 
-    // A second proxy in front of the application may decode the path once more. Dot segments could then lead anywhere,
-    // so assume a match.
+    // A second proxy in front of the application may decode the path once more. Dot segments could
+    // then lead anywhere, so assume a match.
     let decoded_once = fold(path);
     let decoded_twice = fold(&decoded_once);
     let segments = decoded_twice.split(['/', '\\']);
@@ -63,7 +64,8 @@ pub(crate) fn may_be_below(path: &str, start: &str) -> bool {
         return true;
     }
 
-    // So could tabs and line breaks, which URL parsers drop (WHATWG URL Standard, section 4.4), and IIS's `%u002e`.
+    // So could tabs and line breaks, which URL parsers drop (WHATWG URL Standard, section 4.4), and
+    // IIS's `%u002e`.
     if decoded_twice.contains(['\t', '\n', '\r']) || has_unicode_escape(&decoded_twice) {
         return true;
     }
@@ -93,7 +95,8 @@ fn name_of(segment: &str) -> &str {
     segment.split(';').next().unwrap_or_default()
 }
 
-/// Decodes all escapes, and folds the case. The detour through upper case turns `ı` and `ſ` into ASCII, as Java does.
+/// Decodes all escapes, and folds the case. The detour through upper case turns `ı` and `ſ` into
+/// ASCII, as Java does.
 fn fold(path: &str) -> String {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.as_bytes();
@@ -108,16 +111,18 @@ fn fold(path: &str) -> String {
 /// What some servers read as a separator, and others don't.
 const SEPARATORS: [(&str, &str); 4] = [("%2F", "/"), ("%5C", "/"), ("\\", "/"), ("%3B", ";")];
 
-// A server's quirks are a bit set: these three, followed by a bit for each of the separators that it decodes.
+// A server's quirks are a bit set: these three, followed by a bit for each of the separators that
+// it decodes.
 const TAKES_HOST: u8 = 1;
 const MERGES_SLASHES: u8 = 1 << 1;
 const DROPS_PARAMETERS: u8 = 1 << 2;
 const FIRST_SEPARATOR: u8 = 1 << 3;
 const QUIRK_COMBINATIONS: u8 = FIRST_SEPARATOR << SEPARATORS.len();
 
-/// The ways in which servers resolve `path`, or none if it's plain. All of them remove dot segments (RFC 3986, section
-/// 5.2.4). Some first turn one or more of [`SEPARATORS`] into what they stand for, some merge repeated slashes, servlet
-/// containers drop `;parameters`, and URL parsers take the first segment of `//a/b` for a host.
+/// The ways in which servers resolve `path`, or none if it's plain. All of them remove dot segments
+/// (RFC 3986, section 5.2.4). Some first turn one or more of [`SEPARATORS`] into what they stand
+/// for, some merge repeated slashes, servlet containers drop `;parameters`, and URL parsers take
+/// the first segment of `//a/b` for a host.
 pub(crate) fn readings(path: &str) -> impl Iterator<Item = String> {
     let path = normalize(path).into_owned();
     let found = SEPARATORS.map(|(separator, _)| path.contains(separator));

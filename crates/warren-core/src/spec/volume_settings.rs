@@ -17,7 +17,8 @@ pub const PAUSE_DEFAULT: Duration = seconds::<30>();
 pub const PAUSE_MAX: Duration = seconds::<600>();
 /// When a volume without a schedule is backed up, whatever that costs.
 const NIGHTLY: &str = "0 3 * * *";
-/// The days that are always kept, so that whoever may deploy can't erase the recent backups along with the data.
+/// The days that are always kept, so that whoever may deploy can't erase the recent backups along
+/// with the data.
 const DAILY_MIN: u32 = 7;
 /// The maximum of each count in [`Keep`]. Every backup has a record in the state.
 const KEEP_MAX: u32 = 120;
@@ -31,11 +32,12 @@ pub struct VolumeSettings {
     /// Its backups, once the cluster has a bucket.
     #[serde(default)]
     pub backup: BackupSettings,
-    /// How long its writers may be paused for a snapshot or a backup, at most `10m`. Volumes that share a pause get
-    /// the shortest that's set, by default `30s`.
+    /// How long its writers may be paused for a snapshot or a backup, at most `10m`. Volumes that
+    /// share a pause get the shortest that's set, by default `30s`.
     #[serde(default, with = "As::<Option<Span>>", skip_serializing_if = "is_unset")]
     pub max_pause: Option<Duration>,
-    /// When a release of its app takes a snapshot of it first: `auto`, `always` or `never`. By default `auto`.
+    /// When a release of its app takes a snapshot of it first: `auto`, `always` or `never`. By
+    /// default `auto`.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub before_release: BeforeRelease,
 }
@@ -45,7 +47,8 @@ pub struct VolumeSettings {
 #[derive(Display, EnumString, VariantNames)]
 #[strum(serialize_all = "kebab-case", parse_err_ty = String, parse_err_fn = unknown_variant::<Self>)]
 pub enum BeforeRelease {
-    /// If a migration or a writer's new image puts it at risk, and it's small. A failure is only a warning.
+    /// If a migration or a writer's new image puts it at risk, and it's small. A failure is only a
+    /// warning.
     #[default]
     Auto,
     /// If the release has any migration or new image. A failure stops the release.
@@ -61,13 +64,14 @@ pub struct BackupSettings {
     /// Whether it's left out of backups.
     #[serde(skip_serializing_if = "is_unset")]
     pub disable: bool,
-    /// Five cron fields, or a word such as `@daily`. Without it, backups are made at 03:00, after migrations, and every
-    /// hour while that's cheap.
+    /// Five cron fields, or a word such as `@daily`. Without it, backups are made at 03:00, after
+    /// migrations, and every hour while that's cheap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<String>,
     /// The IANA time zone of `schedule`, such as `Europe/Berlin`.
     pub time_zone: String,
-    /// Whether to upload it without a pause or a local copy. That's only safe for files that are written once.
+    /// Whether to upload it without a pause or a local copy. That's only safe for files that are
+    /// written once.
     #[serde(skip_serializing_if = "is_unset")]
     pub live: bool,
     /// Which backups stay.

@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// The addresses that are handed out first. A node whose tasks are processes can only serve these, because it has just
-/// 1,022 loopback addresses for them.
+/// The addresses that are handed out first. A node whose tasks are processes can only serve these,
+/// because it has just 1,022 loopback addresses for them.
 pub(super) const PREFERRED_ADDRESSES: usize = 1_000;
 
 /// Allocates addresses from [`VIRTUAL_POOL`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Allocator {
-    /// The offset of the last allocated address. The next service gets the next free one, because clients may still
-    /// have cached the address of a deleted service.
+    /// The offset of the last allocated address. The next service gets the next free one, because
+    /// clients may still have cached the address of a deleted service.
     last: u32,
     /// The addresses of deleted services, until other services get them.
     pub(super) retired: OrdMap<Ipv4Addr, ServiceName>,

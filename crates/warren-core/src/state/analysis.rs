@@ -32,7 +32,8 @@ impl State {
             return Err(Rejection::Stale(format!("{id} has no {number}")));
         };
 
-        // An update without analysis requests no pages, but a rollback still has to know which ones have worked.
+        // An update without analysis requests no pages, but a rollback still has to know which ones
+        // have worked.
         let mut kept = Arc::clone(&report);
         if let Some(earlier) = &revision.smoke
             && report.pages.is_empty()
@@ -68,8 +69,8 @@ impl State {
         Ok(())
     }
 
-    /// Stores the evidence, so that a new leader can continue from it. Each old task that was an outlier before the
-    /// rollout is reported once.
+    /// Stores the evidence, so that a new leader can continue from it. Each old task that was an
+    /// outlier before the rollout is reported once.
     pub(super) fn store_evidence(
         &mut self,
         now: Now,
@@ -87,7 +88,8 @@ impl State {
         self.edit_rollout(id, |rollout| rollout.evidence = Some(evidence));
     }
 
-    /// Tells users what an accepted revision was seen to do, how its requests compared, and what was flagged.
+    /// Tells users what an accepted revision was seen to do, how its requests compared, and what
+    /// was flagged.
     pub(super) fn note_verdict(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
         // Staying up is all that such a task has shown.
         let is_running =
@@ -122,7 +124,8 @@ impl State {
         self.record_rollout(now, id, Actor::warren(), RolloutEvent::Analysed { text });
     }
 
-    /// Adds measurements of metrics. The first warning and the first failure in each step are reported to users.
+    /// Adds measurements of metrics. The first warning and the first failure in each step are
+    /// reported to users.
     pub(super) fn store_measurements(
         &mut self,
         now: Now,
@@ -144,7 +147,8 @@ impl State {
             let Some(rule) = rules.get(position) else { continue };
             let Some(tally) = tallies.metrics.get_mut(position) else { continue };
 
-            // Skip duplicates: a slow leader may have measured twice before the first result was stored.
+            // Skip duplicates: a slow leader may have measured twice before the first result was
+            // stored.
             if tally.last.is_some() && measurements.at < tally.at.after(METRIC_SPAN_MIN) {
                 continue;
             }
@@ -166,7 +170,8 @@ impl State {
         }
     }
 
-    /// Tells users at the end of a step which metrics had no data or failed, because neither counts as a pass.
+    /// Tells users at the end of a step which metrics had no data or failed, because neither counts
+    /// as a pass.
     pub(super) fn note_missing_metrics(&mut self, now: Now, id: ServiceId, rollout: &Rollout) {
         let service = self.service(id).filter(|service| service.measured_rollout().is_some());
         let Some(service) = service else { return };

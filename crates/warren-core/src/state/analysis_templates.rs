@@ -81,7 +81,8 @@ impl State {
         };
         Rejection::limit("analysis templates", templates.len(), ANALYSIS_TEMPLATES_MAX)?;
 
-        // Refuse a change that breaks a service's settings, or its next rollout would lose its thresholds.
+        // Refuse a change that breaks a service's settings, or its next rollout would lose its
+        // thresholds.
         for spec in self.users_of_template(&name) {
             if let Err(error) = expand(&templates, &spec.update) {
                 return Err(Rejection::AnalysisTemplateInUse {
@@ -98,7 +99,8 @@ impl State {
     }
 }
 
-/// The settings with `templates` expanded into their metrics. The service's own metrics take precedence.
+/// The settings with `templates` expanded into their metrics. The service's own metrics take
+/// precedence.
 fn expand(templates: &Templates, update: &UpdateSettings) -> Result<UpdateSettings, FieldError> {
     let metrics = &update.analysis.metrics;
     if metrics.templates.is_empty() {

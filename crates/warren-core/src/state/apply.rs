@@ -12,10 +12,12 @@ use Command::*;
 use std::sync::Arc;
 
 impl State {
-    /// Applies one committed entry. The same entries in the same order produce the same state on every manager.
+    /// Applies one committed entry. The same entries in the same order produce the same state on
+    /// every manager.
     ///
     /// # Errors
-    /// The guard or the request is not valid. In that case, only the log position and the time have changed.
+    /// The guard or the request is not valid. In that case, only the log position and the time have
+    /// changed.
     pub fn apply(&mut self, entry: Entry) -> Result<Applied, Rejection> {
         let now = self.advance_to(&entry);
         self.apply_and_audit(now, entry.command)
@@ -49,7 +51,8 @@ impl State {
             .check_drift(now, &command)
             .and_then(|()| self.apply_unless_hazardous(now, command, consent));
 
-        // Warren retries its own refused actions, and clients retry outdated ones, so neither is recorded.
+        // Warren retries its own refused actions, and clients retry outdated ones, so neither is
+        // recorded.
         let refused = applied.as_ref().err();
         if let Some(action) = action
             && refused.is_none_or(|refused| !action.is_own() && !refused.is_outdated())
@@ -60,8 +63,9 @@ impl State {
         applied
     }
 
-    /// The state after `commands` at the time `at`. `None` if there are no commands. It is only for planning: refused
-    /// commands change nothing, and the real time and the IDs of new objects will differ.
+    /// The state after `commands` at the time `at`. `None` if there are no commands. It is only for
+    /// planning: refused commands change nothing, and the real time and the IDs of new objects will
+    /// differ.
     #[must_use]
     pub(crate) fn predict(&self, commands: &[Command], at: ClusterTime) -> Option<Self> {
         if commands.is_empty() {
@@ -138,7 +142,8 @@ impl State {
 
     /// Continues the match of `apply_command`, and is exhaustive so that no command is forgotten.
     ///
-    /// Witnessed actions change nothing here. They are only in the audit log. `apply_and_audit` unpacks requests.
+    /// Witnessed actions change nothing here. They are only in the audit log. `apply_and_audit`
+    /// unpacks requests.
     fn apply_the_rest(&mut self, now: Now, command: Command) -> Result<Applied, Rejection> {
         match command {
             Checkpoint | Witness { .. } | Once { .. } | Accepting { .. }

@@ -64,8 +64,8 @@ impl State {
         self.app_services(service).iter().any(|sibling| sibling.unchecked_since.is_some())
     }
 
-    /// Ends those checks in the app of a service, because a change with its own verdict begins. Returns whether there
-    /// were any.
+    /// Ends those checks in the app of a service, because a change with its own verdict begins.
+    /// Returns whether there were any.
     fn end_page_checks(&mut self, id: ServiceId) -> bool {
         let Some(service) = self.service(id) else { return false };
         let mut unchecked = self.app_services(service);
@@ -118,7 +118,8 @@ impl State {
             return;
         }
 
-        // The baselines of such a check have pages that may be failing now, for which the update isn't to blame.
+        // The baselines of such a check have pages that may be failing now, for which the update
+        // isn't to blame.
         let are_baselines_stale = self.end_page_checks(id);
         let Some(updated) = self.service(id) else { return };
         let Some(rollout) = updated.rollout.clone() else { return };
@@ -182,8 +183,8 @@ impl State {
 }
 
 impl Service {
-    /// Takes the baseline from a revision's last smoke test, because the app may not work now. A rollback also can't
-    /// wait for a new one.
+    /// Takes the baseline from a revision's last smoke test, because the app may not work now. A
+    /// rollback also can't wait for a new one.
     fn recall_baseline(&mut self, revision: Option<RevisionNumber>, since: ClusterTime) {
         let revision = revision.filter(|revision| self.has_served_pages(*revision));
         let pages = revision.and_then(|revision| self.revisions.get(&revision)?.smoke.clone());

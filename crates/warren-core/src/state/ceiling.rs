@@ -12,7 +12,8 @@ use crate::spec::Advance;
 use crate::units::Weight;
 
 impl State {
-    /// Sets a service's `advance`, with an event and an audit entry. Returns whether that changed it.
+    /// Sets a service's `advance`, with an event and an audit entry. Returns whether that changed
+    /// it.
     pub(super) fn set_advance(
         &mut self,
         now: Now,

@@ -22,8 +22,8 @@ pub struct Changes {
 }
 
 impl State {
-    /// The changes since `earlier`. If this state was derived from it, the cost depends on the number of changes, not
-    /// on the size of the state.
+    /// The changes since `earlier`. If this state was derived from it, the cost depends on the
+    /// number of changes, not on the size of the state.
     #[must_use]
     pub fn changes_since(&self, earlier: &Self) -> Changes {
         let services = earlier.stored.services.diff(&self.stored.services).map(record);

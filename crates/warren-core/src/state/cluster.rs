@@ -28,7 +28,8 @@ impl fmt::Debug for ClusterId {
 pub struct Cluster {
     /// Its ID.
     pub id: ClusterId,
-    /// Increases when the cluster is restored from a backup. Agents then adopt running tasks before they stop anything.
+    /// Increases when the cluster is restored from a backup. Agents then adopt running tasks before
+    /// they stop anything.
     pub epoch: u32,
     /// The DNS zone of its services, without dots at the ends.
     pub zone: String,

@@ -1,4 +1,5 @@
-//! Follows what the new image of a rollout does to its data, so that Warren's own rollbacks don't harm that (ADR-042).
+//! Follows what the new image of a rollout does to its data, so that Warren's own rollbacks don't
+//! harm that (ADR-042).
 
 use super::{Now, State};
 use crate::id::{RevisionNumber, ServiceId};
@@ -11,12 +12,14 @@ use crate::spec::{Mode, OnChangedData, ServiceSpec, Template};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Words in the names of environment variables that suggest a database, which may be outside the cluster.
+/// Words in the names of environment variables that suggest a database, which may be outside the
+/// cluster.
 const DATABASE_WORDS: [&str; 9] =
     ["DATABASE", "DATASOURCE", "DB", "MARIADB", "MONGO", "MONGODB", "MYSQL", "PGHOST", "POSTGRES"];
 
 impl State {
-    /// Whether a new image has started that may be converting data, and none of its tasks has passed yet.
+    /// Whether a new image has started that may be converting data, and none of its tasks has
+    /// passed yet.
     #[must_use]
     pub fn may_be_migrating(&self, service: &Service) -> bool {
         let Some(rollout) = &service.rollout else { return false };
@@ -33,8 +36,8 @@ impl State {
         rollout.data.exists() && is_starting && is_running()
     }
 
-    /// The service whose migration would be interrupted if the tasks of `service` stopped: itself, or a sibling that
-    /// may use it as its database.
+    /// The service whose migration would be interrupted if the tasks of `service` stopped: itself,
+    /// or a sibling that may use it as its database.
     pub(crate) fn migration_using<'s>(&'s self, service: &'s Service) -> Option<&'s Service> {
         if self.may_be_migrating(service) {
             return Some(service);
@@ -63,7 +66,8 @@ impl State {
         clients
     }
 
-    /// Whether a service is running a `pre_start` step, or a job for a release. Both usually migrate something.
+    /// Whether a service is running a `pre_start` step, or a job for a release. Both usually
+    /// migrate something.
     pub(crate) fn has_migration_run(&self, service: &Service) -> bool {
         let app = service.app.as_ref().and_then(|name| self.app(name).ok());
         let is_of_release = |number| {
@@ -80,7 +84,8 @@ impl State {
         })
     }
 
-    /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it replaces has ended.
+    /// The data at stake in a rollout to `revision`, if any. Call this before the rollout that it
+    /// replaces has ended.
     pub(super) fn data_risk(
         &self,
         id: ServiceId,
@@ -91,15 +96,16 @@ impl State {
         let new = &service.revisions.get(&revision)?.template;
         let old = service.stable_template()?;
 
-        // The rollout that this one replaces may leave the stable data changed, and a rollback would return to that.
+        // The rollout that this one replaces may leave the stable data changed, and a rollback
+        // would return to that.
         let is_converted =
             service.has_changed_mounts() || self.newer_writer(&service.spec.name, old).is_some();
         let shares_data = old.shares_data_with(new);
         let inherits_risk =
             !shares_data && (is_converted || !self.watched_revisions(id).is_empty());
 
-        // Exempt only rollbacks to an older image. One can also go forward: to a version that has failed before, or
-        // from a downgrade.
+        // Exempt only rollbacks to an older image. One can also go forward: to a version that has
+        // failed before, or from a downgrade.
         let is_back = kind == Kind::Rollback
             && Some(revision) < service.stable
             && (service.spec.mode == Mode::Job
@@ -157,8 +163,8 @@ impl State {
             && (spec.update.on_changed_data == OnChangedData::Restore || is_safe_unasked())
     }
 
-    /// Many compose files have no `depends_on`, so any other image of the app that stores data counts. One that
-    /// depends on the service doesn't, like a web server with its certificates.
+    /// Many compose files have no `depends_on`, so any other image of the app that stores data
+    /// counts. One that depends on the service doesn't, like a web server with its certificates.
     fn may_use_database(&self, service: &Service, template: &Template) -> bool {
         let release = self.last_release_of(service);
         let is_dependent = |sibling: &Service| {
@@ -173,7 +179,8 @@ impl State {
         has_store || names_database(template)
     }
 
-    /// Handles a node's report that the watched mounts have changed. It doesn't say which task has done that.
+    /// Handles a node's report that the watched mounts have changed. It doesn't say which task has
+    /// done that.
     pub(super) fn note_changed_mounts(&mut self, id: ServiceId, rollout: &Rollout) {
         let mut revisions = self.watched_revisions(id);
         if revisions.is_empty() {
@@ -201,8 +208,8 @@ impl State {
         });
     }
 
-    /// Handles the end of a task in the same entry that frees its slot, so that no plan can see one without the other.
-    /// Unless its node vouches for the mounts, they count as changed.
+    /// Handles the end of a task in the same entry that frees its slot, so that no plan can see one
+    /// without the other. Unless its node vouches for the mounts, they count as changed.
     pub(super) fn check_mounts_after(&mut self, task: &Task) {
         let is_watched =
             self.service(task.service).is_some_and(|service| service.watches_mounts(task.revision));
@@ -221,8 +228,8 @@ impl State {
         }
     }
 
-    /// Records the new images of the services that were stopped for a release's job, and share the mounts that it has
-    /// changed. The job has converted the data for them.
+    /// Records the new images of the services that were stopped for a release's job, and share the
+    /// mounts that it has changed. The job has converted the data for them.
     fn note_conversion_by_job(&mut self, task: &Task) {
         let Some(job) = self.service(task.service).cloned() else { return };
         let Some(template) = job.template_of(task) else { return };
@@ -245,8 +252,8 @@ impl State {
         }
     }
 
-    /// Whether the service of a step still has its old image, which must not start again after what a job has done to
-    /// its data.
+    /// Whether the service of a step still has its old image, which must not start again after what
+    /// a job has done to its data.
     pub(crate) fn is_stranded(&self, step: &Step) -> bool {
         let Some(service) = self.service_named(&step.member.spec.name) else { return false };
         matches!(step.progress, Progress::Pending | Progress::Stopped)
@@ -254,7 +261,8 @@ impl State {
             && self.newer_writer(&service.spec.name, &service.spec.template).is_some()
     }
 
-    /// Whether Warren must not undo a step of a release, because that could give changed data to an older image.
+    /// Whether Warren must not undo a step of a release, because that could give changed data to an
+    /// older image.
     pub(crate) fn forbids_undoing(&self, service: &Service, step: &Step) -> bool {
         let Some(before) = &step.before else { return false };
         let is_older = service.spec.guards_mounts()
@@ -263,7 +271,8 @@ impl State {
         service.spec.mode != Mode::Job && (is_older || service.has_changed_mounts())
     }
 
-    /// Lets a rollback start the old image on whatever the mounts contain. Returns whether they were guarded.
+    /// Lets a rollback start the old image on whatever the mounts contain. Returns whether they
+    /// were guarded.
     pub(super) fn release_mounts(&mut self, now: Now, id: ServiceId) -> bool {
         let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return false;
@@ -288,7 +297,8 @@ impl State {
 }
 
 impl Service {
-    /// Whether nodes have to watch the mounts of this revision's tasks. It includes those of superseded rollouts.
+    /// Whether nodes have to watch the mounts of this revision's tasks. It includes those of
+    /// superseded rollouts.
     #[must_use]
     pub fn watches_mounts(&self, revision: RevisionNumber) -> bool {
         self.rollout.as_ref().is_some_and(|rollout| {
@@ -298,8 +308,8 @@ impl Service {
         })
     }
 
-    /// Whether nodes have to scan this revision's tasks. After a change of the mounts, they still have to tell whether
-    /// a task is at work, and whether it has connections.
+    /// Whether nodes have to scan this revision's tasks. After a change of the mounts, they still
+    /// have to tell whether a task is at work, and whether it has connections.
     #[must_use]
     pub fn needs_scans(&self, revision: RevisionNumber) -> bool {
         let is_unsettled = self.rollout.as_ref().is_some_and(|rollout| {
@@ -315,7 +325,8 @@ impl Service {
         })
     }
 
-    /// Whether the service is on probation after an update from `old`, and hasn't changed any guarded mounts.
+    /// Whether the service is on probation after an update from `old`, and hasn't changed any
+    /// guarded mounts.
     pub(super) fn may_revoke_to(&self, old: &Template) -> bool {
         let Some(rollout) = self.on_probation() else { return false };
         let from = rollout.from.and_then(|from| self.revisions.get(&from));

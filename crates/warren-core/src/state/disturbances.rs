@@ -7,8 +7,8 @@ use crate::rollout::{Disturbance, DisturbanceCause, Rollout, RolloutEvent};
 use crate::time::ClusterTime;
 
 impl State {
-    /// Begins a disturbance. If the app hasn't recovered from the last one yet, that continues instead, so that a fault
-    /// which comes and goes counts once.
+    /// Begins a disturbance. If the app hasn't recovered from the last one yet, that continues
+    /// instead, so that a fault which comes and goes counts once.
     pub(super) fn disturb(
         &mut self,
         now: Now,
@@ -45,8 +45,8 @@ impl State {
         });
     }
 
-    /// Whether the later steps of the rollout's own release explain `cause`. They restart and migrate other services,
-    /// which is neither news nor suspicious.
+    /// Whether the later steps of the rollout's own release explain `cause`. They restart and
+    /// migrate other services, which is neither news nor suspicious.
     fn is_part_of_release(
         &self,
         id: ServiceId,
@@ -70,8 +70,8 @@ impl State {
     }
 }
 
-/// How often a dependency has gone down by itself, now that `cause` has been seen. `is_expected` says whether the
-/// release explains that cause.
+/// How often a dependency has gone down by itself, now that `cause` has been seen. `is_expected`
+/// says whether the release explains that cause.
 fn count_outages(
     last: Option<&Disturbance>,
     cause: &DisturbanceCause,

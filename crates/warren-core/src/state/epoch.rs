@@ -1,5 +1,5 @@
-//! Starts a new epoch: the cluster continues from a backup, or from one of several managers. Later changes, and changes
-//! on other managers, are unknown here, and their tasks may still run.
+//! Starts a new epoch: the cluster continues from a backup, or from one of several managers. Later
+//! changes, and changes on other managers, are unknown here, and their tasks may still run.
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
@@ -8,20 +8,21 @@ use crate::objects::event::{EventKind, NodeChange};
 use crate::objects::node::Role;
 use std::sync::Arc;
 
-/// How far IDs, the traffic epoch and the log index jump when an epoch starts. A cluster uses fewer numbers than this
-/// between two backups. So nothing created after the backup shares a number with anything new.
+/// How far IDs, the traffic epoch and the log index jump when an epoch starts. A cluster uses fewer
+/// numbers than this between two backups. So nothing created after the backup shares a number with
+/// anything new.
 pub const EPOCH_GAP: u64 = 1_000_000_000;
 
-/// The first number of a counter in a new epoch, if the counter was at `last`. The number shows that a new epoch has
-/// started.
+/// The first number of a counter in a new epoch, if the counter was at `last`. The number shows
+/// that a new epoch has started.
 #[must_use]
 pub const fn next_epoch_start(last: u64) -> u64 {
     (last / EPOCH_GAP + 1) * EPOCH_GAP
 }
 
 impl State {
-    /// Continues the cluster with `manager` alone. With `key`, the machine that has this key takes over as that
-    /// manager. `expect` is the epoch that the caller wants to end.
+    /// Continues the cluster with `manager` alone. With `key`, the machine that has this key takes
+    /// over as that manager. `expect` is the epoch that the caller wants to end.
     pub(super) fn begin_epoch(
         &mut self,
         now: Now,
@@ -67,8 +68,8 @@ impl State {
         let ids: Vec<NodeId> = self.nodes().map(|node| node.id).collect();
         for id in ids {
             let node = self.node_mut(id)?;
-            // Tasks that were placed after the backup have the next addresses. So new tasks start in the other half of
-            // the subnet.
+            // Tasks that were placed after the backup have the next addresses. So new tasks start
+            // in the other half of the subnet.
             let capacity = node.address_capacity().max(1);
             let first_offset = 2; // After the network's address and the node's own.
             let position = node.cursor.saturating_sub(first_offset);
@@ -77,7 +78,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Removes a node, whatever its role and state. Tasks that it may still be running are marked as lost.
+    /// Removes a node, whatever its role and state. Tasks that it may still be running are marked
+    /// as lost.
     pub(super) fn drop_node(&mut self, now: Now, id: NodeId) {
         let live_tasks = self.tasks_on(id).filter(|task| task.is_live());
         let live_tasks: Vec<_> = live_tasks.map(|task| task.id).collect();

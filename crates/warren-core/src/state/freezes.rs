@@ -8,7 +8,8 @@ use crate::objects::service::{Actor, Freeze, Service};
 use crate::rollout::Rollout;
 
 impl State {
-    /// Starts a freeze or, without a `reason`, ends the one that the author saw. Without an `id`, it is cluster-wide.
+    /// Starts a freeze or, without a `reason`, ends the one that the author saw. Without an `id`,
+    /// it is cluster-wide.
     pub(super) fn set_freeze(
         &mut self,
         now: Now,
@@ -57,7 +58,8 @@ impl State {
         self.stored.freeze.as_ref()
     }
 
-    /// The freeze that holds a rollout of `service`: one that applies to it, and hasn't been waived.
+    /// The freeze that holds a rollout of `service`: one that applies to it, and hasn't been
+    /// waived.
     #[must_use]
     pub fn freeze_holding<'s>(
         &'s self,

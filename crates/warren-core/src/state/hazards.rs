@@ -1,7 +1,9 @@
-//! Finds the [`Hazard`]s of a command, and refuses it unless its author has accepted them (ADR-054).
+//! Finds the [`Hazard`]s of a command, and refuses it unless its author has accepted them
+//! (ADR-054).
 //!
-//! A command is tried on a copy of the state. That shows which specs result, whether it's an update, a rollback, a
-//! release or a commit, so the rules here don't depend on how the user has asked.
+//! A command is tried on a copy of the state. That shows which specs result, whether it's an
+//! update, a rollback, a release or a commit, so the rules here don't depend on how the user has
+//! asked.
 
 use super::waivers::drops_gate;
 use super::writers::DataRef;
@@ -185,7 +187,8 @@ impl State {
         if new.round != old.round || old.spec.loses_tasks_to(&new.spec) {
             hazards.extend(self.interrupted_migration(old));
         }
-        // A release leaves a service at 0 replicas if its job has converted the data. A rollout guards that itself.
+        // A release leaves a service at 0 replicas if its job has converted the data. A rollout
+        // guards that itself.
         if new.spec.mode.replicas() > old.spec.mode.replicas() && !old.has_changed_mounts() {
             hazards.extend(self.older_image(Some(old), &new.spec));
         }
@@ -205,7 +208,8 @@ impl State {
         }
 
         for step in release.steps.iter().filter(|step| step.progress != Progress::Unchanged) {
-            // A repeat changes nothing, except that it can let a rollback that's held for its data go on.
+            // A repeat changes nothing, except that it can let a rollback that's held for its data
+            // go on.
             if is_repeat && step.progress != Progress::Updating {
                 continue;
             }
@@ -233,8 +237,8 @@ impl State {
         hazards
     }
 
-    /// The hazard of a rollback with data whose snapshots a newer image has written to. That takes an update of the
-    /// service between two releases.
+    /// The hazard of a rollback with data whose snapshots a newer image has written to. That takes
+    /// an update of the service between two releases.
     fn older_image_of_snapshots(&self, release: &Release, step: &Step) -> Option<Hazard> {
         let ServiceSpec { name, template, .. } = &step.member.spec;
         let current = self.service_named(name).map_or(&step.member.spec, |service| &service.spec);
@@ -287,7 +291,8 @@ impl State {
         hazards
     }
 
-    /// The hazards of giving a service the spec `new`, apart from stopping its tasks. `old` is absent if it's new.
+    /// The hazards of giving a service the spec `new`, apart from stopping its tasks. `old` is
+    /// absent if it's new.
     pub(super) fn hazards_of_spec(&self, old: Option<&Service>, new: &ServiceSpec) -> Vec<Hazard> {
         let mut hazards = old.map(|old| self.data_left_behind(old, new)).unwrap_or_default();
         hazards.extend(self.older_image(old, new));
@@ -312,7 +317,8 @@ impl State {
         Some(Hazard::InterruptsMigration { service: name.clone(), migrating: name.clone() })
     }
 
-    /// The hazard of running `new` on its data, if its image is too old for that. `old` is absent for a new service.
+    /// The hazard of running `new` on its data, if its image is too old for that. `old` is absent
+    /// for a new service.
     pub(super) fn older_image(&self, old: Option<&Service>, new: &ServiceSpec) -> Option<Hazard> {
         // It's the version that has the data now which knows whether older ones can read it.
         let is_allowed = match old {
@@ -354,7 +360,8 @@ impl State {
         self.service_named(name).is_some_and(|service| !service.deleting)
     }
 
-    /// What runs in `old` without being in the history yet, and would go unwatched during a change to `new`.
+    /// What runs in `old` without being in the history yet, and would go unwatched during a change
+    /// to `new`.
     fn unrecorded_writers<'s>(&self, old: &'s Service, new: &ServiceSpec) -> Vec<&'s Template> {
         let Some(rollout) = &old.rollout else { return Vec::new() };
         if old.spec.template.has_image_of(&new.template) {
@@ -370,7 +377,8 @@ impl State {
             return if is_still_running { Vec::new() } else { vec![&old.spec.template] };
         }
 
-        // A return to the stable revision reverses the rollout, which watches the new tasks until they have exited.
+        // A return to the stable revision reverses the rollout, which watches the new tasks until
+        // they have exited.
         if old.stable_template() == Some(&new.template) {
             return Vec::new();
         }
@@ -379,7 +387,8 @@ impl State {
         revisions.map(|revision| &revision.template).collect()
     }
 
-    /// The template that `service` is about to get, while it's stopped for a job that converts its data.
+    /// The template that `service` is about to get, while it's stopped for a job that converts its
+    /// data.
     fn awaits_conversion(&self, service: &Service) -> Option<&Template> {
         let release = self.last_release_of(service).filter(|release| release.end.is_none())?;
         let (_, own) = release.step(&service.spec.name)?;
@@ -398,7 +407,8 @@ impl State {
         (is_waiting && is_running).then_some(template)
     }
 
-    /// What a release has consent for in one of its steps. If it replaces all the data, only the snapshots matter.
+    /// What a release has consent for in one of its steps. If it replaces all the data, only the
+    /// snapshots matter.
     pub(super) fn consent_for(&self, release: &Release, step: &Step) -> Consent {
         let mut consent = release.consent.clone();
         if self.covers_mounts(release, step) {
@@ -409,8 +419,8 @@ impl State {
         consent
     }
 
-    /// Acts on the consent of a change that was just applied, or stores it for the part that comes later. Returns
-    /// whether that ends a wait.
+    /// Acts on the consent of a change that was just applied, or stores it for the part that comes
+    /// later. Returns whether that ends a wait.
     fn pass_on_consent(
         &mut self,
         now: Now,
@@ -478,8 +488,8 @@ impl State {
         is_new
     }
 
-    /// Lets a service run its current image, after its user's change has passed the check with `consent`. Returns
-    /// whether its rollback was guarded until now.
+    /// Lets a service run its current image, after its user's change has passed the check with
+    /// `consent`. Returns whether its rollback was guarded until now.
     pub(super) fn apply_consent(
         &mut self,
         now: Now,
@@ -490,7 +500,8 @@ impl State {
         let template = &service.spec.template;
         let is_older = self.newer_writer(name, template).is_some();
 
-        // Without consent, mounts that are unchanged so far stay watched: the new tasks may convert them as they stop.
+        // Without consent, mounts that are unchanged so far stay watched: the new tasks may convert
+        // them as they stop.
         let has_consent = consent.covers(HazardKind::OlderImage, name.as_str());
         if has_consent {
             self.edit_rollout(service.id, |rollout| {
@@ -513,7 +524,8 @@ impl State {
 }
 
 impl Service {
-    /// Whether its rollout restores a snapshot before `template` runs again (`on_changed_data: restore`).
+    /// Whether its rollout restores a snapshot before `template` runs again
+    /// (`on_changed_data: restore`).
     fn restores_for(&self, template: &Template) -> bool {
         let can_undo = self.rollout.as_ref().is_some_and(|rollout| rollout.data.can_undo());
         can_undo && self.stable_template() == Some(template)
@@ -533,8 +545,8 @@ fn author(command: &Command) -> Option<&Actor> {
     Some(by)
 }
 
-/// Whether older images need no consent. `on_changed_data: rollback` gives it in advance, and a job runs with whichever
-/// image matches its app.
+/// Whether older images need no consent. `on_changed_data: rollback` gives it in advance, and a job
+/// runs with whichever image matches its app.
 fn runs_on_any_data(spec: &ServiceSpec) -> bool {
     spec.mode == Mode::Job || spec.update.on_changed_data == OnChangedData::Rollback
 }

@@ -1,9 +1,10 @@
 //! Keeps a container's hostname from hiding a service.
 //!
-//! All tasks of a node are in one Docker network, and Docker's resolver answers for their hostnames before it asks
-//! Warren. So each container reserves the names of services: see [`TrafficView::reserved_names`]. That only covers the
-//! names that exist when it's created, in one spelling, so clashes between apps are also refused unless an
-//! administrator has chosen the hostname.
+//! All tasks of a node are in one Docker network, and Docker's resolver answers for their hostnames
+//! before it asks Warren. So each container reserves the names of services: see
+//! [`TrafficView::reserved_names`]. That only covers the names that exist when it's created, in one
+//! spelling, so clashes between apps are also refused unless an administrator has chosen the
+//! hostname.
 //!
 //! [`TrafficView::reserved_names`]: crate::traffic::TrafficView::reserved_names
 
@@ -31,8 +32,8 @@ impl HostnameClash<'_> {
 }
 
 impl State {
-    /// The names and aliases of the services in an app's last release, including those that it hasn't created yet. An
-    /// alias that's a hostname with capitals is also listed as it's written.
+    /// The names and aliases of the services in an app's last release, including those that it
+    /// hasn't created yet. An alias that's a hostname with capitals is also listed as it's written.
     #[must_use]
     pub fn names_in_release(&self, app: &AppName) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
@@ -45,7 +46,8 @@ impl State {
             names.insert(name.to_string());
             names.extend(network.aliases.iter().map(ToString::to_string));
 
-            // Only Docker can resolve any other hostname, such as the container ID of an adopted service.
+            // Only Docker can resolve any other hostname, such as the container ID of an adopted
+            // service.
             if let Some(hostname) = &template.container.hostname
                 && names.contains(&hostname.to_ascii_lowercase())
             {
@@ -55,7 +57,8 @@ impl State {
         names
     }
 
-    /// The clashes that `spec` would add with services outside `app`. Placement doesn't matter, since labels change.
+    /// The clashes that `spec` would add with services outside `app`. Placement doesn't matter,
+    /// since labels change.
     #[must_use]
     pub fn hostname_clashes<'s>(
         &'s self,
@@ -80,7 +83,8 @@ impl State {
         added
     }
 
-    /// The specs of all services, and those that wait in a queue or a release. Nothing checks those when they start.
+    /// The specs of all services, and those that wait in a queue or a release. Nothing checks those
+    /// when they start.
     fn name_holders(&self) -> Vec<NameHolder<'_>> {
         let mut holders = Vec::new();
         for service in self.services().filter(|service| !service.deleting) {
@@ -113,13 +117,14 @@ struct NameHolder<'s> {
 }
 
 impl<'s> NameHolder<'s> {
-    /// Its clashes with `spec`. Those over its own hostname come first, because changing `spec` can't settle them.
+    /// Its clashes with `spec`. Those over its own hostname come first, because changing `spec`
+    /// can't settle them.
     fn clashes(&self, spec: &'s ServiceSpec) -> Vec<HostnameClash<'s>> {
         let own = self.spec;
         let mut found = Vec::from_iter(clash(own, &own.template, spec));
 
-        // Rollbacks aren't checked, and any deployer can prepare one that brings its service's name back as the
-        // hostname. One that an administrator has given another hostname is trusted.
+        // Rollbacks aren't checked, and any deployer can prepare one that brings its service's name
+        // back as the hostname. One that an administrator has given another hostname is trusted.
         let hostname = own.template.container.hostname.as_deref();
         if hostname.is_none_or(|hostname| hostname == own.name.as_str()) {
             for template in &self.earlier {
@@ -143,7 +148,8 @@ fn clash<'s>(
         return None;
     }
 
-    // The first task with data has its service's name by default. No service can take the hostname of a later one.
+    // The first task with data has its service's name by default. No service can take the hostname
+    // of a later one.
     let default = template.writes_data().then(|| holder.name.as_str());
     let name = options.hostname.as_deref().or(default)?.to_ascii_lowercase();
 

@@ -57,13 +57,14 @@ impl State {
         self.pushed_images_of(self.kept_templates())
     }
 
-    /// The old versions that may make room for a push of `name`, oldest first. They belong to the same app, or without
-    /// one to the same repository.
+    /// The old versions that may make room for a push of `name`, oldest first. They belong to the
+    /// same app, or without one to the same repository.
     #[must_use]
     pub fn evictable_images(&self, name: &Image) -> Vec<&Arc<PushedImage>> {
         let needed = self.needed_images();
 
-        // The newest version of a repository may have been pushed for a deploy that hasn't started yet.
+        // The newest version of a repository may have been pushed for a deploy that hasn't started
+        // yet.
         let mut repositories = BTreeSet::new();
         let mut evictable = Vec::new();
         for image in self.images().rev() {
@@ -93,8 +94,8 @@ impl State {
         Ok(())
     }
 
-    /// The images that can't be deleted, each with a service that needs it: those that run or are about to, those of
-    /// the previous version, and those that fit the data of a kept snapshot.
+    /// The images that can't be deleted, each with a service that needs it: those that run or are
+    /// about to, those of the previous version, and those that fit the data of a kept snapshot.
     fn needed_images(&self) -> BTreeMap<PinnedImage, &ServiceName> {
         let mut templates = Vec::new();
         for service in self.services() {
@@ -162,7 +163,8 @@ impl State {
         needed
     }
 
-    /// The pushed images of these templates, of their `pre_start` steps, and of all runs in progress.
+    /// The pushed images of these templates, of their `pre_start` steps, and of all runs in
+    /// progress.
     fn pushed_images_of<'s>(
         &'s self,
         templates: impl Iterator<Item = (&'s Template, &'s ServiceName)>,

@@ -11,7 +11,8 @@ impl State {
     /// The hazards of giving the service `old` a spec with other mounts.
     pub(super) fn data_left_behind(&self, old: &Service, new: &ServiceSpec) -> Vec<Hazard> {
         let current = &old.spec.template;
-        // Undoing or correcting an unaccepted update leaves nothing behind, and neither does repeating it.
+        // Undoing or correcting an unaccepted update leaves nothing behind, and neither does
+        // repeating it.
         let is_established = |mount: &Mount| {
             let stable = old.stable_template().unwrap_or(current);
             stable.mounts_left_behind(&new.template).any(|left| left.kind == mount.kind)
@@ -45,8 +46,8 @@ impl State {
         histories.flat_map(DataHistory::services).any(|name| *name == service.spec.name)
     }
 
-    /// The hazards of deleting the service `old` in a release. A new service with an unused mount at the same path is
-    /// probably the same one, renamed along with its volume.
+    /// The hazards of deleting the service `old` in a release. A new service with an unused mount
+    /// at the same path is probably the same one, renamed along with its volume.
     pub(super) fn data_left_by_pruning(&self, release: &Release, old: &Service) -> Vec<Hazard> {
         let mut hazards = Vec::new();
         let specs: Vec<_> = release.steps.iter().map(|step| &step.member.spec).collect();

@@ -8,15 +8,16 @@ use crate::objects::node::{Node, Role};
 use std::sync::Arc;
 
 impl State {
-    /// The feature level that all nodes support, if it's above the cluster's. With `force`, only managers count: they
-    /// apply the log, so nothing can override them.
+    /// The feature level that all nodes support, if it's above the cluster's. With `force`, only
+    /// managers count: they apply the log, so nothing can override them.
     #[must_use]
     pub fn level_to_raise_to(&self, force: bool) -> Option<FeatureLevel> {
         let nodes = self.nodes().filter(|node| !force || node.role == Role::Manager);
         feature_level::next(self.cluster()?.level, nodes.map(|node| node.facts.level))
     }
 
-    /// The nodes, up or down, that keep the cluster from rising to the newest level that any node supports.
+    /// The nodes, up or down, that keep the cluster from rising to the newest level that any node
+    /// supports.
     pub fn nodes_holding_level_back(&self) -> impl Iterator<Item = &Arc<Node>> {
         let newest = self.nodes().map(|node| node.facts.level).max();
         let is_pending = newest > self.cluster().map(|cluster| cluster.level);

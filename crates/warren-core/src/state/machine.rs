@@ -1,4 +1,5 @@
-//! The state machine's type, with its indexes and basic queries. Its sibling modules add one subject each.
+//! The state machine's type, with its indexes and basic queries. Its sibling modules add one
+//! subject each.
 
 use super::cluster::Cluster;
 use super::stored::Stored;
@@ -27,7 +28,8 @@ pub struct State {
     pub(super) by_key: OrdMap<String, NodeId>,
 }
 
-/// The tasks of each service or node. It has their addresses, so that finding a free one needn't look up every task.
+/// The tasks of each service or node. It has their addresses, so that finding a free one needn't
+/// look up every task.
 type TaskIndex<K> = OrdMap<K, OrdMap<TaskId, std::net::Ipv4Addr>>;
 
 impl From<Stored> for State {
@@ -122,7 +124,8 @@ impl State {
         self.nodes().any(|node| node.facts.has_containers())
     }
 
-    /// Whether the nodes are the same as in `other`, without comparing each one. It may return a false negative.
+    /// Whether the nodes are the same as in `other`, without comparing each one. It may return a
+    /// false negative.
     #[must_use]
     pub fn has_nodes_of(&self, other: &Self) -> bool {
         self.stored.nodes.ptr_eq(&other.stored.nodes)
@@ -157,7 +160,8 @@ impl State {
         self.stored.tasks.get(&id)
     }
 
-    /// The tasks in the slots of one service, by ID. Those of runs have no part in traffic or rollouts.
+    /// The tasks in the slots of one service, by ID. Those of runs have no part in traffic or
+    /// rollouts.
     pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         self.all_tasks_of(service).filter(|task| !task.slot.is_run())
     }
@@ -179,7 +183,8 @@ impl State {
         self.stored.events.iter()
     }
 
-    /// The last entry whose events are no longer kept. A watcher that has seen everything up to it has missed nothing.
+    /// The last entry whose events are no longer kept. A watcher that has seen everything up to it
+    /// has missed nothing.
     #[must_use]
     pub fn events_compacted(&self) -> LogIndex {
         self.stored.compacted
@@ -240,8 +245,8 @@ impl State {
         }
     }
 
-    /// Drops all events of the oldest entry, unless it is also the newest. The events of an entry belong to one change,
-    /// and a watcher must see all of them or none.
+    /// Drops all events of the oldest entry, unless it is also the newest. The events of an entry
+    /// belong to one change, and a watcher must see all of them or none.
     fn compact_events(&mut self, newest: LogIndex) {
         let events = &mut self.stored.events;
         let Some(oldest) = events.front().map(|event| event.index).filter(|index| *index < newest)

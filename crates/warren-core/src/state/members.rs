@@ -77,7 +77,8 @@ impl State {
         now: Now,
         token: JoinToken,
     ) -> Result<Applied, Rejection> {
-        // If the leader's clock is ahead, valid tokens look expired. So they are only deleted to make room.
+        // If the leader's clock is ahead, valid tokens look expired. So they are only deleted to
+        // make room.
         if self.stored.join_tokens.len() >= JOIN_TOKENS_MAX {
             self.stored.join_tokens.retain(|known| known.expires > now.wall);
         }
@@ -103,7 +104,8 @@ impl State {
             ));
         }
 
-        // Delete expired tokens only to free room or the name: if the leader's clock is ahead, valid ones look expired.
+        // Delete expired tokens only to free room or the name: if the leader's clock is ahead,
+        // valid ones look expired.
         let is_full = self.stored.access_tokens.len() >= ACCESS_TOKENS_MAX;
         let expired_names: Vec<RoleName> = self
             .access_tokens()
@@ -140,8 +142,9 @@ impl State {
         Applied::Revoked(u32::try_from(revoked).unwrap_or(u32::MAX))
     }
 
-    /// Lets a machine join with a token. If a machine with the same key has joined before, it gets the same node again.
-    /// That makes joining idempotent, so it can retry if the response was lost.
+    /// Lets a machine join with a token. If a machine with the same key has joined before, it gets
+    /// the same node again. That makes joining idempotent, so it can retry if the response was
+    /// lost.
     pub(super) fn join_node(
         &mut self,
         now: Now,
@@ -192,8 +195,8 @@ impl State {
             return Ok(Applied::Node { id });
         }
 
-        // Don't promote a node until its demotion is complete: it deletes its log then, so the other managers must not
-        // rely on that log. Only managers report a port.
+        // Don't promote a node until its demotion is complete: it deletes its log then, so the
+        // other managers must not rely on that log. Only managers report a port.
         let runs_as_manager = node.facts.port != 0;
         if role == Role::Manager && runs_as_manager {
             let hostname = &node.facts.hostname;
@@ -215,8 +218,8 @@ impl State {
         Ok(Applied::Node { id })
     }
 
-    /// Removes a node. Its certificate is useless from then on. With `force`, tasks that it may still be running are
-    /// marked as lost.
+    /// Removes a node. Its certificate is useless from then on. With `force`, tasks that it may
+    /// still be running are marked as lost.
     pub(super) fn remove_node(
         &mut self,
         now: Now,
@@ -228,7 +231,8 @@ impl State {
         let key = node.key.clone();
         let is_up = node.up;
         if node.role == Role::Manager {
-            // One that runs has to hear of its demotion, so that it deletes its log and the cluster's keys.
+            // One that runs has to hear of its demotion, so that it deletes its log and the
+            // cluster's keys.
             if is_up || !force {
                 return Err(Rejection::NotNow(format!(
                     "{hostname} is a manager: run `warren node demote {hostname}` first"
@@ -263,8 +267,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Whether a user has removed the node with this key. A node that's merely unknown may have joined after the backup
-    /// from which the cluster was restored.
+    /// Whether a user has removed the node with this key. A node that's merely unknown may have
+    /// joined after the backup from which the cluster was restored.
     #[must_use]
     pub fn was_removed(&self, key: &str) -> bool {
         self.node_with_key(key).is_none() && self.stored.removed_keys.iter().any(|old| old == key)

@@ -1,9 +1,10 @@
 //! The replicated state. Only [`State::apply`] changes it.
 //!
-//! Its maps are ordered and persistent. A clone costs a few pointers, so every reader can have its own snapshot.
+//! Its maps are ordered and persistent. A clone costs a few pointers, so every reader can have its
+//! own snapshot.
 //!
-//! `stored` has the data, `machine` wraps it in [`State`] with its indexes, and `apply` dispatches commands. Most other
-//! modules implement the commands and queries of one subject.
+//! `stored` has the data, `machine` wraps it in [`State`] with its indexes, and `apply` dispatches
+//! commands. Most other modules implement the commands and queries of one subject.
 
 mod address_allocator;
 mod admission;

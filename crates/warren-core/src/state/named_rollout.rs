@@ -1,4 +1,5 @@
-//! Commands that name the rollout that their author has seen, so that they never affect another one.
+//! Commands that name the rollout that their author has seen, so that they never affect another
+//! one.
 
 use super::service_edit::Effect;
 use super::{Now, State};
@@ -7,7 +8,8 @@ use crate::id::{RevisionNumber, RolloutId, ServiceId};
 use crate::objects::service::{Actor, Service, UnstartedUpdate};
 use crate::rollout::{Back, Kind, Outcome, Rollout};
 
-/// The fields of [`Command::RollbackService`](crate::command::Command::RollbackService) that say how to roll back.
+/// The fields of [`Command::RollbackService`](crate::command::Command::RollbackService) that say
+/// how to roll back.
 pub(super) struct RollbackRequest {
     pub(super) to: Option<RevisionNumber>,
     pub(super) back: Back,
@@ -16,7 +18,8 @@ pub(super) struct RollbackRequest {
 }
 
 impl State {
-    /// Rolls a service back. If the user has `named` a rollout, only that one is undone, and only once.
+    /// Rolls a service back. If the user has `named` a rollout, only that one is undone, and only
+    /// once.
     pub(super) fn rollback_for_user(
         &mut self,
         now: Now,
@@ -71,7 +74,8 @@ impl State {
         let applied = self.rollback_service(now, id, to, back, by, reason)?;
         self.hold_service(id, &why);
 
-        // During a release, a rollout ends without looking at the app, and this user isn't following the release.
+        // During a release, a rollout ends without looking at the app, and this user isn't
+        // following the release.
         if self.service(id).is_some_and(|service| self.is_releasing(service)) {
             self.check_pages_afterwards(now, id);
         }
@@ -103,7 +107,8 @@ impl Service {
         }
     }
 
-    /// The rollout that undoes `rollout`, or has undone it: itself, or a later rollback. `None` if it's in effect.
+    /// The rollout that undoes `rollout`, or has undone it: itself, or a later rollback. `None` if
+    /// it's in effect.
     fn undoing_of<'s>(&'s self, rollout: &'s Rollout) -> Option<&'s Rollout> {
         if is_given_up(rollout) {
             return Some(rollout);

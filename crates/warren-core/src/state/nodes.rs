@@ -16,7 +16,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of each node's subnet in the pool: 252 tasks, more than a machine of this size class runs.
+/// The size of each node's subnet in the pool: 252 tasks, more than a machine of this size class
+/// runs.
 const NODE_PREFIX_LEN: u8 = 24;
 
 /// Rejects a worker that reconnects with a subnet other than the one that its tasks use.
@@ -45,8 +46,8 @@ fn check_subnet_stays(
 }
 
 impl State {
-    /// Registers a node. In a cluster with a CA, only machines that have joined are nodes, and the cluster decides
-    /// their role. The very first node creates the cluster.
+    /// Registers a node. In a cluster with a CA, only machines that have joined are nodes, and the
+    /// cluster decides their role. The very first node creates the cluster.
     pub(super) fn register_node(
         &mut self,
         now: Now,
@@ -145,8 +146,8 @@ impl State {
         Ok(Applied::Node { id })
     }
 
-    /// Checks the subnet that a new node asks for. Other nodes send it all packets for these addresses. So it only gets
-    /// an unused subnet of the pool, or loopback addresses.
+    /// Checks the subnet that a new node asks for. Other nodes send it all packets for these
+    /// addresses. So it only gets an unused subnet of the pool, or loopback addresses.
     fn check_subnet(&self, subnet: Ipv4Net, has_containers: bool) -> Result<Ipv4Net, Rejection> {
         let (pool, prefix_len) = if has_containers {
             let pool = self.pool()?;
@@ -199,9 +200,9 @@ impl State {
         })
     }
 
-    /// Why Warren doesn't trust the address `claimed` from a machine with `key` that connects from `from`. `None` if it
-    /// does. This guards against address spoofing: other nodes send packets for the machine's containers to that
-    /// address, and probe its liveness there.
+    /// Why Warren doesn't trust the address `claimed` from a machine with `key` that connects from
+    /// `from`. `None` if it does. This guards against address spoofing: other nodes send packets
+    /// for the machine's containers to that address, and probe its liveness there.
     #[must_use]
     pub fn foreign_address(&self, key: &str, claimed: IpAddr, from: IpAddr) -> Option<String> {
         let claimed = claimed.to_canonical();

@@ -1,6 +1,7 @@
 //! Stores notification channels and open problems, and queues the messages about them.
 //!
-//! A problem opens and its message is queued in one entry, so a change of leader neither loses nor repeats it.
+//! A problem opens and its message is queued in one entry, so a change of leader neither loses nor
+//! repeats it.
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
@@ -237,8 +238,8 @@ impl State {
 
         let queue = self.stored.notifications.queues.entry(name.clone()).or_default();
 
-        // A deployer can fail any number of releases, which must not push out other messages. So events join the second
-        // one that waits. The first may be on its way.
+        // A deployer can fail any number of releases, which must not push out other messages. So
+        // events join the second one that waits. The first may be on its way.
         let is_event = |index: &usize| queue[*index].kind == MessageKind::Event;
         if message.kind == MessageKind::Event
             && let Some(second) = (0..queue.len()).filter(is_event).nth(1)

@@ -89,8 +89,8 @@ impl State {
         ids
     }
 
-    /// Forgets the hooks of the current gate, and drops the calls that are still open. The next call to the same URL
-    /// would otherwise wait for a response that nobody needs.
+    /// Forgets the hooks of the current gate, and drops the calls that are still open. The next
+    /// call to the same URL would otherwise wait for a response that nobody needs.
     pub(super) fn drop_gate_calls(&mut self, id: ServiceId) {
         let mut called = None;
         self.edit_rollout(id, |rollout| called = rollout.called.take());

@@ -1,5 +1,6 @@
-//! Enforces the image policy. The leader checks signatures and records the result, and the state refuses every new
-//! revision and run without one, so no handler can forget the check or race with a new policy.
+//! Enforces the image policy. The leader checks signatures and records the result, and the state
+//! refuses every new revision and run without one, so no handler can forget the check or race with
+//! a new policy.
 
 use super::stored::Admission;
 use super::{Now, State};
@@ -13,13 +14,15 @@ use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How long a result is kept if no revision has its image, and how long an exemption lasts: a day, in milliseconds.
+/// How long a result is kept if no revision has its image, and how long an exemption lasts: a day,
+/// in milliseconds.
 const UNUSED_KEPT_MS: u64 = 24 * 3_600_000;
 /// The maximum number of results.
 const RESULTS_MAX: usize = 50_000;
 
 impl Verified {
-    /// Whether an administrator has exempted the image within a day of `now`, in milliseconds since the Unix epoch.
+    /// Whether an administrator has exempted the image within a day of `now`, in milliseconds since
+    /// the Unix epoch.
     #[must_use]
     pub fn is_exempt(&self, now: u64) -> bool {
         self.exempted_by.is_some() && now.saturating_sub(self.at.0) < UNUSED_KEPT_MS
@@ -61,7 +64,8 @@ impl State {
         self.stored.admission.policy = None;
     }
 
-    /// Refuses a template that violates the policy, unless the service has kept it: that's a rollback.
+    /// Refuses a template that violates the policy, unless the service has kept it: that's a
+    /// rollback.
     pub(super) fn check_image_policy(
         &self,
         service: Option<&Service>,

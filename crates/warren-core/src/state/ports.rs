@@ -1,5 +1,5 @@
-//! The ports that services open on the nodes, and their routes. Each address and port belongs to one service, and so
-//! does each hostname and path.
+//! The ports that services open on the nodes, and their routes. Each address and port belongs to
+//! one service, and so does each hostname and path.
 
 use super::State;
 use crate::command::{Applied, Rejection};
@@ -39,8 +39,8 @@ impl State {
     /// Checks that external clients can reach a service in the ways that `spec` asks for.
     ///
     /// # Errors
-    /// Another service has one of the ports or routes, a service would share a hostname with the dashboard, or the
-    /// secret of a route does not exist.
+    /// Another service has one of the ports or routes, a service would share a hostname with the
+    /// dashboard, or the secret of a route does not exist.
     pub fn check_ports(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         self.check_free(spec, &spec.template)?;
         self.check_routes(spec)
@@ -85,8 +85,8 @@ impl State {
         self.check_dashboard_hosts(spec)
     }
 
-    /// Rejects another service's routes on the dashboard's hostnames, whatever their paths. Users enter their access
-    /// tokens there, and that service could steal them.
+    /// Rejects another service's routes on the dashboard's hostnames, whatever their paths. Users
+    /// enter their access tokens there, and that service could steal them.
     fn check_dashboard_hosts(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         let is_dashboard = spec.name.is_dashboard();
         if is_dashboard && spec.routes.iter().any(|route| route.host.is_catch_all()) {
@@ -99,7 +99,8 @@ impl State {
                 continue;
             }
 
-            // Whichever of the two is the dashboard, test whether its host covers the other service's.
+            // Whichever of the two is the dashboard, test whether its host covers the other
+            // service's.
             let is_shared = |other_route: &&IngressRoute| {
                 spec.routes.iter().any(|route| {
                     if is_dashboard {
@@ -122,7 +123,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses the node ports that another service holds. The template may be an earlier one than the spec's.
+    /// Refuses the node ports that another service holds. The template may be an earlier one than
+    /// the spec's.
     pub(super) fn check_free(
         &self,
         spec: &ServiceSpec,
@@ -152,8 +154,8 @@ impl State {
     }
 }
 
-/// Rejects an update that keeps the tasks, but sends their clients from an open port to a closed one. It would take
-/// effect at once, without a rollout that could notice.
+/// Rejects an update that keeps the tasks, but sends their clients from an open port to a closed
+/// one. It would take effect at once, without a rollout that could notice.
 pub(super) fn check_new_targets(service: &Service, new: &ServiceSpec) -> Result<(), Rejection> {
     let template = &service.spec.template;
     if new.template != *template || new.update.for_rollout().analysis.mode != Analysis::On {
@@ -167,7 +169,8 @@ pub(super) fn check_new_targets(service: &Service, new: &ServiceSpec) -> Result<
     let new_ports = tcp_targets(new);
     let is_open = |port: &&u16| sockets.open.contains(port);
 
-    // Files often publish a port that's never opened, so adding one is fine as long as it replaces none that works.
+    // Files often publish a port that's never opened, so adding one is fine as long as it replaces
+    // none that works.
     if new_ports.iter().filter(is_open).count() >= old_ports.iter().filter(is_open).count() {
         return Ok(());
     }
@@ -195,7 +198,8 @@ fn tcp_targets(spec: &ServiceSpec) -> Vec<u16> {
         .collect()
 }
 
-/// Rejects a chain of redirects that starts at one of `own_routes` and never ends, given `all_routes` of the cluster.
+/// Rejects a chain of redirects that starts at one of `own_routes` and never ends, given
+/// `all_routes` of the cluster.
 fn check_redirects(
     own_routes: &[IngressRoute],
     all_routes: &[&IngressRoute],
@@ -226,8 +230,8 @@ fn check_redirects(
     Ok(())
 }
 
-/// The route that serves a request: an exact hostname wins, then the longest path. Catch-all routes only serve
-/// hostnames that no route covers.
+/// The route that serves a request: an exact hostname wins, then the longest path. Catch-all routes
+/// only serve hostnames that no route covers.
 fn find_route<'a>(
     routes: &[&'a IngressRoute],
     host: &RouteHost,
@@ -241,8 +245,8 @@ fn find_route<'a>(
     candidates.max_by_key(|route| (route.host == *host, route.path.len())).copied()
 }
 
-/// The ports that a service has now, and those that it gets without another command: when its rollout rolls back, or
-/// when a queued update starts.
+/// The ports that a service has now, and those that it gets without another command: when its
+/// rollout rolls back, or when a queued update starts.
 fn held_by(service: &Service) -> impl Iterator<Item = NodePorts> {
     let spec = &service.spec;
     let stable = service.stable.filter(|stable| *stable != service.current);

@@ -31,7 +31,8 @@ impl State {
         })
     }
 
-    /// The template whose image the node of `task` may fetch: its own, or else that of its successor.
+    /// The template whose image the node of `task` may fetch: its own, or else that of its
+    /// successor.
     #[must_use]
     pub fn template_to_fetch(&self, task: &Task, which: WhichImage) -> Option<Cow<'_, Template>> {
         let service = self.service(task.service)?;
@@ -50,7 +51,8 @@ impl State {
             .or_else(|| self.successor_after_job(service))?;
         let old = service.revisions.get(&revision)?;
 
-        // New constraints may exclude the old nodes, which must then get neither the image nor its login.
+        // New constraints may exclude the old nodes, which must then get neither the image nor its
+        // login.
         let stays = next.placement.constraints == old.placement.constraints;
         (stays && !old.template.has_image_of(next.template)).then_some(next)
     }

@@ -1,5 +1,5 @@
-//! Ends probations. One that fails puts its rollout and its release back to where they were before the acceptance, so
-//! that the usual rules for a failure apply, including those that protect data.
+//! Ends probations. One that fails puts its rollout and its release back to where they were before
+//! the acceptance, so that the usual rules for a failure apply, including those that protect data.
 
 use super::service_edit::touch;
 use super::{Now, State};
@@ -14,8 +14,8 @@ use crate::spec::{AppName, FailureAction};
 use std::sync::Arc;
 
 impl State {
-    /// The services whose pages and requests count against `service` during its probation. Each counts against one
-    /// service only, and none does while the app is still changing.
+    /// The services whose pages and requests count against `service` during its probation. Each
+    /// counts against one service only, and none does while the app is still changing.
     pub(crate) fn fronts_of<'s>(&'s self, service: &'s Service) -> Vec<&'s Service> {
         let mut fronts = self.app_services(service);
         if self.is_releasing(service) || !fronts.iter().all(|sibling| sibling.is_settled()) {
@@ -27,7 +27,8 @@ impl State {
                 .is_some_and(|member| member.on_probation().is_some())
         };
         let is_responsible_for = |front: &Service| {
-            // A front that was updated itself stays its own responsibility, even after a user has decided to keep it.
+            // A front that was updated itself stays its own responsibility, even after a user has
+            // decided to keep it.
             let baseline_at = front.baseline.as_ref().map(|baseline| baseline.since);
             let accepted_at = front.latest_rollout().and_then(|rollout| rollout.accepted);
             if front.on_probation().is_some() || accepted_at > baseline_at {
@@ -57,7 +58,8 @@ impl State {
             self.hold_service(id, &reason);
         }
 
-        // Raise an alert, because the command that started the rollout has probably returned and nobody is watching.
+        // Raise an alert, because the command that started the rollout has probably returned and
+        // nobody is watching.
         self.raise_alert(now, id, format!("{} failed: {reason}", rollout.to));
 
         self.edit_rollout(id, |rollout| rollout.failure = Some(trigger));
@@ -74,7 +76,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether another service has changed its data with the same new image. A worker has to match its web server.
+    /// Whether another service has changed its data with the same new image. A worker has to match
+    /// its web server.
     fn has_image_of_changed_data(&self, id: ServiceId, rollout: &Rollout) -> bool {
         let Some(service) = self.service(id) else { return false };
         let has_changed = |other: &Arc<Rollout>| {
@@ -87,7 +90,8 @@ impl State {
                 .any(|sibling| sibling.latest_rollout().is_some_and(has_changed))
     }
 
-    /// Makes the old revision of an accepted rollout the stable one again. Returns the rollout as it is then.
+    /// Makes the old revision of an accepted rollout the stable one again. Returns the rollout as
+    /// it is then.
     pub(super) fn revoke_acceptance(
         &mut self,
         now: Now,
@@ -113,14 +117,16 @@ impl State {
             rollout.eligible_since = None;
             rollout.accepted = None;
             rollout.revoked = Some(now.at);
-            // Drop the evidence: it predates the failure, so its figures would contradict the reason.
+            // Drop the evidence: it predates the failure, so its figures would contradict the
+            // reason.
             rollout.evidence = None;
         });
         self.service_mut(id)?.rollout.clone().ok_or_else(stale)
     }
 
-    /// Makes the release that started `rollout` wait for it again, and returns whether there is one. A release stays
-    /// closed if somebody has changed one of its services since, because its rollback would undo that.
+    /// Makes the release that started `rollout` wait for it again, and returns whether there is
+    /// one. A release stays closed if somebody has changed one of its services since, because its
+    /// rollback would undo that.
     fn reopen_release(&mut self, id: ServiceId, rollout: &Rollout) -> bool {
         let Some(service) = self.service(id) else { return false };
         let Some(app) = service.app.clone() else { return false };
@@ -192,7 +198,8 @@ impl State {
         Ok(())
     }
 
-    /// Withdraws the alerts of rollbacks that left an app down, because a release has since seen it work.
+    /// Withdraws the alerts of rollbacks that left an app down, because a release has since seen it
+    /// work.
     pub(super) fn clear_outage_alerts(&mut self, app: &AppName) {
         let has_alert = |service: &&Arc<Service>| {
             service.past.last().is_some_and(|last| {

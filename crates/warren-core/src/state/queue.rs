@@ -76,8 +76,8 @@ impl State {
         Ok(result_with_rollout(service, Effect::Changed))
     }
 
-    /// Stores the update until the current rollout ends. Its own rollout gets an ID now, so that whoever waits for it
-    /// can recognize it. If the same update is already queued, that one stays.
+    /// Stores the update until the current rollout ends. Its own rollout gets an ID now, so that
+    /// whoever waits for it can recognize it. If the same update is already queued, that one stays.
     fn queue(
         &mut self,
         now: Now,
@@ -120,7 +120,8 @@ impl State {
         Ok(Applied::Queued { id, generation, behind: rollout.id, rollout: queued_id })
     }
 
-    /// Starts the queued update after the rollout before it has ended. No other service could take its ports meanwhile.
+    /// Starts the queued update after the rollout before it has ended. No other service could take
+    /// its ports meanwhile.
     pub(super) fn start_queued(
         &mut self,
         now: Now,
@@ -135,7 +136,8 @@ impl State {
             return Err(Rejection::Stale("the rollout in progress has not ended".to_owned()));
         }
 
-        // Check the update again, because the image policy, the data or the gates may have changed while it waited.
+        // Check the update again, because the image policy, the data or the gates may have changed
+        // while it waited.
         let service = service.clone();
         let check = |queued: &QueuedUpdate| {
             let mut hazards = self.hazards_of_spec(Some(&service), &queued.spec);
@@ -179,8 +181,8 @@ impl State {
         Ok(applied)
     }
 
-    /// Drops the queued update, and records this in the events and in the timeline of the current rollout. Returns the
-    /// author of the update.
+    /// Drops the queued update, and records this in the events and in the timeline of the current
+    /// rollout. Returns the author of the update.
     pub(super) fn drop_queued(
         &mut self,
         now: Now,
@@ -219,8 +221,9 @@ impl Service {
     }
 }
 
-/// The spec for a queued update as it starts: a three-way merge of its own changes with the service's current settings.
-/// A number of replicas that somebody set in the meantime stays, unless the update sets one itself.
+/// The spec for a queued update as it starts: a three-way merge of its own changes with the
+/// service's current settings. A number of replicas that somebody set in the meantime stays, unless
+/// the update sets one itself.
 fn merged_spec(queued: &QueuedUpdate, service: &Service) -> ServiceSpec {
     let requested = &queued.spec;
     let base = &queued.base;
@@ -248,7 +251,8 @@ fn merged_spec(queued: &QueuedUpdate, service: &Service) -> ServiceSpec {
         ),
     };
 
-    // Each of the two changes was valid on its own. If their combination is not, the update stays as it was written.
+    // Each of the two changes was valid on its own. If their combination is not, the update stays
+    // as it was written.
     let is_valid = spec.check_strategy().is_ok() && spec.clone().checked().is_ok();
     if is_valid { spec } else { requested.clone() }
 }

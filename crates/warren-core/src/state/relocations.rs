@@ -45,8 +45,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Drops the moves of a service that are finished, or that have become impossible because the node accepts no
-    /// tasks.
+    /// Drops the moves of a service that are finished, or that have become impossible because the
+    /// node accepts no tasks.
     pub(super) fn settle_moves(&mut self, id: ServiceId) {
         let Some(service) = self.service(id).filter(|service| !service.moves.is_empty()) else {
             return;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of results kept per caller: ten writes a second, for longer than anybody retries. They take about 300 KB.
+/// The number of results kept per caller: ten writes a second, for longer than anybody retries.
+/// They take about 300 KB.
 const RESULTS_KEPT: usize = 1_024;
 
 /// How long a result is kept, in cluster time: several times the timeout of any client.
@@ -23,7 +24,8 @@ struct StoredResult {
     result: Result<Applied, Rejection>,
 }
 
-/// The results of recent requests. Each caller has its own quota, so no one can evict another's results.
+/// The results of recent requests. Each caller has its own quota, so no one can evict another's
+/// results.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RequestResults {

@@ -19,8 +19,8 @@ impl State {
         }
 
         let result = self.apply_and_audit(now, command);
-        // If a command lost a race with another writer, its guard never becomes valid again. The API reads the state
-        // again, and tries another command for the same request.
+        // If a command lost a race with another writer, its guard never becomes valid again. The
+        // API reads the state again, and tries another command for the same request.
         if !matches!(result, Err(Rejection::Conflict { .. } | Rejection::Stale(_))) {
             self.stored.outcomes.keep(request, result.clone(), now.at);
         }
@@ -33,9 +33,10 @@ impl State {
         self.stored.outcomes.of(request)
     }
 
-    /// The current record of what a command changed. `None` if the record is gone, or if the command changed nothing
-    /// that has one. If a service has changed again since, its record still has the generation from `applied`. A writer
-    /// that relies on this stale generation is then rejected.
+    /// The current record of what a command changed. `None` if the record is gone, or if the
+    /// command changed nothing that has one. If a service has changed again since, its record still
+    /// has the generation from `applied`. A writer that relies on this stale generation is then
+    /// rejected.
     #[must_use]
     pub fn record_of(&self, applied: &Applied) -> Option<Record> {
         if let Some((id, generation)) = applied.service() {

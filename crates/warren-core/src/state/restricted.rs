@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl State {
-    /// A copy with only the apps of `scope`, what belongs to them, and the nodes. Everything that a later release adds
-    /// to the state is left out unless it's named here.
+    /// A copy with only the apps of `scope`, what belongs to them, and the nodes. Everything that a
+    /// later release adds to the state is left out unless it's named here.
     #[must_use]
     pub fn restricted(&self, scope: &TokenScope) -> Self {
         let all = &self.stored;

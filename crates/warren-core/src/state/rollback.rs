@@ -12,7 +12,8 @@ use crate::scheduler::wanted_tasks;
 use crate::spec::{Analysis, Strategy};
 
 impl State {
-    /// Checks that an earlier revision could still run: its ports are free, and its image and external volumes exist.
+    /// Checks that an earlier revision could still run: its ports are free, and its image and
+    /// external volumes exist.
     pub(super) fn check_return_to(
         &self,
         id: ServiceId,
@@ -40,7 +41,8 @@ impl State {
             return Err(not_kept(service, to));
         }
 
-        // A rollback can skip the gates, so only a version that has passed them once may be its target.
+        // A rollback can skip the gates, so only a version that has passed them once may be its
+        // target.
         if let Some(to) = to.filter(|to| !service.has_accepted(*to)) {
             return Err(Rejection::NotNow(format!(
                 "{to} was never accepted, so it can't be rolled back to: release it with `warren service update`"
@@ -92,9 +94,9 @@ impl State {
             return Err(Rejection::NothingBefore(format!("{} is the first version", rollout.to)));
         };
 
-        // A rollback after acceptance is a rollout of its own. Another request for a rollback only makes it faster. Two
-        // things reverse it: the user names the revision that it leaves, or it has failed, even if its settings say to
-        // continue after failures.
+        // A rollback after acceptance is a rollout of its own. Another request for a rollback only
+        // makes it faster. Two things reverse it: the user names the revision that it leaves, or it
+        // has failed, even if its settings say to continue after failures.
         let has_failed = rollout.phase.is_back()
             || rollout.is_paused_by_failure()
             || self.service(id).is_some_and(|service| self.has_failed(now, service, rollout));
@@ -191,8 +193,8 @@ impl State {
     }
 }
 
-/// A rollback without steps. It uses a strategy of the same family, and depends only on health: the requests to the old
-/// version are not analysed.
+/// A rollback without steps. It uses a strategy of the same family, and depends only on health: the
+/// requests to the old version are not analysed.
 fn without_steps(service: &Service, to: RevisionNumber, by: Actor, cause: String) -> Begin {
     let mut settings = service.spec.update.clone();
     settings.parallelism = 0;
@@ -208,8 +210,8 @@ fn without_steps(service: &Service, to: RevisionNumber, by: Actor, cause: String
     Begin { reserved: None, kind: Kind::Rollback, to, settings, by, cause }
 }
 
-/// Checks whether traffic can return gradually. This needs a rollout with a traffic split, and works only towards the
-/// revision from which it started.
+/// Checks whether traffic can return gradually. This needs a rollout with a traffic split, and
+/// works only towards the revision from which it started.
 fn check_gradual(rollout: Option<&Rollout>, to: Option<RevisionNumber>) -> Result<(), Rejection> {
     let hint = "leave --gradual out";
     let Some(rollout) = rollout else {

@@ -1,7 +1,8 @@
 //! What a rollback does to the settings that an update has changed along with its template.
 //!
-//! The placement goes back, because the old tasks may fit nowhere else. The rest stays, and the timeline says so:
-//! clients may already use a new port or route, and a rollback must never remove a gate.
+//! The placement goes back, because the old tasks may fit nowhere else. The rest stays, and the
+//! timeline says so: clients may already use a new port or route, and a rollback must never remove
+//! a gate.
 
 use super::{Now, State};
 use crate::id::{RevisionNumber, ServiceId, Slot};
@@ -25,8 +26,8 @@ impl State {
         service.current = number;
         service.spec.template = revision.template.clone();
 
-        // The tasks that are being replaced count towards `max_per_node`, and added replicas stay. So a tighter limit
-        // might leave no node for the way back.
+        // The tasks that are being replaced count towards `max_per_node`, and added replicas stay.
+        // So a tighter limit might leave no node for the way back.
         let limits = revision.placement.max_per_node.zip(service.spec.placement.max_per_node);
         let max_per_node = limits.map(|(old, new)| old.max(new));
         if is_restorable {
@@ -39,7 +40,8 @@ impl State {
         }
     }
 
-    /// Whether a revision's own constraints can still be met. Its node may be gone, or its volumes may have moved.
+    /// Whether a revision's own constraints can still be met. Its node may be gone, or its volumes
+    /// may have moved.
     fn can_place(&self, service: &Service, revision: &Revision) -> bool {
         let constraints = &revision.placement.constraints;
         if *constraints == service.spec.placement.constraints {
@@ -71,7 +73,8 @@ impl State {
 }
 
 impl Service {
-    /// Gives all revisions the parts of `new` that differ from the spec, so that no rollback undoes this change.
+    /// Gives all revisions the parts of `new` that differ from the spec, so that no rollback undoes
+    /// this change.
     pub(super) fn share_placement(&mut self, new: &Placement) {
         let old = &self.spec.placement;
         if old == new {

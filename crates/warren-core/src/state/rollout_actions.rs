@@ -175,7 +175,8 @@ impl State {
         }
 
         self.edit_rollout(id, |rollout| {
-            // After any other failure, resuming overrules the smoke test and tolerates the failed slots.
+            // After any other failure, resuming overrules the smoke test and tolerates the failed
+            // slots.
             if rollout.is_paused_by_failure() && !is_failure_waived && !is_refused {
                 rollout.is_overruled = true;
                 rollout.tolerated = u32::try_from(rollout.failed_slots.len()).unwrap_or(u32::MAX);
@@ -240,7 +241,8 @@ impl State {
         Ok(())
     }
 
-    /// Promotes to a weight, which may lie between two steps. If hooks are in the way, the plan calls them first.
+    /// Promotes to a weight, which may lie between two steps. If hooks are in the way, the plan
+    /// calls them first.
     fn promote_to(
         &mut self,
         now: Now,
@@ -445,8 +447,8 @@ fn expect_current_step(rollout: &Rollout, expected: Option<u32>) -> Result<(), R
     }
 }
 
-/// Refuses the approval of a step other than the waiting one. If no step is waiting, the approval itself is refused
-/// later.
+/// Refuses the approval of a step other than the waiting one. If no step is waiting, the approval
+/// itself is refused later.
 fn expect_step(rollout: &Rollout, expected: Option<u32>) -> Result<(), Rejection> {
     let (Some(expected), Some((step, _))) = (expected, rollout.approval_wanted()) else {
         return Ok(());

@@ -87,7 +87,8 @@ pub(super) fn new_rollout(id: RolloutId, service: &Service, begin: Begin, now: N
     }
 }
 
-/// Sets how long the new version is watched if its requests are analysed, and returns whether they are.
+/// Sets how long the new version is watched if its requests are analysed, and returns whether they
+/// are.
 pub(super) fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: Timings) -> bool {
     let is_enabled = begin.kind != Kind::Deploy && begin.settings.analysis.mode != Analysis::Off;
     let is_analysed = is_enabled && spec.is_analysed();
@@ -97,8 +98,8 @@ pub(super) fn prepare_analysis(spec: &ServiceSpec, begin: &mut Begin, timings: T
     is_analysed
 }
 
-/// The first phase of a rollout. If it needs no approval, no hook and no preparation, it starts with its tasks.
-/// Comparing the requests to both revisions needs preparation.
+/// The first phase of a rollout. If it needs no approval, no hook and no preparation, it starts
+/// with its tasks. Comparing the requests to both revisions needs preparation.
 pub(super) fn first_phase(service: &Service, begin: &Begin, compares: bool, frozen: bool) -> Phase {
     let is_called_first = |hook: &Hook| {
         hook.on == HookPoint::PreRollout
@@ -121,8 +122,9 @@ pub(super) fn first_phase(service: &Service, begin: &Begin, compares: bool, froz
 }
 
 impl State {
-    /// Drops the exited tasks of a revision that is rolled out again. If the restart policy doesn't replace them, their
-    /// slots would count as done, and the revision would be accepted without having run.
+    /// Drops the exited tasks of a revision that is rolled out again. If the restart policy doesn't
+    /// replace them, their slots would count as done, and the revision would be accepted without
+    /// having run.
     pub(super) fn forget_earlier_attempt(&mut self, id: ServiceId, revision: RevisionNumber) {
         let Some(service) = self.service(id) else { return };
         if service.spec.is_one_off() || service.spec.restart.condition != RestartCondition::Never {

@@ -1,5 +1,5 @@
-//! Applies changes to rollouts, from plans and from users. Every change is one entry. Its author and reason are in the
-//! rollout's timeline and in the events.
+//! Applies changes to rollouts, from plans and from users. Every change is one entry. Its author
+//! and reason are in the rollout's timeline and in the events.
 
 use super::rollout_start::{Begin, first_phase, new_rollout, prepare_analysis};
 use super::service_edit::touch;
@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl State {
-    /// Starts a rollout, and replaces the current one, if any. `current` and the template in the spec change with it.
+    /// Starts a rollout, and replaces the current one, if any. `current` and the template in the
+    /// spec change with it.
     pub(super) fn begin_rollout(&mut self, now: Now, id: ServiceId, mut begin: Begin) -> RolloutId {
         let rollout_id = begin.reserved.unwrap_or_else(|| RolloutId(self.next_id()));
 
@@ -28,7 +29,8 @@ impl State {
         let predecessor = self.predecessor(id, begin.to);
 
         let data = self.data_risk(id, begin.kind, begin.to).unwrap_or_default();
-        // Don't split traffic or compare once the data has changed, because the old revision can't run on it.
+        // Don't split traffic or compare once the data has changed, because the old revision can't
+        // run on it.
         let is_fix = data.mounts == Mounts::Changed;
         if is_fix && begin.settings.strategy != Strategy::Recreate {
             // A rolling update has no steps, so their approval is needed at the start.
@@ -114,7 +116,8 @@ impl State {
         self.end_rollout(now, id, outcome, reason, &begin.by);
     }
 
-    /// Ends the current rollout and keeps its record. It does not change which tasks should run, or the traffic split.
+    /// Ends the current rollout and keeps its record. It does not change which tasks should run, or
+    /// the traffic split.
     pub(super) fn end_rollout(
         &mut self,
         now: Now,
@@ -282,7 +285,8 @@ impl State {
         change(Arc::make_mut(rollout));
     }
 
-    /// Adds an entry to the timeline of the current rollout, records an event, and calls the hooks for events.
+    /// Adds an entry to the timeline of the current rollout, records an event, and calls the hooks
+    /// for events.
     pub(super) fn record_rollout(
         &mut self,
         now: Now,
@@ -321,7 +325,8 @@ impl State {
             };
         });
 
-        // Keep the hook calls when re-entering a phase, so that a new traffic split doesn't repeat them.
+        // Keep the hook calls when re-entering a phase, so that a new traffic split doesn't repeat
+        // them.
         if changed {
             self.drop_gate_calls(id);
             self.record_rollout(now, id, Actor::warren(), RolloutEvent::Entered { phase, step });
@@ -516,7 +521,8 @@ impl State {
             self.note_kept_settings(now, id);
         }
 
-        // A queued update's spec is based on the failed version, so it would release that version's changes again.
+        // A queued update's spec is based on the failed version, so it would release that version's
+        // changes again.
         self.drop_queued(
             now,
             id,
@@ -530,7 +536,8 @@ impl State {
             self.enter_phase(now, id, Phase::RollingBack);
         }
 
-        // Call the hooks only now, so that they get the rollout as it rolls back, not as it was before.
+        // Call the hooks only now, so that they get the rollout as it rolls back, not as it was
+        // before.
         if let Some(service) = self.service(id).cloned()
             && let Some(aborted) = service.rollout.clone()
         {
@@ -546,7 +553,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether only the stable revision has tasks and traffic, so that nothing of an earlier rollout is left.
+    /// Whether only the stable revision has tasks and traffic, so that nothing of an earlier
+    /// rollout is left.
     fn is_stable_alone(&self, id: ServiceId, stable: RevisionNumber) -> bool {
         let split = self.service(id).map(|service| &service.split.weights);
         let is_other_weight =

@@ -192,7 +192,8 @@ impl State {
 
         self.note_run_on_data(service);
 
-        // Leave out jobs, or the services with their image could never roll back. Nodes watch a release's jobs instead.
+        // Leave out jobs, or the services with their image could never roll back. Nodes watch a
+        // release's jobs instead.
         if service.spec.mode != Mode::Job {
             self.record_unwatched_writer(service, revision);
         }
@@ -269,7 +270,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Records an event for each run on a node that went down. The runs stay open, because they may well be running.
+    /// Records an event for each run on a node that went down. The runs stay open, because they may
+    /// well be running.
     pub(super) fn note_lost_runs(&mut self, now: Now, node: NodeId) {
         let tasks = self.tasks_on(node).filter(|task| task.slot.is_run() && task.is_live());
         let runs = tasks.filter_map(|task| {
@@ -286,7 +288,8 @@ impl State {
         let rollout_id = service.rollout.as_ref().map(|rollout| rollout.id);
         let runs = &mut service.runs;
 
-        // The last success, the last failure and the current rollout's steps stay, however old they are.
+        // The last success, the last failure and the current rollout's steps stay, however old they
+        // are.
         let notable = [runs.last_success(), runs.last(RunOutcome::is_failure)];
         let notable = notable.map(|run| run.map(|run| run.number));
         let is_awaited = |run: &Run| rollout_id.is_some() && run.cause.rollout() == rollout_id;

@@ -1,5 +1,5 @@
-//! Helpers for all changes to a service: the compare-and-set check on its generation, incrementing it, the event and
-//! the result. Also sets which revision is stable.
+//! Helpers for all changes to a service: the compare-and-set check on its generation, incrementing
+//! it, the event and the result. Also sets which revision is stable.
 
 use super::{Now, State};
 use crate::command::{Applied, Rejection};
@@ -73,7 +73,8 @@ impl State {
         self.service_mut(id)
     }
 
-    /// Bumps the generation and records a change that replaces no tasks. Returns the result of its command.
+    /// Bumps the generation and records a change that replaces no tasks. Returns the result of its
+    /// command.
     pub(super) fn service_changed(
         &mut self,
         now: Now,
@@ -100,7 +101,8 @@ impl State {
         self.record(now, EventKind::Service { id, name, by, change });
     }
 
-    /// Whether all wanted tasks of a service run the stable revision, so that nothing is left of an earlier rollout.
+    /// Whether all wanted tasks of a service run the stable revision, so that nothing is left of an
+    /// earlier rollout.
     pub(super) fn wants_only_stable(&self, id: ServiceId) -> bool {
         let stable = self.service(id).and_then(|service| service.stable);
         let mut wanted = self.tasks_of(id).filter(|task| task.is_wanted());

@@ -77,7 +77,8 @@ impl State {
     ) -> Result<Applied, Rejection> {
         let mut update = Update { spec, by, cause };
 
-        // Report a conflict before a missing file. `pin_files` borrows the state, hence the second lookup below.
+        // Report a conflict before a missing file. `pin_files` borrows the state, hence the second
+        // lookup below.
         self.writable(id, Some(expect))?;
         self.pin_files(&mut update.spec.template)?;
 
@@ -163,8 +164,9 @@ impl State {
         if new.template == current.template { Ok(()) } else { new.check_replacing() }
     }
 
-    /// Refuses to add tasks to a service whose network another one joins. That would only be there for one of them. A
-    /// release isn't checked here, because it may stop sharing the network in a later step.
+    /// Refuses to add tasks to a service whose network another one joins. That would only be there
+    /// for one of them. A release isn't checked here, because it may stop sharing the network in a
+    /// later step.
     pub(super) fn check_network_is_unshared(
         &self,
         id: ServiceId,
@@ -186,8 +188,8 @@ impl State {
         }
     }
 
-    /// Creates the revision of an update, or finds an identical one, and starts its rollout. `reserved_id` is the
-    /// rollout's ID if the update was queued.
+    /// Creates the revision of an update, or finds an identical one, and starts its rollout.
+    /// `reserved_id` is the rollout's ID if the update was queued.
     pub(super) fn roll_out(
         &mut self,
         now: Now,
@@ -206,7 +208,8 @@ impl State {
         used_revisions.extend(service.runs.live().map(|run| run.revision));
 
         let Update { mut spec, by, cause } = update;
-        // `begin_rollout` reads the service's spec, so put the one-off checks there, and restore the others afterwards.
+        // `begin_rollout` reads the service's spec, so put the one-off checks there, and restore
+        // the others afterwards.
         let permanent_checks = spec.update.safety();
         spec.update = spec.update.for_rollout();
 
@@ -224,7 +227,8 @@ impl State {
             by: by.clone(),
             cause,
         };
-        // Forget the replica count saved for this revision: only a rollback restores it, not an update.
+        // Forget the replica count saved for this revision: only a rollback restores it, not an
+        // update.
         service.last_replicas.take_if(|(revision, _)| *revision == number);
 
         let template = service.spec.template.clone();
@@ -269,7 +273,8 @@ impl State {
         }
 
         service.set_replicas(replicas);
-        // Invalidate pending plans: a shift that was planned for fewer tasks could now overload the ready ones.
+        // Invalidate pending plans: a shift that was planned for fewer tasks could now overload the
+        // ready ones.
         self.edit_rollout(id, |rollout| rollout.seq += 1);
         self.service_changed(now, id, by, ServiceChange::Scaled { from, to: replicas })
     }
@@ -429,8 +434,8 @@ fn new_service(
     }
 }
 
-/// Remembers the stable revision's number of replicas, if an update changes it. An update that replaces another one
-/// sees that one's number, so the first stays.
+/// Remembers the stable revision's number of replicas, if an update changes it. An update that
+/// replaces another one sees that one's number, so the first stays.
 fn remember_replicas(service: &mut Service, new: Mode) {
     let mode = service.spec.mode;
     let (Some(stable), Mode::Replicated { replicas }) = (service.stable, mode) else { return };
@@ -440,7 +445,8 @@ fn remember_replicas(service: &mut Service, new: Mode) {
     }
 }
 
-/// The number of the revision with the template of `spec`, which is created unless the service has kept one.
+/// The number of the revision with the template of `spec`, which is created unless the service has
+/// kept one.
 fn find_or_add_revision(
     service: &mut Service,
     spec: &ServiceSpec,
@@ -483,8 +489,8 @@ fn new_revision(
     })
 }
 
-/// Keeps the newest [`REVISIONS_KEPT`] revisions. It also keeps older ones that tasks run, that are current or stable,
-/// or that belong to the current rollout.
+/// Keeps the newest [`REVISIONS_KEPT`] revisions. It also keeps older ones that tasks run, that are
+/// current or stable, or that belong to the current rollout.
 fn prune_revisions(service: &mut Service, in_use: &BTreeSet<RevisionNumber>) {
     let surplus = service.revisions.len().saturating_sub(REVISIONS_KEPT);
     let old: Vec<_> = service.revisions.keys().copied().take(surplus).collect();

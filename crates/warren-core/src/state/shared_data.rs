@@ -9,8 +9,8 @@ use crate::scheduler::is_met;
 use crate::spec::{AppName, Mount, ServiceSpec};
 
 impl State {
-    /// The directories of a node that `spec` writes to, and its service doesn't yet. Only those can be a hazard, so
-    /// that sharing on purpose is accepted once.
+    /// The directories of a node that `spec` writes to, and its service doesn't yet. Only those can
+    /// be a hazard, so that sharing on purpose is accepted once.
     #[must_use]
     pub fn new_data_paths<'s>(&self, spec: &'s ServiceSpec) -> Vec<&'s str> {
         let current = self.service_named(&spec.name).filter(|service| !service.deleting);
@@ -20,15 +20,16 @@ impl State {
         paths
     }
 
-    /// The hazard of a release that results in `after`, if it's from another project. Compose names a project after its
-    /// directory, and many are called `docker`.
+    /// The hazard of a release that results in `after`, if it's from another project. Compose names
+    /// a project after its directory, and many are called `docker`.
     pub(super) fn replaced_app(&self, after: &Self, app: &AppName) -> Option<Hazard> {
         let old = self.app(app).ok()?.git_remote.clone();
         let new = after.app(app).ok()?.git_remote.clone();
         (!old.is_empty() && old != new).then(|| Hazard::ReplacesApp { app: app.clone(), old, new })
     }
 
-    /// The hazard of giving `spec` to a service of `app`, or of none, if a service outside it writes to the same path.
+    /// The hazard of giving `spec` to a service of `app`, or of none, if a service outside it
+    /// writes to the same path.
     pub(super) fn shared_data(&self, app: Option<&AppName>, spec: &ServiceSpec) -> Option<Hazard> {
         let is_stranger = |other: &Service| {
             other.spec.name != spec.name && (app.is_none() || other.app.as_ref() != app)

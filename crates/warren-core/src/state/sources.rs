@@ -48,7 +48,8 @@ impl State {
         self.sources().filter(|source| !self.has_current_seal(&source.settings.credential))
     }
 
-    /// Refuses a command that changes what a source declares. Rollbacks, restarts and the autoscaler don't.
+    /// Refuses a command that changes what a source declares. Rollbacks, restarts and the
+    /// autoscaler don't.
     pub(super) fn check_drift(&self, now: Now, command: &Command) -> Result<(), Rejection> {
         let Some(source) = self.conflicting_source(command) else { return Ok(()) };
         if source.is_overridden(now.at) {
@@ -87,7 +88,8 @@ impl State {
         source.declares(&service.spec.name).then_some(source)
     }
 
-    /// Keeps the declared versions of these services out, until a commit changes them or a user retries.
+    /// Keeps the declared versions of these services out, until a commit changes them or a user
+    /// retries.
     pub(super) fn hold_services(
         &mut self,
         app: &AppName,
@@ -168,7 +170,8 @@ impl State {
             SourceChange::Sync { seq, declaration, members, node, is_confirmed } => {
                 source.check_sync(seq, &declaration)?;
 
-                // Work on a copy: the commit's event has to precede those of the release, which may still be refused.
+                // Work on a copy: the commit's event has to precede those of the release, which may
+                // still be refused.
                 let mut new_state = self.clone();
                 new_state.record_commit(now, &mut source, declaration, &by);
                 if let Some(members) = members {
@@ -250,7 +253,8 @@ impl State {
         by: Actor,
     ) -> Result<Applied, Rejection> {
         let name = &source.name;
-        // Don't let a commit start a stopped app: whoever has stopped it may be restoring its files.
+        // Don't let a commit start a stopped app: whoever has stopped it may be restoring its
+        // files.
         if self.services_of(name).any(|service| service.stopped && !service.deleting) {
             return Err(Rejection::NotNow(format!(
                 "{name} is stopped, so commits wait for `warren app start {name}`"
@@ -288,8 +292,9 @@ impl State {
 
     /// The number of the release that `release` restores, if its commit reverts the last one.
     ///
-    /// `git revert` of a release is a rollback: it's fast, and runs no migration again. That's not so if it has a
-    /// ceiling, or if the release before had been rolled back by hand, so that something else ran in its place.
+    /// `git revert` of a release is a rollback: it's fast, and runs no migration again. That's not
+    /// so if it has a ceiling, or if the release before had been rolled back by hand, so that
+    /// something else ran in its place.
     fn revert_target(&self, name: &AppName, release: &Release) -> Option<u32> {
         let app = self.app(name).ok()?;
         let previous = app.previous(None)?;

@@ -42,8 +42,9 @@ impl State {
         Ok(())
     }
 
-    /// Takes back the acceptance of a revision for which the old one is standing in. Whatever a user does next has to
-    /// start from the version that serves, or it would first wait for the one that's down.
+    /// Takes back the acceptance of a revision for which the old one is standing in. Whatever a
+    /// user does next has to start from the version that serves, or it would first wait for the one
+    /// that's down.
     ///
     /// This changes the state, so call it only once the command can't be refused any more.
     pub(super) fn revoke_if_stood_in(&mut self, now: Now, id: ServiceId) {
@@ -56,7 +57,8 @@ impl State {
         // This can't be refused: `accepted_but_down` is one of the cases that it accepts.
         let _stale = self.revoke_acceptance(now, id);
 
-        // It's a user who leaves this revision, as in any rollback by hand, so they may return to it.
+        // It's a user who leaves this revision, as in any rollback by hand, so they may return to
+        // it.
         let revision =
             self.service_mut(id).ok().and_then(|service| service.revisions.get_mut(&rollout.to));
         if let Some(revision) = revision {
@@ -64,7 +66,8 @@ impl State {
         }
     }
 
-    /// The revision of an unfinished rollout that has traffic, and that a new rollout to `to` will replace.
+    /// The revision of an unfinished rollout that has traffic, and that a new rollout to `to` will
+    /// replace.
     pub(super) fn predecessor(&self, id: ServiceId, to: RevisionNumber) -> Option<Predecessor> {
         let service = self.service(id)?;
         let rollout = service.rollout.as_ref().filter(|rollout| !rollout.phase.is_accepted())?;

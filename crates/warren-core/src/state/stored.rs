@@ -41,8 +41,8 @@ pub(super) struct Stored {
     pub(super) applied: LogIndex,
     pub(super) time: ClusterTime,
     pub(super) last_id: u64,
-    /// The highest generation of any deleted service. New services start above it, so that a generation which was read
-    /// before a service was created again never matches.
+    /// The highest generation of any deleted service. New services start above it, so that a
+    /// generation which was read before a service was created again never matches.
     pub(super) last_deleted_generation: u64,
     pub(super) traffic_epoch: u64,
     pub(super) cluster: Option<Arc<Cluster>>,
@@ -103,7 +103,8 @@ pub(super) struct Stored {
     pub(super) image_facts: OrdMap<PinnedImage, Arc<ImageFacts>>,
 }
 
-/// The history of a path on the nodes. Warren doesn't know on which of them it has data, so they all share it.
+/// The history of a path on the nodes. Warren doesn't know on which of them it has data, so they
+/// all share it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BindHistory {
@@ -118,7 +119,8 @@ pub(super) struct BindHistory {
 pub(super) struct Certificates {
     pub(super) hosts: OrdMap<RouteHost, Arc<HostCertificate>>,
     pub(super) account: Option<Arc<AcmeAccount>>,
-    /// The secrets that hostnames used before they switched to `tls=auto`, until their first order succeeds.
+    /// The secrets that hostnames used before they switched to `tls=auto`, until their first order
+    /// succeeds.
     pub(super) interim: OrdMap<RouteHost, FileName>,
 }
 
@@ -152,7 +154,8 @@ pub(super) struct Backups {
     pub(super) paused_sources: BTreeSet<AppName>,
     pub(super) volumes: OrdMap<VolumeName, Arc<Catalog>>,
     pub(super) cluster: Arc<Catalog>,
-    /// The last entry that calls for a backup of the state, until the leader has tried to upload it.
+    /// The last entry that calls for a backup of the state, until the leader has tried to upload
+    /// it.
     pub(super) state_request: Option<LogIndex>,
     /// Whether that upload is followed by a full check.
     pub(super) verifies_state: bool,

@@ -1,4 +1,5 @@
-//! Nodes that miss a change of managers while they're down, and may not recognize their cluster afterwards.
+//! Nodes that miss a change of managers while they're down, and may not recognize their cluster
+//! afterwards.
 
 use super::State;
 use crate::cluster::known_managers::RECONNECT_ADVICE;
@@ -7,8 +8,9 @@ use crate::objects::node::Role;
 use std::collections::BTreeSet;
 
 impl State {
-    /// Warns of the nodes that are down, and still trust `former` as a manager. This is an estimate: the state
-    /// doesn't say which managers voted, nor exactly when a node last heard of them.
+    /// Warns of the nodes that are down, and still trust `former` as a manager. This is an
+    /// estimate: the state doesn't say which managers voted, nor exactly when a node last heard of
+    /// them.
     #[must_use]
     pub fn stranding_warnings(&self, former: NodeId) -> Vec<String> {
         let managers = self.manager_ids();

@@ -55,8 +55,8 @@ impl State {
 
         self.prune_exited_tasks(service.id, placements);
         if service.spec.network.is_scoped() {
-            // Bump the epoch, because the node only starts a task with a scoped network once it has acknowledged a
-            // traffic view with the task's address.
+            // Bump the epoch, because the node only starts a task with a scoped network once it has
+            // acknowledged a traffic view with the task's address.
             self.stored.traffic_epoch += 1;
         }
 
@@ -110,7 +110,8 @@ impl State {
         let rollout = service.active_rollout().cloned();
 
         let is_open = |node| self.node(node).is_some_and(|node| node.is_open());
-        // With a fresh baseline, a new task of the old revision starts beside one that predates the rollout.
+        // With a fresh baseline, a new task of the old revision starts beside one that predates the
+        // rollout.
         let needs_fresh_baseline = |task: &Task| {
             rollout.as_ref().is_some_and(|rollout| {
                 let is_fresh = rollout.settings.analysis.metrics.baseline == Baseline::Fresh;
@@ -292,7 +293,8 @@ impl State {
         Applied::Done
     }
 
-    /// Moves a task to a later phase. A late or duplicate report, or one about another node's task, changes nothing.
+    /// Moves a task to a later phase. A late or duplicate report, or one about another node's task,
+    /// changes nothing.
     pub(super) fn advance_task(&mut self, now: Now, node: NodeId, edge: TaskEdge) {
         let Some(task) = self.task_mut(edge.task) else { return };
         if task.node != node || task.phase.is_final() || edge.phase <= task.phase {
@@ -310,7 +312,8 @@ impl State {
         if edge.phase == TaskPhase::Lost && !is_run {
             self.note_reset(now, task.service);
         }
-        // Don't count a missing volume as a failure: no other task starts anyway before an operator has decided.
+        // Don't count a missing volume as a failure: no other task starts anyway before an operator
+        // has decided.
         if has_failed
             && !is_run
             && task.desired == Desired::Run
@@ -373,7 +376,8 @@ impl State {
     }
 
     fn record_task(&mut self, now: Now, task: &Task, change: TaskChange) {
-        // A run has events of its own. One that is due every minute would otherwise push all others out.
+        // A run has events of its own. One that is due every minute would otherwise push all others
+        // out.
         if task.slot.is_run() {
             return;
         }

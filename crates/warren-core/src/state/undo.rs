@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 
 /// How often the snapshot is tried, and a restore. A change of the leader is enough to fail one.
 const ATTEMPTS: u32 = 3;
-/// How much data is saved without being asked to. Visitors wait for the copy, which takes a small server seconds.
+/// How much data is saved without being asked to. Visitors wait for the copy, which takes a small
+/// server seconds.
 const UNASKED_SIZE_MAX: Bytes = Bytes(256 << 20);
 
 impl State {
@@ -56,8 +57,8 @@ impl State {
         self.stored.traffic_epoch += 1;
     }
 
-    /// Handles the end of a task that may have talked to others. It may have fetched mail or charged a card, and only
-    /// its data knows.
+    /// Handles the end of a task that may have talked to others. It may have fetched mail or
+    /// charged a card, and only its data knows.
     pub(super) fn note_exposure(&mut self, task: &Task) {
         let Some(service) = self.service(task.service) else { return };
         let is_optional = service.rollout.as_ref().is_some_and(|live| live.data.is_undo_optional);
@@ -68,7 +69,8 @@ impl State {
         }
     }
 
-    /// Handles the start of a run that was requested before the snapshot, which doesn't have what the run will write.
+    /// Handles the start of a run that was requested before the snapshot, which doesn't have what
+    /// the run will write.
     pub(super) fn note_run_on_data(&mut self, service: &Service) {
         let undo = service.rollout.as_ref().map(|rollout| rollout.data.undo);
         if matches!(undo, Some(Undo::Saving | Undo::Saved(_))) {
@@ -78,8 +80,8 @@ impl State {
         }
     }
 
-    /// Whether a template writes to a volume that its app marks as external. Others may use that by its name in Docker,
-    /// and would neither be noticed nor follow the switch to a restored copy.
+    /// Whether a template writes to a volume that its app marks as external. Others may use that by
+    /// its name in Docker, and would neither be noticed nor follow the switch to a restored copy.
     pub(super) fn writes_to_external(&self, service: &Service, template: &Template) -> bool {
         let Some(release) = self.last_release_of(service) else { return false };
         template.writable_volumes(Slot(1)).any(|name| release.is_external(&name))
@@ -95,7 +97,8 @@ impl State {
             || self.services().any(|other| is_joined(other))
     }
 
-    /// A volume that hasn't been measured counts as empty, because a timeout bounds the copy anyway.
+    /// A volume that hasn't been measured counts as empty, because a timeout bounds the copy
+    /// anyway.
     pub(super) fn is_small_enough_to_save(&self, template: &Template) -> bool {
         let volumes = template.writable_volumes(Slot(1));
         let sizes = volumes.filter_map(|name| Some(self.volume(&name)?.size?.size.bytes.0));
@@ -128,8 +131,8 @@ impl State {
         }
     }
 
-    /// Whether a snapshot that nobody has asked for is tried again. No other has the old task's last writes, but one
-    /// that has taken too long would only make visitors wait again.
+    /// Whether a snapshot that nobody has asked for is tried again. No other has the old task's
+    /// last writes, but one that has taken too long would only make visitors wait again.
     fn repeats_snapshot(&self, now: Now, id: ServiceId, ended: &Transfer) -> bool {
         let rollout = self.service(id).and_then(|service| service.rollout.as_ref());
         let Some(rollout) = rollout.filter(|rollout| !rollout.phase.is_back()) else {
@@ -143,8 +146,8 @@ impl State {
             && now.at.since(rollout.progress_at) < OPTIONAL_UNDO_TIMEOUT
     }
 
-    /// Makes the rollout's snapshot that of its release too, if it has the same volumes. It also has the old task's
-    /// last writes, which `app rollback --with-data` would otherwise lose.
+    /// Makes the rollout's snapshot that of its release too, if it has the same volumes. It also
+    /// has the old task's last writes, which `app rollback --with-data` would otherwise lose.
     fn update_release_snapshot(&mut self, id: ServiceId, snapshot: &Transfer) {
         let Some(service) = self.service(id) else { return };
         let Some(app) = service.app.clone() else { return };
@@ -165,7 +168,8 @@ impl State {
         }
     }
 
-    /// Whether no other service mounts its volumes. Even a read-only mount can reach a task, through a Unix socket.
+    /// Whether no other service mounts its volumes. Even a read-only mount can reach a task,
+    /// through a Unix socket.
     pub(crate) fn has_volumes_to_itself(&self, service: &Service) -> bool {
         let volumes: Vec<_> = service.spec.template.writable_volumes(Slot(1)).collect();
         let shares_any =
@@ -195,8 +199,8 @@ impl State {
         }
     }
 
-    /// Retries a restore. Without a snapshot that the user has asked for, the update ends before the new image starts,
-    /// because they're counting on a way back.
+    /// Retries a restore. Without a snapshot that the user has asked for, the update ends before
+    /// the new image starts, because they're counting on a way back.
     fn fail_undo(&mut self, now: Now, id: ServiceId, why: &str) {
         let Some(rollout) = self.service(id).and_then(|service| service.rollout.clone()) else {
             return;
@@ -240,7 +244,8 @@ impl Service {
         written.filter(|name| old.is_some_and(|old| old.template.may_mount(name))).collect()
     }
 
-    /// Whether this revision's tasks are kept out of the traffic view, because a restore would discard their writes.
+    /// Whether this revision's tasks are kept out of the traffic view, because a restore would
+    /// discard their writes.
     pub(crate) fn is_quarantined(&self, revision: RevisionNumber) -> bool {
         self.rollout.as_ref().is_some_and(|live| live.to == revision && live.data.can_undo())
     }

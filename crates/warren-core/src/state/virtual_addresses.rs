@@ -1,4 +1,5 @@
-//! The virtual addresses of services. A service keeps its address, and gets it back if it's deleted and created again.
+//! The virtual addresses of services. A service keeps its address, and gets it back if it's deleted
+//! and created again.
 
 use super::State;
 use crate::id::ServiceId;

@@ -10,8 +10,8 @@ use crate::spec::{ServiceName, ServiceSpec};
 use crate::traffic::split_rules;
 
 impl State {
-    /// Lets the rollout of a service go on during the freezes that hold it now, if `consent` allows that. Returns
-    /// whether there was one.
+    /// Lets the rollout of a service go on during the freezes that hold it now, if `consent` allows
+    /// that. Returns whether there was one.
     pub(super) fn waive_freezes(
         &mut self,
         now: Now,
@@ -51,8 +51,8 @@ impl State {
         })
     }
 
-    /// Refuses a change from `before` that sends more requests to the new revision during a freeze. Match rules and
-    /// mirroring apply at once, whatever its weight.
+    /// Refuses a change from `before` that sends more requests to the new revision during a freeze.
+    /// Match rules and mirroring apply at once, whatever its weight.
     pub(super) fn check_split_rules(
         &self,
         before: &Self,
@@ -99,7 +99,8 @@ impl State {
         hazards.collect()
     }
 
-    /// Adds a waiver to the current rollout, and to its timeline. `reason` says why the gate was closed.
+    /// Adds a waiver to the current rollout, and to its timeline. `reason` says why the gate was
+    /// closed.
     pub(super) fn waive(
         &mut self,
         now: Now,

@@ -1,4 +1,5 @@
-//! Keeps the [`DataHistory`] of volumes and bind mounts, and answers which images are too old for them.
+//! Keeps the [`DataHistory`] of volumes and bind mounts, and answers which images are too old for
+//! them.
 //!
 //! An image is recorded when a node sees it change the data, or when nobody watches it any longer.
 
@@ -13,7 +14,8 @@ use crate::rollout::{Mounts, Outcome, ResolvedImage};
 use crate::spec::{MountKind, ServiceName, Template, VolumeName, normalize_path};
 use std::sync::Arc;
 
-/// The number of bind mounts with a history. Nothing tells Warren that a directory is gone, so the oldest are dropped.
+/// The number of bind mounts with a history. Nothing tells Warren that a directory is gone, so the
+/// oldest are dropped.
 const BINDS_MAX: usize = 10_000;
 
 /// Data that a template writes to.
@@ -32,7 +34,8 @@ impl DataRef {
 }
 
 impl State {
-    /// A successor of the image of `template` in `service` that may have converted the data that `template` mounts.
+    /// A successor of the image of `template` in `service` that may have converted the data that
+    /// `template` mounts.
     pub(crate) fn newer_writer(
         &self,
         service: &ServiceName,
@@ -42,7 +45,8 @@ impl State {
         data.iter().find_map(|data| self.history(data)?.newer_than(service, template))
     }
 
-    /// Whether the image of `template` is known to be older than that of `current`, or has no data to convert.
+    /// Whether the image of `template` is known to be older than that of `current`, or has no data
+    /// to convert.
     pub(super) fn is_earlier_writer(
         &self,
         service: &ServiceName,
@@ -94,7 +98,8 @@ impl State {
         }
     }
 
-    /// The history of a volume's current data. That of a path is shared with the mounts that are no volumes.
+    /// The history of a volume's current data. That of a path is shared with the mounts that are no
+    /// volumes.
     pub(super) fn history_of(&self, name: &VolumeName) -> Option<&DataHistory> {
         self.history(&self.data_of_volume(name))
     }
@@ -123,8 +128,8 @@ impl State {
         }
     }
 
-    /// Records the image of a new task unless nodes watch it. Even a known one needs that, because a restore may have
-    /// taken it out of the history.
+    /// Records the image of a new task unless nodes watch it. Even a known one needs that, because
+    /// a restore may have taken it out of the history.
     pub(super) fn record_unwatched_writer(&mut self, service: &Service, revision: RevisionNumber) {
         let Some(kept) = service.revisions.get(&revision) else { return };
         let name = &service.spec.name;
@@ -146,7 +151,8 @@ impl State {
         });
     }
 
-    /// Records who has the data once the current rollout has ended with `outcome`. Its nodes stop watching then.
+    /// Records who has the data once the current rollout has ended with `outcome`. Its nodes stop
+    /// watching then.
     pub(super) fn record_writer_of_rollout(&mut self, id: ServiceId, outcome: Outcome) {
         let Some(service) = self.service(id).cloned() else { return };
         let Some(rollout) = &service.rollout else { return };
@@ -172,22 +178,24 @@ impl State {
             self.record_revision(id, stable);
         }
 
-        // A rollout that supersedes this one goes on watching, but nothing does for a deleted service.
+        // A rollout that supersedes this one goes on watching, but nothing does for a deleted
+        // service.
         let is_abandoned = outcome == Outcome::Cancelled && rollout.data.mounts == Mounts::Watched;
         if rollout.has_placed_task && (rollout.data.mounts == Mounts::Changed || is_abandoned) {
             self.record_revision(id, rollout.to);
         }
     }
 
-    /// The history of the data that an item of a restore puts in place. `None` for a backup or an import, whose
-    /// writers are unknown.
+    /// The history of the data that an item of a restore puts in place. `None` for a backup or an
+    /// import, whose writers are unknown.
     pub(super) fn restored_history(&self, item: &TransferItem) -> Option<&DataHistory> {
         let DataSource::Volume(source) = &item.source else { return None };
         let mut copies = self.copies_of(&source.volume).iter();
         Some(&copies.rfind(|copy| copy.location == *source)?.history)
     }
 
-    /// Gives the volumes of a restore the histories of their copies. Where that's unknown, the volume keeps its own.
+    /// Gives the volumes of a restore the histories of their copies. Where that's unknown, the
+    /// volume keeps its own.
     pub(super) fn restore_histories(&mut self, transfer: &Transfer) {
         if transfer.kind != TransferKind::Restore {
             return;
@@ -195,8 +203,8 @@ impl State {
 
         for item in &transfer.items {
             let Some(mut history) = self.restored_history(item).cloned() else { continue };
-            // The user has accepted it if a running image is too old for this copy. A rollback's own restore comes
-            // before the older image instead.
+            // The user has accepted it if a running image is too old for this copy. A rollback's
+            // own restore comes before the older image instead.
             if transfer.parent.is_none() {
                 for service in self.services_mounting(transfer) {
                     history.rewind_to(&service.spec.name, &service.spec.template);

@@ -1,4 +1,5 @@
-//! What nodes have acknowledged about the traffic view, and how long the leader waits for those that haven't.
+//! What nodes have acknowledged about the traffic view, and how long the leader waits for those
+//! that haven't.
 
 use super::expiry::{TRAFFIC_LATE, cut_off_within};
 use crate::id::{NodeId, TaskId};
@@ -8,12 +9,15 @@ use crate::time::ClusterTime;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The deadlines for a DNS server that does not hear from the leader. Both follow from the lease of nodes:
+/// The deadlines for a DNS server that does not hear from the leader. Both follow from the lease of
+/// nodes:
 ///
-/// - Until `cut_off`, it may answer as if nothing had changed. From then on, it answers as [`TrafficView::cut_off`]
-///   says: with a short TTL, and without a revision that is being rolled back. It still answers with stable revisions.
-/// - Until `given_up`, the leader waits for it before a task stops, even a task of a stable revision. By then, a silent
-///   node is down. If a machine was only paused for a while, the tasks that it knows are still there.
+/// - Until `cut_off`, it may answer as if nothing had changed. From then on, it answers as
+///   [`TrafficView::cut_off`] says: with a short TTL, and without a revision that is being rolled
+///   back. It still answers with stable revisions.
+/// - Until `given_up`, the leader waits for it before a task stops, even a task of a stable
+///   revision. By then, a silent node is down. If a machine was only paused for a while, the tasks
+///   that it knows are still there.
 ///
 /// [`TrafficView::cut_off`]: super::TrafficView::cut_off
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,10 +38,11 @@ impl SilenceDeadlines {
     }
 }
 
-/// When every DNS server is serving `epoch`, which was created at `since`: each has either acknowledged it, or been
-/// waited for until it was [given up](SilenceDeadlines::given_up). A server without a session uses its old view for
-/// just as long. A new leader doesn't know about servers that it hasn't heard from yet, and it publishes no changes
-/// until it has listened to all nodes.
+/// When every DNS server is serving `epoch`, which was created at `since`: each has either
+/// acknowledged it, or been waited for until it was [given up](SilenceDeadlines::given_up). A
+/// server without a session uses its old view for just as long. A new leader doesn't know about
+/// servers that it hasn't heard from yet, and it publishes no changes until it has listened to all
+/// nodes.
 #[must_use]
 pub fn settled_at(
     state: &State,
@@ -60,8 +65,8 @@ pub fn settled_at(
     settled.max().unwrap_or(since).min(cut_off).max(since)
 }
 
-/// The draining tasks that no client uses any longer, as confirmed by every node that's up. Empty if any of them hasn't
-/// reported.
+/// The draining tasks that no client uses any longer, as confirmed by every node that's up. Empty
+/// if any of them hasn't reported.
 #[must_use]
 pub fn drained(state: &State, observed: &Observed) -> BTreeSet<TaskId> {
     let up = state.nodes().filter(|node| node.up);
@@ -87,8 +92,8 @@ mod tests {
     use crate::command::Command;
     use crate::state::tests::Feed;
 
-    /// Regression test: the leader of three managers was killed during a rolling update, and its successor stopped
-    /// drained tasks before telling any resolver that they were out of traffic.
+    /// Regression test: the leader of three managers was killed during a rolling update, and its
+    /// successor stopped drained tasks before telling any resolver that they were out of traffic.
     #[test]
     fn new_leader_waits_until_it_has_published_committed_changes() {
         let at = |seconds: u64| ClusterTime::from_ms(seconds * 1000);

@@ -103,8 +103,8 @@ pub fn service_traffic(state: &State, observed: &Observed, service: &Service) ->
     traffic
 }
 
-/// The rules of the current rollout. In a rollback, nobody is sent to the new revision on purpose any more, but users
-/// stay sticky, so that each of them moves back once.
+/// The rules of the current rollout. In a rollback, nobody is sent to the new revision on purpose
+/// any more, but users stay sticky, so that each of them moves back once.
 pub(crate) fn split_rules(service: &Service) -> Option<SplitRules> {
     let live = service.active_rollout().filter(|live| live.kind == Kind::Update)?;
     let UpdateSettings { match_rules, sticky, mirror, .. } = &service.spec.update;

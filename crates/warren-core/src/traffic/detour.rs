@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Paths {
-    /// Marks the tasks behind broken paths as not ready, for each service that has a ready one elsewhere.
+    /// Marks the tasks behind broken paths as not ready, for each service that has a ready one
+    /// elsewhere.
     pub fn avoid_broken(&self, view: &mut Arc<TrafficView>) {
         if self.broken.is_empty() {
             return;
@@ -22,8 +23,8 @@ impl Paths {
                 }
             }
 
-            // Only avoid a task if its own revision or the stable one can take over. The probes may be wrong, so they
-            // must never hand the stable revision's traffic to a canary.
+            // Only avoid a task if its own revision or the stable one can take over. The probes may
+            // be wrong, so they must never hand the stable revision's traffic to a canary.
             let reaches_stable =
                 service.stable.is_some_and(|stable| reachable_revisions.contains(&stable));
             let is_avoided = |endpoint: &Endpoint| {

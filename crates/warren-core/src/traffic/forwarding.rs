@@ -4,8 +4,9 @@ use super::traffic_view::{Endpoint, ServiceTraffic, has_weight};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// Scales a revision's weight (at most 1,000) so that it can be divided among its tasks without a noticeable remainder.
-/// The weights of a service add up to at most 10⁹, which fits the kernel's 32-bit random numbers.
+/// Scales a revision's weight (at most 1,000) so that it can be divided among its tasks without a
+/// noticeable remainder. The weights of a service add up to at most 10⁹, which fits the kernel's
+/// 32-bit random numbers.
 const SCALE: u32 = 1_000_000;
 
 /// A task that gets new connections to a virtual address.
@@ -17,11 +18,11 @@ pub struct Forwarded {
     pub weight: u32,
 }
 
-/// The tasks that get new connections, with the same weights as in DNS answers. `endpoints` are those of `service` that
-/// this node can reach, and `is_ready` says which of them are ready.
+/// The tasks that get new connections, with the same weights as in DNS answers. `endpoints` are
+/// those of `service` that this node can reach, and `is_ready` says which of them are ready.
 ///
-/// If none is ready, the running tasks of the serving revision are used anyway: the members of a clustered service
-/// often have to reach each other before any of them can become ready.
+/// If none is ready, the running tasks of the serving revision are used anyway: the members of a
+/// clustered service often have to reach each other before any of them can become ready.
 #[must_use]
 pub fn forwarded(
     service: &ServiceTraffic,
@@ -68,7 +69,8 @@ mod tests {
     use crate::id::{NodeId, RevisionNumber, TaskId};
     use crate::units::Weight;
 
-    /// Tasks are `(revision, ready)`, and v1 is stable. Returns each task's percentage of the connections.
+    /// Tasks are `(revision, ready)`, and v1 is stable. Returns each task's percentage of the
+    /// connections.
     fn percentages(weights: &[u16], tasks: &[(u32, bool)]) -> Vec<u64> {
         let endpoints = (0_u8..).zip(tasks).map(|(number, &(revision, ready))| Endpoint {
             task: TaskId(number.into()),

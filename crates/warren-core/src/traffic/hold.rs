@@ -1,7 +1,8 @@
-//! Holding: while Warren itself has stopped a service, its clients wait instead of failing (ADR-057).
+//! Holding: while Warren itself has stopped a service, its clients wait instead of failing
+//! (ADR-057).
 //!
-//! The leader derives the hold from the state, and each node times it by its own clock. So it ends even if no node ever
-//! hears from a leader again.
+//! The leader derives the hold from the state, and each node times it by its own clock. So it ends
+//! even if no node ever hears from a leader again.
 
 use super::traffic_view::{PublishedTraffic, ServiceTraffic, TrafficView};
 use crate::objects::app::Progress;
@@ -19,10 +20,12 @@ use std::time::Duration;
 
 /// How long a node holds a service's clients at most.
 pub const HOLD_MAX: Duration = Duration::from_secs(60);
-/// How long one request or connection waits during a hold. Most clients and load balancers give up after 30s to 60s.
+/// How long one request or connection waits during a hold. Most clients and load balancers give up
+/// after 30s to 60s.
 pub const HELD_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Whether Warren has stopped the last task of a service in order to start another, which hasn't been ready yet.
+/// Whether Warren has stopped the last task of a service in order to start another, which hasn't
+/// been ready yet.
 pub(super) fn is_held(
     state: &State,
     observed: &Observed,
@@ -64,7 +67,8 @@ pub(super) fn is_held(
         || is_being_replaced(state, observed, service)
 }
 
-/// Whether the last task to leave was stopped for a restart, a restore or a move, and its successor is on its way.
+/// Whether the last task to leave was stopped for a restart, a restore or a move, and its successor
+/// is on its way.
 fn is_being_replaced(state: &State, observed: &Observed, service: &Service) -> bool {
     let tasks = || state.tasks_of(service.id);
     let left = tasks().filter(|task| !task.is_wanted());
@@ -80,7 +84,8 @@ fn is_being_replaced(state: &State, observed: &Observed, service: &Service) -> b
         return true;
     }
 
-    // A new leader doesn't know whether the successor has been ready, so it only trusts a recent stop.
+    // A new leader doesn't know whether the successor has been ready, so it only trusts a recent
+    // stop.
     let is_recent = last.changed.after(HOLD_MAX) > observed.since;
     let is_starting = |task: &Task| {
         let has_exited = observed.tasks.get(&task.id).is_some_and(|report| report.restarts > 0);
@@ -99,8 +104,9 @@ pub(crate) fn describe_gap(gap: Duration) -> String {
 }
 
 impl PublishedTraffic {
-    /// Whether connections to this port of a virtual address go through the proxy during a hold, although they
-    /// otherwise don't. A web server in front wouldn't wait for its kernel's retries: Caddy gives up after 3s.
+    /// Whether connections to this port of a virtual address go through the proxy during a hold,
+    /// although they otherwise don't. A web server in front wouldn't wait for its kernel's retries:
+    /// Caddy gives up after 3s.
     #[must_use]
     pub fn is_held_by_proxy(&self) -> bool {
         self.app == AppProtocol::Tcp && is_web_port(self.port.port)
@@ -108,8 +114,8 @@ impl PublishedTraffic {
 }
 
 impl TrafficView {
-    /// The tasks that still reach a held service at its virtual address: its own, and those of its peers. Members of a
-    /// replicated store can't become ready without each other.
+    /// The tasks that still reach a held service at its virtual address: its own, and those of its
+    /// peers. Members of a replicated store can't become ready without each other.
     #[must_use]
     pub fn exempt_from_hold(&self, service: &ServiceTraffic) -> BTreeSet<Ipv4Addr> {
         let peers = service.peers.iter().filter_map(|name| self.services.get(name));

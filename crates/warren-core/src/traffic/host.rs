@@ -16,15 +16,16 @@ pub struct Host {
     pub node: NodeId,
     /// The node's own address.
     pub address: IpAddr,
-    /// The addresses of its containers. Absent if its tasks are processes, which listen on loopback addresses.
+    /// The addresses of its containers. Absent if its tasks are processes, which listen on loopback
+    /// addresses.
     pub subnet: Option<Ipv4Net>,
     /// Whether and how traffic between its containers and those of other nodes is encrypted.
     pub encryption: Encryption,
-    /// The loopback addresses that stand in for virtual addresses on this node. Absent if its tasks are containers,
-    /// which reach the virtual addresses themselves.
+    /// The loopback addresses that stand in for virtual addresses on this node. Absent if its tasks
+    /// are containers, which reach the virtual addresses themselves.
     pub virtual_share: Option<Ipv4Net>,
-    /// Whether the node lacks the kernel rules with which its containers see their clients' addresses. Only the node
-    /// itself sets this, in the view for its own data plane.
+    /// Whether the node lacks the kernel rules with which its containers see their clients'
+    /// addresses. Only the node itself sets this, in the view for its own data plane.
     pub hides_clients: bool,
 }
 
@@ -51,8 +52,8 @@ impl Host {
         }
     }
 
-    /// The address at which this node serves the virtual address `shared` of a service. `None` if its tasks are
-    /// processes and its loopback addresses don't go that far.
+    /// The address at which this node serves the virtual address `shared` of a service. `None` if
+    /// its tasks are processes and its loopback addresses don't go that far.
     #[must_use]
     pub fn virtual_address(&self, shared: Ipv4Addr) -> Option<Ipv4Addr> {
         let Some(share) = self.virtual_share else { return Some(shared) };
@@ -61,7 +62,8 @@ impl Host {
     }
 }
 
-/// The slice of [`VIRTUAL_LOOPBACK_POOL`] that has the same offset in it as `subnet` has in [`LOOPBACK_POOL`].
+/// The slice of [`VIRTUAL_LOOPBACK_POOL`] that has the same offset in it as `subnet` has in
+/// [`LOOPBACK_POOL`].
 fn virtual_share(subnet: Ipv4Net) -> Option<Ipv4Net> {
     let place = subnet.network() & LOOPBACK_POOL.hostmask();
     Ipv4Net::new(VIRTUAL_LOOPBACK_POOL.network() | place, subnet.prefix_len()).ok()

@@ -1,7 +1,8 @@
 //! Keeps a service reachable while its last task is only suspected.
 //!
-//! A task normally loses its traffic at the first failed health probe, which is cheap while others can take over. If
-//! none can, one slow `pg_isready` would be an outage, so the task keeps its traffic until its check has really failed.
+//! A task normally loses its traffic at the first failed health probe, which is cheap while others
+//! can take over. If none can, one slow `pg_isready` would be an outage, so the task keeps its
+//! traffic until its check has really failed.
 
 use super::traffic_view::{Endpoint, ServiceTraffic, TrafficView};
 use crate::assignment::Assignments;
@@ -25,8 +26,8 @@ pub(super) fn keep_last_resort(service: &mut ServiceTraffic, observed: &Observed
     }
 }
 
-/// Whether a ready task of `revision` may take the traffic of a suspected one. A failed page is more than a suspicion,
-/// so even a version that has had no visitors yet may then stand in.
+/// Whether a ready task of `revision` may take the traffic of a suspected one. A failed page is
+/// more than a suspicion, so even a version that has had no visitors yet may then stand in.
 fn may_take_over(
     service: &ServiceTraffic,
     revision: RevisionNumber,
@@ -36,7 +37,8 @@ fn may_take_over(
         || (suspect.is_outdone && service.stand_ins.contains(&revision))
 }
 
-/// Which of a node's own tasks may get traffic. The node applies this at once, even without a leader.
+/// Which of a node's own tasks may get traffic. The node applies this at once, even without a
+/// leader.
 #[must_use]
 pub fn local_readiness(
     view: &TrafficView,

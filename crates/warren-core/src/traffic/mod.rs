@@ -1,7 +1,7 @@
 //! The traffic view, which says where traffic goes. Every DNS server and proxy serves from it.
 //!
-//! The leader builds a [`TrafficView`] with [`view`]. Each node indexes it for [`dns`] and [`route`], and acknowledges
-//! its epoch. [`settled_at`] tells the leader when all of them have.
+//! The leader builds a [`TrafficView`] with [`view`]. Each node indexes it for [`dns`] and
+//! [`route`], and acknowledges its epoch. [`settled_at`] tells the leader when all of them have.
 
 mod acks;
 mod builder;

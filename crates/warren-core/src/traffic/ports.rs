@@ -1,5 +1,5 @@
-//! Resolves a service's published ports, routes and virtual address to the ports of its tasks. The tasks of an older
-//! revision may listen on different ports.
+//! Resolves a service's published ports, routes and virtual address to the ports of its tasks. The
+//! tasks of an older revision may listen on different ports.
 
 use super::traffic_view::{Endpoint, PublishedTraffic, RouteTraffic};
 use crate::id::RevisionNumber;
@@ -34,8 +34,9 @@ impl<'s> Ports<'s> {
         Self { spec: &service.spec, serving: revisions.map(Arc::as_ref).collect(), web_ports }
     }
 
-    /// The published ports, and those of the virtual address. After a rollback, tasks may need a published port for
-    /// themselves, as their host port. `internal` is the virtual address and the address pool of tasks.
+    /// The published ports, and those of the virtual address. After a rollback, tasks may need a
+    /// published port for themselves, as their host port. `internal` is the virtual address and the
+    /// address pool of tasks.
     pub(super) fn published(&self, internal: Option<(Ipv4Addr, Ipv4Net)>) -> Vec<PublishedTraffic> {
         let ServiceSpec { publish, template, .. } = self.spec;
         let opened: Vec<_> = NodePorts::of(self.spec, template).collect();
@@ -55,8 +56,8 @@ impl<'s> Ports<'s> {
         ports
     }
 
-    /// The ports of the tasks at `address`, with the same numbers. If the revisions have different numbers for the same
-    /// name, clients may use both.
+    /// The ports of the tasks at `address`, with the same numbers. If the revisions have different
+    /// numbers for the same name, clients may use both.
     fn published_at(&self, address: Ipv4Addr, pool: Ipv4Net) -> Vec<PublishedTraffic> {
         let is_auto = self.spec.address == AddressMode::Auto;
         let serving_templates = self.serving.iter().map(|revision| &revision.template);
@@ -77,8 +78,8 @@ impl<'s> Ports<'s> {
                 continue;
             }
 
-            // In `auto` mode, skip ports that aren't the web's. Those are only proxied on request, and only by nodes
-            // whose tasks are processes.
+            // In `auto` mode, skip ports that aren't the web's. Those are only proxied on request,
+            // and only by nodes whose tasks are processes.
             let mut published = PublishedPort::of_task(&port, address.into());
             let app = published.app_in(&self.spec.template);
             let is_web = port.is_tcp_with_http() || self.web_ports.contains(&port.container);
@@ -86,7 +87,8 @@ impl<'s> Ports<'s> {
                 continue;
             }
 
-            // Trust the `X-Forwarded-*` headers of tasks, because a task may be a reverse proxy itself.
+            // Trust the `X-Forwarded-*` headers of tasks, because a task may be a reverse proxy
+            // itself.
             published.options.trusted_proxies = vec![pool.into(), LOOPBACK.into()];
             ports.push(PublishedTraffic {
                 app,
@@ -115,8 +117,8 @@ impl<'s> Ports<'s> {
     }
 }
 
-/// The number that `port` has in `template`: that of the port with the same name, or else the same number, because a
-/// virtual address also reaches ports that aren't declared.
+/// The number that `port` has in `template`: that of the port with the same name, or else the same
+/// number, because a virtual address also reaches ports that aren't declared.
 fn same_port(port: &Port, template: &Template) -> u16 {
     let is_same = |other: &&Port| {
         port.name.is_some() && other.name == port.name && other.protocol == port.protocol

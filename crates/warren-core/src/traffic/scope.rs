@@ -1,4 +1,5 @@
-//! Networks: which tasks may connect to each other, and what a name means to the task that asks (ADR-034).
+//! Networks: which tasks may connect to each other, and what a name means to the task that asks
+//! (ADR-034).
 
 use super::traffic_view::{Scope, ServiceTraffic, TrafficView};
 use crate::spec::{Alias, NetworkName, ServiceName};
@@ -11,11 +12,13 @@ use std::sync::Arc;
 const RESERVED_NAMES_MAX: usize = 1024;
 
 impl TrafficView {
-    /// The names that a task of `service` must look up in Warren's DNS, even if a container on its node has one as its
-    /// hostname. Docker would answer with that container's address, whatever its app, readiness or traffic weight.
+    /// The names that a task of `service` must look up in Warren's DNS, even if a container on its
+    /// node has one as its hostname. Docker would answer with that container's address, whatever
+    /// its app, readiness or traffic weight.
     ///
-    /// Up to a limit, these are: `app_names`, the names in its networks, the names of all other services, and their
-    /// aliases with a dot, which may be public names. In that order, so that a stranger can't crowd out what it needs.
+    /// Up to a limit, these are: `app_names`, the names in its networks, the names of all other
+    /// services, and their aliases with a dot, which may be public names. In that order, so that a
+    /// stranger can't crowd out what it needs.
     #[must_use]
     pub fn reserved_names(
         &self,
@@ -39,7 +42,8 @@ impl TrafficView {
                 near_names.push(name.as_str());
                 near_names.extend(aliases);
             } else {
-                // Warren wouldn't answer for its other aliases, so reserving one would only hide a hostname.
+                // Warren wouldn't answer for its other aliases, so reserving one would only hide a
+                // hostname.
                 far_names.push(name.as_str());
                 domains.extend(aliases.filter(|alias| alias.contains('.')));
             }
@@ -87,14 +91,15 @@ struct AliasTarget {
 }
 
 impl AliasTarget {
-    /// Whether the alias applies to `caller`. Outside its app, it mustn't take over a name that has a meaning already,
-    /// or a neighbour in a shared network could intercept that traffic.
+    /// Whether the alias applies to `caller`. Outside its app, it mustn't take over a name that has
+    /// a meaning already, or a neighbour in a shared network could intercept that traffic.
     fn applies_to(&self, caller: &Scope) -> bool {
         if caller.app.is_some() && self.scope.app == caller.app {
             return true;
         }
 
-        // It may be a public domain. Only the role `host` can give one to a service without an app, so trust those.
+        // It may be a public domain. Only the role `host` can give one to a service without an app,
+        // so trust those.
         if self.alias.as_str().contains('.') {
             return caller.app.is_none() && self.scope.app.is_none();
         }
@@ -150,14 +155,15 @@ impl Aliases {
     }
 }
 
-/// The firewall policy of one node. Both ends of a connection enforce it, so one whose view is late can only delay.
+/// The firewall policy of one node. Both ends of a connection enforce it, so one whose view is late
+/// can only delay.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Isolation {
-    /// For each network with a task on this node: the addresses of its tasks and services, which may connect to each
-    /// other.
+    /// For each network with a task on this node: the addresses of its tasks and services, which
+    /// may connect to each other.
     pub networks: Vec<BTreeSet<Ipv4Addr>>,
-    /// The local tasks and the virtual addresses that aren't in the default network. They have no other connections
-    /// within the cluster.
+    /// The local tasks and the virtual addresses that aren't in the default network. They have no
+    /// other connections within the cluster.
     pub closed: BTreeSet<Ipv4Addr>,
     /// The local tasks that may not connect to anything outside the cluster.
     pub internal: BTreeSet<Ipv4Addr>,
@@ -166,8 +172,9 @@ pub struct Isolation {
 }
 
 impl Isolation {
-    /// The policy of the node with `subnet`. `scoped` are the addresses of its tasks that have a [`Scope`]. Those that
-    /// the view doesn't list, as while their service is being deleted, are cut off.
+    /// The policy of the node with `subnet`. `scoped` are the addresses of its tasks that have a
+    /// [`Scope`]. Those that the view doesn't list, as while their service is being deleted, are
+    /// cut off.
     #[must_use]
     pub fn new(view: &TrafficView, subnet: Ipv4Net, scoped: &[Ipv4Addr]) -> Self {
         let mut networks: BTreeMap<&NetworkName, BTreeSet<Ipv4Addr>> = BTreeMap::new();
@@ -219,8 +226,8 @@ mod tests {
         [10, 210, 0, last].into()
     }
 
-    /// Each service is its name, networks and aliases. Its app is the first word of its name, and its position gives
-    /// its task's address.
+    /// Each service is its name, networks and aliases. Its app is the first word of its name, and
+    /// its position gives its task's address.
     fn view(services: &[(&str, &[&str], &[&str])]) -> TrafficView {
         let services = (0..).zip(services).map(|(last, (name, networks, aliases))| {
             let network = NetworkSettings {

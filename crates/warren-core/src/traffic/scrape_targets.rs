@@ -24,8 +24,8 @@ pub struct ServingTask {
     pub node: HostName,
 }
 
-/// The running tasks that have a TCP port. The port with the name `metrics` serves the metrics, or else the first one,
-/// or the first published one.
+/// The running tasks that have a TCP port. The port with the name `metrics` serves the metrics, or
+/// else the first one, or the first published one.
 #[must_use]
 pub fn serving_tasks(state: &State) -> Vec<ServingTask> {
     let mut serving = Vec::new();

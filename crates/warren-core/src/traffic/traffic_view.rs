@@ -22,7 +22,8 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TrafficView {
-    /// The traffic epoch of this view. A node acknowledges it as soon as its DNS server and its proxy use the view.
+    /// The traffic epoch of this view. A node acknowledges it as soon as its DNS server and its
+    /// proxy use the view.
     pub epoch: u64,
     /// The zone, without dots at the ends, as in `warren`.
     pub zone: String,
@@ -38,7 +39,8 @@ pub struct TrafficView {
 }
 
 impl TrafficView {
-    /// A digest of the whole view. If the digests of leader and node differ, the views have diverged.
+    /// A digest of the whole view. If the digests of leader and node differ, the views have
+    /// diverged.
     ///
     /// # Panics
     /// Never: the view is plain data.
@@ -97,10 +99,10 @@ impl TrafficView {
         hash.finalize().into()
     }
 
-    /// The view for a DNS server that can no longer check whether its data is current. It has the same tasks, with the
-    /// short TTL. If a service has a traffic split, only the stable revision remains, if it has a ready task. So a
-    /// revision that is being rolled back gets no traffic from a disconnected DNS server, and every service still has
-    /// an answer.
+    /// The view for a DNS server that can no longer check whether its data is current. It has the
+    /// same tasks, with the short TTL. If a service has a traffic split, only the stable revision
+    /// remains, if it has a ready task. So a revision that is being rolled back gets no traffic
+    /// from a disconnected DNS server, and every service still has an answer.
     #[must_use]
     pub fn cut_off(&self) -> Self {
         let services = self.services.iter();
@@ -129,7 +131,8 @@ fn hash_json(hash: &mut Sha256, part: &impl Serialize) {
 pub struct ServiceTraffic {
     /// The epoch of the traffic split.
     pub split_epoch: u64,
-    /// The weight of each revision, adding up to 1000. Empty if every ready endpoint has an equal share.
+    /// The weight of each revision, adding up to 1000. Empty if every ready endpoint has an equal
+    /// share.
     pub weights: Vec<(RevisionNumber, Weight)>,
     /// The revisions that may serve while none with a weight has a ready task, best first.
     pub stand_ins: Vec<RevisionNumber>,
@@ -147,8 +150,9 @@ pub struct ServiceTraffic {
     pub ports: Vec<Port>,
     /// The tasks that can get traffic, by task ID.
     pub endpoints: Vec<Endpoint>,
-    /// The backends of the published ports, and of the virtual address's ports, which carry that address. The latter
-    /// stay when the name resolves to the tasks again, because clients may still be connected.
+    /// The backends of the published ports, and of the virtual address's ports, which carry that
+    /// address. The latter stay when the name resolves to the tasks again, because clients may
+    /// still be connected.
     pub published: Vec<PublishedTraffic>,
     /// How long a task that has lost its traffic may keep its open connections.
     pub drain: Duration,
@@ -160,14 +164,16 @@ pub struct ServiceTraffic {
     pub address_mode: AddressMode,
     /// Who gets the new revision regardless of its weight. Only during a rollout.
     pub split: Option<Arc<SplitRules>>,
-    /// Whether root on this node overrode `weights` because no leader is reachable. They then apply without a lease.
+    /// Whether root on this node overrode `weights` because no leader is reachable. They then apply
+    /// without a lease.
     pub is_set_here: bool,
     /// Its networks and aliases. Absent if it's simply in the default network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Arc<Scope>>,
     /// Its app, which owns the hostnames of its routes.
     pub app: Option<AppName>,
-    /// Whether Warren has stopped its last task in order to start another, so that clients should wait for that.
+    /// Whether Warren has stopped its last task in order to start another, so that clients should
+    /// wait for that.
     pub is_held: bool,
     /// Its peers, while it's held. Empty otherwise.
     pub peers: Vec<ServiceName>,
@@ -181,7 +187,8 @@ pub struct SplitRules {
     pub match_rules: Vec<TrafficRule>,
     /// Whether users are pinned to one revision (sticky sessions).
     pub sticky: Sticky,
-    /// The percentage of GET and HEAD requests to the old revision that are mirrored to the new one.
+    /// The percentage of GET and HEAD requests to the old revision that are mirrored to the new
+    /// one.
     pub mirror: u8,
 }
 
@@ -219,8 +226,9 @@ impl PublishedTraffic {
         }
     }
 
-    /// The nodes of the tasks of `service` that the port routes to. Ready or not, a task will respond soon. So a node
-    /// opens the port if it [reaches](crate::traffic::route::reaches) one of them.
+    /// The nodes of the tasks of `service` that the port routes to. Ready or not, a task will
+    /// respond soon. So a node opens the port if it [reaches](crate::traffic::route::reaches) one
+    /// of them.
     pub fn nodes(&self, service: &ServiceTraffic) -> impl Iterator<Item = NodeId> {
         let is_target = move |endpoint: &&Endpoint| {
             self.targets.iter().any(|(revision, _)| *revision == endpoint.revision)
@@ -236,8 +244,9 @@ impl ServiceTraffic {
         has_weight(&self.weights, revision)
     }
 
-    /// The weights that apply on a node that can only use the tasks for which `is_usable` is true. They're those of the
-    /// split, unless that would leave visitors without a task although a stand-in has one.
+    /// The weights that apply on a node that can only use the tasks for which `is_usable` is true.
+    /// They're those of the split, unless that would leave visitors without a task although a
+    /// stand-in has one.
     #[must_use]
     pub fn usable_weights(
         &self,
@@ -257,8 +266,9 @@ impl ServiceTraffic {
         }
     }
 
-    /// Whether ready tasks of `revision` should get the traffic of a task that's only suspected. A stand-in that has
-    /// never had visitors doesn't, because one slow probe is too little reason to show it.
+    /// Whether ready tasks of `revision` should get the traffic of a task that's only suspected. A
+    /// stand-in that has never had visitors doesn't, because one slow probe is too little reason to
+    /// show it.
     pub(super) fn may_replace_suspect_tasks(&self, revision: RevisionNumber) -> bool {
         self.has_weight(revision)
             || (self.stand_ins.contains(&revision) && self.is_public(revision))
@@ -299,8 +309,8 @@ pub struct Endpoint {
     pub node: NodeId,
     /// Its address.
     pub address: Ipv4Addr,
-    /// Whether it is ready. A DNS server drops an endpoint on its own node as soon as that node's agent reports a
-    /// problem.
+    /// Whether it is ready. A DNS server drops an endpoint on its own node as soon as that node's
+    /// agent reports a problem.
     pub ready: bool,
 }
 
@@ -312,11 +322,13 @@ pub struct Scope {
     pub app: Option<AppName>,
     /// Its networks and aliases.
     pub network: NetworkSettings,
-    /// The addresses of all its tasks that haven't exited, including runs and those that are about to start.
+    /// The addresses of all its tasks that haven't exited, including runs and those that are about
+    /// to start.
     pub addresses: Vec<Ipv4Addr>,
 }
 
-/// Whether a traffic split with these `weights` gives `revision` any traffic. Without weights, all revisions get some.
+/// Whether a traffic split with these `weights` gives `revision` any traffic. Without weights, all
+/// revisions get some.
 #[must_use]
 pub fn has_weight(weights: &[(RevisionNumber, Weight)], revision: RevisionNumber) -> bool {
     weights.is_empty()

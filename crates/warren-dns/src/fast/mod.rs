@@ -1,7 +1,7 @@
 //! The fast path: answers address queries in place.
 //!
-//! It parses only as much of a packet as it needs. Anything but a plain address query for a known service goes to the
-//! resolver, which supports the rest of DNS.
+//! It parses only as much of a packet as it needs. Anything but a plain address query for a known
+//! service goes to the resolver, which supports the rest of DNS.
 
 use crate::batch::RESPONSE_BYTES_MAX;
 use crate::options::PAYLOAD_BYTES_MAX;
@@ -31,7 +31,8 @@ const POINTER: u16 = 0xc000;
 /// A compression pointer to the question's name, which follows the header.
 const POINTER_TO_QUESTION: u16 = POINTER + 12;
 
-/// Answers a packet in place if it's a plain address query for a known name. Returns `None` if it needs the resolver.
+/// Answers a packet in place if it's a plain address query for a known name. Returns `None` if it
+/// needs the resolver.
 pub(crate) fn answer(
     packet: &[u8],
     client: IpAddr,
@@ -77,8 +78,8 @@ pub(crate) fn answer(
     Some(Answered { length: writer.at, is_aaaa, found, names_tasks, service })
 }
 
-/// Writes an empty answer with the TC bit set, so that the client retries over TCP. Returns its length, or `None` if
-/// the packet isn't a plain query.
+/// Writes an empty answer with the TC bit set, so that the client retries over TCP. Returns its
+/// length, or `None` if the packet isn't a plain query.
 pub(crate) fn truncated(packet: &[u8], out: &mut [u8; RESPONSE_BYTES_MAX]) -> Option<usize> {
     let question = Question::read(packet)?;
     let mut writer = Writer { out, at: 0 };
@@ -106,7 +107,8 @@ impl Question {
     /// Parses a packet with one question of class IN and at most an OPT record of version 0.
     fn read(packet: &[u8]) -> Option<Self> {
         let (header, rest) = packet.split_at_checked(HEADER_BYTES)?;
-        // QR, OPCODE and TC are zero, and the counts are one question, no answers and no authority records.
+        // QR, OPCODE and TC are zero, and the counts are one question, no answers and no authority
+        // records.
         let is_plain_query = header[2] & 0b1111_1010 == 0 && header[4..10] == [0, 1, 0, 0, 0, 0];
         let additional_count = u16::from_be_bytes([header[ARCOUNT], header[ARCOUNT + 1]]);
         if !is_plain_query || additional_count > 1 {
@@ -141,7 +143,8 @@ impl Question {
         (self.name_bytes == length + 2).then(|| &self.name[1..=length])
     }
 
-    /// Returns the offset of the zone in the name, and the one or two labels before it, leftmost first.
+    /// Returns the offset of the zone in the name, and the one or two labels before it, leftmost
+    /// first.
     fn before_zone(&self, zone: &[u8]) -> Option<(usize, [Option<&[u8]>; 2])> {
         let name = &self.name[..self.name_bytes];
         let mut labels = [None; 2];
@@ -167,7 +170,8 @@ impl Opt {
             && version == 0
             && options.len() == usize::from(u16::from_be_bytes([high, low]));
 
-        // `dig` sends a cookie, which a server may ignore. The resolver has to validate any other option.
+        // `dig` sends a cookie, which a server may ignore. The resolver has to validate any other
+        // option.
         let can_ignore_options = match options {
             [] => true,
             [0, OPTION_COOKIE, 0, length, cookie @ ..] => cookie.len() == usize::from(*length),
@@ -178,7 +182,8 @@ impl Opt {
     }
 }
 
-/// Returns the length of the name at the start, including its root. `None` if the name is compressed or too long.
+/// Returns the length of the name at the start, including its root. `None` if the name is
+/// compressed or too long.
 fn name_bytes(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -193,8 +198,8 @@ fn name_bytes(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// Writes an answer. Every answer fits into 512 bytes: a header (12), the longest question (259), eight addresses (128)
-/// or an SOA (35), and an OPT (11).
+/// Writes an answer. Every answer fits into 512 bytes: a header (12), the longest question (259),
+/// eight addresses (128) or an SOA (35), and an OPT (11).
 struct Writer<'o> {
     out: &'o mut [u8; RESPONSE_BYTES_MAX],
     at: usize,
@@ -218,8 +223,8 @@ impl Writer<'_> {
         self.out[section + 1] += 1;
     }
 
-    /// Writes the header of an authoritative answer with no records yet, then echoes the question exactly as sent,
-    /// preserving its case.
+    /// Writes the header of an authoritative answer with no records yet, then echoes the question
+    /// exactly as sent, preserving its case.
     fn head(&mut self, packet: &[u8], question: &Question, recursion: bool) {
         let [id @ .., flags, more] = [packet[0], packet[1], packet[2], packet[3]];
         let available = if recursion { 0x80 } else { 0 };
@@ -241,8 +246,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes the zone's SOA record, which sets the negative caching TTL. `zone` is the zone's offset in the question's
-    /// name.
+    /// Writes the zone's SOA record, which sets the negative caching TTL. `zone` is the zone's
+    /// offset in the question's name.
     fn soa(&mut self, zone: usize, epoch: u64) {
         let zone = POINTER | u16::try_from(HEADER_BYTES + zone).unwrap_or_default();
         let negative = u32::try_from(TTL_NEGATIVE.as_secs()).unwrap_or_default();

@@ -18,8 +18,8 @@ use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
 use warren_core::traffic::{Endpoint, ServiceTraffic, TTL_LIVE, TrafficView};
 
-/// `web` with nine ready tasks of v1 and two of v2, weighted 900 to 100; `vip`, the same with a virtual address; and
-/// `down` with no task.
+/// `web` with nine ready tasks of v1 and two of v2, weighted 900 to 100; `vip`, the same with a
+/// virtual address; and `down` with no task.
 fn view() -> TrafficView {
     let endpoint = |task: u8| Endpoint {
         task: TaskId(task.into()),
@@ -226,7 +226,8 @@ fn sane(packet: &[u8], answer: &[u8], transport: Protocol) -> Result<(), TestCas
     Ok(())
 }
 
-/// If the fast path answers this packet, checks that the resolver responds the same and returns true.
+/// If the fast path answers this packet, checks that the resolver responds the same and returns
+/// true.
 fn assert_paths_agree(packet: &[u8], draw: u64) -> bool {
     let shared = shared();
     let published = shared.published.load();
@@ -301,7 +302,8 @@ fn the_longest_name_is_answered() {
     }
 }
 
-/// The resolver parses with hickory, so it's an independent check of whatever the fast path chooses to answer.
+/// The resolver parses with hickory, so it's an independent check of whatever the fast path chooses
+/// to answer.
 #[test]
 fn fuzz_dns_query() {
     warren_fuzz::check("dns_query", |packet| {

@@ -1,6 +1,8 @@
-//! Notices a path whose disk isn't mounted. Its mount point is still there, and looks like data that's empty.
+//! Notices a path whose disk isn't mounted. Its mount point is still there, and looks like data
+//! that's empty.
 //!
-//! Being empty isn't enough, since spools and caches often are. So the node remembers each path's mount point.
+//! Being empty isn't enough, since spools and caches often are. So the node remembers each path's
+//! mount point.
 
 use super::mount_table::MountTable;
 use std::ffi::OsString;
@@ -8,7 +10,8 @@ use std::io::{self, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
-/// Whether the resolved `path` is an empty directory, and the mount point in the file `record` has gone from above it.
+/// Whether the resolved `path` is an empty directory, and the mount point in the file `record` has
+/// gone from above it.
 pub(crate) fn has_lost_disk(path: &Path, record: &Path) -> io::Result<bool> {
     let Some(former) = recorded_mount_point(record)? else { return Ok(false) };
 

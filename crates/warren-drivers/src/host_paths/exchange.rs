@@ -1,7 +1,8 @@
 //! Puts staged copies at their paths: all of them or none, even across crashes.
 //!
-//! Each step is one atomic `RENAME_EXCHANGE`, and repeating one would undo it. So a write-ahead journal records the
-//! inode that each step moves, and how many steps are done. Nothing is ever overwritten or deleted.
+//! Each step is one atomic `RENAME_EXCHANGE`, and repeating one would undo it. So a write-ahead
+//! journal records the inode that each step moves, and how many steps are done. Nothing is ever
+//! overwritten or deleted.
 
 use super::mount_table::MountTable;
 use super::processes;
@@ -90,7 +91,8 @@ impl Host {
         Ok(())
     }
 
-    /// The relative paths below `destination` that are other volumes, by their spelling or through a symlink.
+    /// The relative paths below `destination` that are other volumes, by their spelling or through
+    /// a symlink.
     fn nested_paths(&self, exchange: &Exchange, destination: &Path) -> BTreeSet<PathBuf> {
         let mut nested: BTreeSet<_> = exchange.nested.iter().map(PathBuf::from).collect();
         for neighbor in &exchange.neighbors {
@@ -199,14 +201,16 @@ impl Host {
 }
 
 impl Journal {
-    /// Takes one step forward or back, or else works out the result. Repeating this after a crash is harmless.
+    /// Takes one step forward or back, or else works out the result. Repeating this after a crash
+    /// is harmless.
     pub(super) fn advance(&mut self) -> io::Result<()> {
         if let Some(why) = &self.failure {
             if let Some(last) = self.done_count.checked_sub(1) {
                 let Step { from, to, inode } = self.steps[last].clone();
                 let back = Step { from: to, to: from, inode };
 
-                // If somebody has replaced the inode meanwhile, theirs stays, and so does the staged one.
+                // If somebody has replaced the inode meanwhile, theirs stays, and so does the
+                // staged one.
                 if back.rename()? == Renamed::Arrived {
                     back.sync()?;
                 }
@@ -219,8 +223,8 @@ impl Journal {
             }
             self.result = Some(Exchanged::Refused(why.clone()));
         } else if let Some(step) = self.steps.get(self.done_count) {
-            // Only this journal changes a staging directory. So the step was taken just before a crash, and somebody
-            // has replaced its destination since.
+            // Only this journal changes a staging directory. So the step was taken just before a
+            // crash, and somebody has replaced its destination since.
             let is_staged = self.items.iter().any(|item| item.data == step.from);
             let why = match step.rename() {
                 Ok(Renamed::Arrived) => None,
@@ -255,7 +259,8 @@ impl Journal {
 }
 
 impl Item {
-    /// Allows the staging directory to be deleted, if it still has the new data. A failure only costs space.
+    /// Allows the staging directory to be deleted, if it still has the new data. A failure only
+    /// costs space.
     fn release(&self) {
         if self.data.symlink_metadata().is_ok_and(|found| found.ino() == self.inode) {
             let _ = set_kept(&self.staging, false);
@@ -320,7 +325,8 @@ fn staged_entry(data: &Path) -> io::Result<PathBuf> {
     Ok(if is_single_file { file } else { data.to_owned() })
 }
 
-/// Whether `path` is missing or an empty directory, apart from the paths in `ignored` and the way to them.
+/// Whether `path` is missing or an empty directory, apart from the paths in `ignored` and the way
+/// to them.
 fn is_vacant(path: &Path, ignored: &[PathBuf]) -> io::Result<bool> {
     let Some(found) = find(path)? else { return Ok(true) };
     if !found.is_dir() {

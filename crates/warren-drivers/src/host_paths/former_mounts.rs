@@ -1,4 +1,5 @@
-//! Remembers where containers could write. Removing a compromised one doesn't remove the symlinks that it has planted.
+//! Remembers where containers could write. Removing a compromised one doesn't remove the symlinks
+//! that it has planted.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};

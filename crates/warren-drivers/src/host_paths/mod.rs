@@ -1,7 +1,8 @@
 //! Users' own directories and files on this machine, which volumes stand for (ADR-058).
 //!
-//! All of this runs as root, in places that containers and local users can change meanwhile. So a path is resolved
-//! once, under the rules of [`Host::resolve`], and never through a symlink after that. All calls block.
+//! All of this runs as root, in places that containers and local users can change meanwhile. So a
+//! path is resolved once, under the rules of [`Host::resolve`], and never through a symlink after
+//! that. All calls block.
 
 mod disks;
 mod exchange;
@@ -25,7 +26,8 @@ use warren_core::objects::directory::PathFacts;
 use warren_core::objects::volume::VolumeSize;
 use warren_core::units::Bytes;
 
-/// The `f_type`s of NFS, SMB, CIFS, SMB2, Ceph, 9P and FUSE, from statfs(2). FUSE is mostly sshfs or rclone.
+/// The `f_type`s of NFS, SMB, CIFS, SMB2, Ceph, 9P and FUSE, from statfs(2). FUSE is mostly sshfs
+/// or rclone.
 const NETWORK_FILESYSTEMS: [u32; 7] =
     [0x6969, 0x517B, 0xFF53_4D42, 0xFE53_4D42, 0x00C3_6400, 0x0102_1997, 0x6573_5546];
 
@@ -58,8 +60,8 @@ impl Host {
         Ok(PathFacts::Local(disk_usage(&resolved, limits).ok()))
     }
 
-    /// Maps each path to its canonical path. A link that can't be trusted stays, since a container could
-    /// otherwise have any data left out of backups, by making it pass for a nested path.
+    /// Maps each path to its canonical path. A link that can't be trusted stays, since a container
+    /// could otherwise have any data left out of backups, by making it pass for a nested path.
     pub(crate) fn resolve_all(&self, paths: BTreeSet<String>) -> BTreeMap<String, String> {
         let mut resolved = BTreeMap::new();
         for path in paths {

@@ -1,7 +1,7 @@
 //! Finds the processes that would go on using a directory after it has been replaced.
 //!
-//! An exchange succeeds regardless. A container that has the directory mounted then writes to the displaced one, even
-//! if it has no file open, which only its mount table shows.
+//! An exchange succeeds regardless. A container that has the directory mounted then writes to the
+//! displaced one, even if it has no file open, which only its mount table shows.
 
 use super::mount_table::{MountTable, Position};
 use std::collections::BTreeMap;

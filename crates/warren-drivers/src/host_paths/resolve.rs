@@ -22,7 +22,8 @@ pub(crate) struct Host {
     pub(crate) writable_mounts: Vec<PathBuf>,
     /// The same for containers that may be gone. The links that they have planted are still there.
     pub(crate) former_mounts: Vec<PathBuf>,
-    /// The directory above Warren's own, resolved. It has the staged copies of the paths on its mount.
+    /// The directory above Warren's own, resolved. It has the staged copies of the paths on its
+    /// mount.
     pub(crate) home: Option<PathBuf>,
 }
 
@@ -36,9 +37,10 @@ pub(crate) enum Intent {
 impl Host {
     /// Resolves the symlinks in an absolute path, whose end may be missing.
     ///
-    /// Users link `./data` to another disk, so symlinks are followed, unless a container can have planted them. Before
-    /// a path is replaced, a link must also belong to root or to the owner of its target, as with the kernel's
-    /// `protected_symlinks`. Its owner could otherwise have their files restored to `/etc/cron.d`.
+    /// Users link `./data` to another disk, so symlinks are followed, unless a container can have
+    /// planted them. Before a path is replaced, a link must also belong to root or to the owner of
+    /// its target, as with the kernel's `protected_symlinks`. Its owner could otherwise have their
+    /// files restored to `/etc/cron.d`.
     pub(crate) fn resolve(&self, path: &str, intent: Intent) -> io::Result<PathBuf> {
         let mut resolved = PathBuf::from("/");
         let mut rest = PathBuf::from(path);

@@ -1,7 +1,8 @@
 //! The place where the new data for a path waits, and where the old data ends up.
 //!
-//! A rename can't leave its mount, so it's on the same one. It's beside Warren's data directory if possible, and
-//! otherwise at the top of the mount. In the project, `git clean` would delete it, and `docker build` would send it.
+//! A rename can't leave its mount, so it's on the same one. It's beside Warren's data directory if
+//! possible, and otherwise at the top of the mount. In the project, `git clean` would delete it,
+//! and `docker build` would send it.
 
 use super::resolve::{Host, Intent, create_directories, create_file, find, nearest_existing};
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, statx};
@@ -18,7 +19,8 @@ use warren_core::spec::VolumeName;
 const DATA: &str = "data";
 /// A file with the resolved path that the copy is for.
 const DESTINATION: &str = "path";
-/// An empty file that exists from just before an exchange on. It means that the data may be a user's only copy.
+/// An empty file that exists from just before an exchange on. It means that the data may be a
+/// user's only copy.
 const KEEP: &str = "keep";
 
 /// The directory of one staged copy.

@@ -11,7 +11,8 @@ use warren_core::objects::directory::{Exchange, ExchangeOrder, Exchanged, FILE_E
 
 const ID: CopyId = CopyId(7);
 
-/// A project whose `data`, `data/db` and `app.conf` are about to be replaced, whereas `data/cache` stays.
+/// A project whose `data`, `data/db` and `app.conf` are about to be replaced, whereas `data/cache`
+/// stays.
 struct Project {
     root: PathBuf,
     host: Host,
@@ -65,7 +66,8 @@ impl Project {
         self.host.exchange(&self.order, &self.root.join("journals")).unwrap()
     }
 
-    /// Takes `count` steps, and dies before or after it has stored the last. Returns whether that has ended the order.
+    /// Takes `count` steps, and dies before or after it has stored the last. Returns whether that
+    /// has ended the order.
     fn crash_after(&self, mut journal: Journal, count: usize, stores_last: bool) -> bool {
         let file = self.root.join("journals").join(ID.to_string());
         for _ in 0..count {

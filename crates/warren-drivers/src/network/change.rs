@@ -14,8 +14,8 @@ use warren_core::objects::node::WireGuardKey;
 pub enum Change {
     /// Enable IP forwarding.
     AllowForwarding,
-    /// Write Warren's firewall rules, replacing its existing ones. If an interface is given, they drop packets arriving
-    /// on it with a source address in the pool.
+    /// Write Warren's firewall rules, replacing its existing ones. If an interface is given, they
+    /// drop packets arriving on it with a source address in the pool.
     WriteRules(Option<String>),
     /// Delete Warren's firewall rules.
     RemoveRules,
@@ -54,11 +54,12 @@ pub enum MissingFeature {
     Here(Backend),
 }
 
-/// A problem that keeps containers from reaching each other. Every call to [`reconcile`](super::reconcile) checks
-/// again.
+/// A problem that keeps containers from reaching each other. Every call to
+/// [`reconcile`](super::reconcile) checks again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Problem {
-    /// No interface has this node's advertised address, and there's no default route to a NAT gateway.
+    /// No interface has this node's advertised address, and there's no default route to a NAT
+    /// gateway.
     AddressNotHere(Ipv4Addr),
     /// A peer is not on this node's link, and the backend cannot reach it otherwise.
     NotOnLink {
@@ -99,14 +100,16 @@ pub enum Problem {
     },
     /// The backend requires encryption, but the other nodes do not know this node's key yet.
     KeyNotAnnounced,
-    /// A peer's containers may only be reached with encryption, but one of the two nodes does not support it.
+    /// A peer's containers may only be reached with encryption, but one of the two nodes does not
+    /// support it.
     NotEncrypted {
         /// The node.
         node: NodeId,
         /// What is missing.
         missing: MissingFeature,
     },
-    /// A peer has the same key as another node, so packets couldn't be encrypted for just one of them.
+    /// A peer has the same key as another node, so packets couldn't be encrypted for just one of
+    /// them.
     SameKey {
         /// The node.
         node: NodeId,

@@ -1,4 +1,5 @@
-//! The contract that every [`NodeNetwork`] must satisfy. Each implementation runs these checks in its tests.
+//! The contract that every [`NodeNetwork`] must satisfy. Each implementation runs these checks in
+//! its tests.
 //!
 //! An implementation's tests create a [`Stage`] for each check, and call
 //! [`network_contract!`](crate::network_contract).
@@ -15,8 +16,8 @@ use std::net::Ipv4Addr;
 use warren_core::id::NodeId;
 use warren_core::objects::node::{Encryption, VIRTUAL_POOL, WireGuard, WireGuardKey};
 
-/// A machine for one check. One interface has [`ADDRESS`] in a /24, Warren hasn't configured anything, and IP
-/// forwarding is off.
+/// A machine for one check. One interface has [`ADDRESS`] in a /24, Warren hasn't configured
+/// anything, and IP forwarding is off.
 pub struct Stage {
     /// Its network.
     pub network: Box<dyn NodeNetwork>,
@@ -117,7 +118,8 @@ pub async fn once_is_enough(stage: Stage) -> Checked {
     Ok(())
 }
 
-/// If plain routes cannot reach a peer, it is reported as a problem. The other peers are still reached.
+/// If plain routes cannot reach a peer, it is reported as a problem. The other peers are still
+/// reached.
 pub async fn what_cannot_be_reached_is_named(stage: Stage) -> Checked {
     let reconciled = reconciled(&stage, Some(&desired(&stage, Backend::HostGw))).await?;
     let named = matches!(reconciled.problems[..], [Problem::NotOnLink { node: NodeId(3), .. }]);
@@ -157,7 +159,8 @@ pub async fn alone_needs_only_rules(stage: Stage) -> Checked {
     tears_down_cleanly(&stage).await
 }
 
-/// A machine has a local route for the virtual addresses as long as any service has one, even if it's the only node.
+/// A machine has a local route for the virtual addresses as long as any service has one, even if
+/// it's the only node.
 pub async fn virtual_addresses_are_here(stage: Stage) -> Checked {
     let virtual_pool = Some(VIRTUAL_POOL);
     let mut desired = DesiredNetwork { virtual_pool, ..desired(&stage, Backend::Auto) };
@@ -187,7 +190,8 @@ pub async fn what_was_lost_is_mended(stage: Stage) -> Checked {
     tears_down_cleanly(&stage).await
 }
 
-/// Changes are idempotent: applying one twice, or deleting something that doesn't exist, isn't an error.
+/// Changes are idempotent: applying one twice, or deleting something that doesn't exist, isn't an
+/// error.
 pub async fn repeating_is_harmless(stage: Stage) -> Checked {
     let desired = desired(&stage, Backend::Auto);
     let first = reconciled(&stage, Some(&desired)).await?;
@@ -280,8 +284,8 @@ pub async fn encrypted_peers_come_and_go(stage: Stage) -> Checked {
     tears_down_cleanly(&stage).await
 }
 
-/// A peer that requires encryption but has no key is reported as a problem. It gets no route, not even an unencrypted
-/// one.
+/// A peer that requires encryption but has no key is reported as a problem. It gets no route, not
+/// even an unencrypted one.
 pub async fn encrypted_or_not_at_all(stage: Stage) -> Checked {
     let mut desired = encrypted_network(&stage, Backend::WireGuard);
     desired.peers[0].encryption.wireguard = None;
@@ -303,7 +307,8 @@ pub async fn encrypted_or_not_at_all(stage: Stage) -> Checked {
     tears_down_cleanly(&stage).await
 }
 
-/// If another process deletes the device or its peers, they're recreated. Applying a change twice isn't an error.
+/// If another process deletes the device or its peers, they're recreated. Applying a change twice
+/// isn't an error.
 pub async fn encryption_is_mended(stage: Stage) -> Checked {
     let desired = encrypted_network(&stage, Backend::WireGuard);
     let first = reconciled(&stage, Some(&desired)).await?;
@@ -321,9 +326,9 @@ pub async fn encryption_is_mended(stage: Stage) -> Checked {
     tears_down_cleanly(&stage).await
 }
 
-/// Creates one test for each check. `$stage(name).await` returns `Option<(Stage, _)>`; the second value is kept until
-/// the test ends. If it returns `None`, it must have printed the reason. `encrypted` selects the checks for a stage
-/// with [`Stage::wireguard`].
+/// Creates one test for each check. `$stage(name).await` returns `Option<(Stage, _)>`; the second
+/// value is kept until the test ends. If it returns `None`, it must have printed the reason.
+/// `encrypted` selects the checks for a stage with [`Stage::wireguard`].
 #[macro_export]
 macro_rules! network_contract {
     ($stage:path) => {

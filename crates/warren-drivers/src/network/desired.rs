@@ -14,24 +14,28 @@ pub const TUNNEL_PORT: u16 = 7402;
 /// The bytes that a tunnel adds to a packet: outer IP 20, UDP 8, VXLAN 8, inner Ethernet 14.
 pub const TUNNEL_OVERHEAD: u32 = 50;
 
-/// The bytes that encryption adds to a packet: outer IP 20, UDP 8, WireGuard 32. Like other WireGuard tools, Warren
-/// reserves 20 more (an MTU of 1420 for 1500), so that the same MTU also works over IPv6.
+/// The bytes that encryption adds to a packet: outer IP 20, UDP 8, WireGuard 32. Like other
+/// WireGuard tools, Warren reserves 20 more (an MTU of 1420 for 1500), so that the same MTU also
+/// works over IPv6.
 pub const WIREGUARD_OVERHEAD: u32 = 80;
 
 /// How containers on different nodes reach each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Backend {
-    /// A tunnel to every peer, because clouds drop packets with container addresses even within a subnet. It's
-    /// WireGuard if either address is public and both ends support it, and VXLAN if not.
+    /// A tunnel to every peer, because clouds drop packets with container addresses even within a
+    /// subnet. It's WireGuard if either address is public and both ends support it, and VXLAN if
+    /// not.
     #[default]
     Auto,
     /// Plain routes. They are as fast as the link, but only work between nodes on the same link.
     HostGw,
-    /// A VXLAN tunnel to every peer. It works over every network that carries UDP, and is not encrypted.
+    /// A VXLAN tunnel to every peer. It works over every network that carries UDP, and is not
+    /// encrypted.
     Vxlan,
     /// WireGuard to every peer. Peers that do not support it are not reached.
     WireGuard,
-    /// No connectivity. Containers only reach those on their own node, unless something else routes the pool.
+    /// No connectivity. Containers only reach those on their own node, unless something else routes
+    /// the pool.
     None,
 }
 
@@ -108,7 +112,8 @@ impl Owner {
     /// The VXLAN network identifier (VNI), 24 bits. It differs between clusters.
     #[must_use]
     pub fn network_number(&self) -> u32 {
-        // FNV-1a. Any evenly distributed hash would do, but it must be the same on all nodes and never change.
+        // FNV-1a. Any evenly distributed hash would do, but it must be the same on all nodes and
+        // never change.
         let hash = self
             .tag
             .bytes()
@@ -149,16 +154,18 @@ pub struct DesiredNetwork {
     pub address: Ipv4Addr,
     /// The subnet of this node's containers.
     pub subnet: Ipv4Net,
-    /// This node's WireGuard key and port. `None` until the other nodes know them, since they couldn't reply before
-    /// then.
+    /// This node's WireGuard key and port. `None` until the other nodes know them, since they
+    /// couldn't reply before then.
     pub wireguard: Option<WireGuard>,
     /// All other nodes that have a subnet. If two have the same subnet, the first wins.
     pub peers: Vec<Peer>,
-    /// The virtual addresses of services, which this machine serves itself. Absent if it should not.
+    /// The virtual addresses of services, which this machine serves itself. Absent if it should
+    /// not.
     pub virtual_pool: Option<Ipv4Net>,
 }
 
-/// The MAC address of a node's VXLAN device. It's derived from the subnet, so nodes don't need to announce it.
+/// The MAC address of a node's VXLAN device. It's derived from the subnet, so nodes don't need to
+/// announce it.
 pub(super) fn mac_of(subnet: Ipv4Net) -> Mac {
     let [a, b, c, d] = subnet.network().octets();
     // The second lowest bit of the first byte marks a locally administered address.

@@ -14,7 +14,8 @@ impl WireGuardSecret {
     /// Creates a key from random bytes.
     #[must_use]
     pub fn from_random(mut bytes: Zeroizing<[u8; 32]>) -> Self {
-        // Clamp the scalar (RFC 7748). A device clamps keys in the same way, and returns the clamped one.
+        // Clamp the scalar (RFC 7748). A device clamps keys in the same way, and returns the
+        // clamped one.
         bytes[0] &= 248;
         bytes[31] = (bytes[31] & 127) | 64;
         Self(bytes)

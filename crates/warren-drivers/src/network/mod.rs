@@ -1,13 +1,14 @@
 //! Connects containers across nodes.
 //!
-//! Each node has a subnet of the cluster's pool. [`reconcile`] configures this machine's kernel to send packets for
-//! another node's subnet to that node, directly or through a tunnel, preserving their source address. It reads the
-//! current state ([`NodeNetwork::read`]), has [`plan`] compute the changes, and applies them. So it does nothing if
-//! nothing has changed, and repairs the network if another process has modified it. Without a [`DesiredNetwork`], it
-//! deletes everything that belongs to Warren.
+//! Each node has a subnet of the cluster's pool. [`reconcile`] configures this machine's kernel to
+//! send packets for another node's subnet to that node, directly or through a tunnel, preserving
+//! their source address. It reads the current state ([`NodeNetwork::read`]), has [`plan`] compute
+//! the changes, and applies them. So it does nothing if nothing has changed, and repairs the
+//! network if another process has modified it. Without a [`DesiredNetwork`], it deletes everything
+//! that belongs to Warren.
 //!
-//! Warren recognizes its own devices, rules and routes by their names and by the protocol number of the routes. It
-//! keeps no record of them.
+//! Warren recognizes its own devices, rules and routes by their names and by the protocol number of
+//! the routes. It keeps no record of them.
 
 mod change;
 #[cfg(any(test, feature = "testing"))]
@@ -34,8 +35,8 @@ pub use state::{Actual, Hop, Mac, Route, Rules, Tunnel, Uplink, WireGuardDevice,
 
 use async_trait::async_trait;
 
-/// The part of the kernel's networking that Warren needs. Each call is a single attempt with a timeout, and is safe to
-/// retry.
+/// The part of the kernel's networking that Warren needs. Each call is a single attempt with a
+/// timeout, and is safe to retry.
 #[async_trait]
 pub trait NodeNetwork: Send + Sync {
     /// Reads the current state: the machine's addresses and routes, and what belongs to this owner.
@@ -47,8 +48,8 @@ pub trait NodeNetwork: Send + Sync {
     /// Applies one change. It isn't an error if it was already applied.
     ///
     /// # Errors
-    /// [`NetworkError::Unsupported`] if the kernel lacks a feature or a binary is missing, [`NetworkError::Refused`] if
-    /// this process has no permission, [`NetworkError::Timeout`].
+    /// [`NetworkError::Unsupported`] if the kernel lacks a feature or a binary is missing,
+    /// [`NetworkError::Refused`] if this process has no permission, [`NetworkError::Timeout`].
     async fn change(&self, change: &Change) -> Result<(), NetworkError>;
 }
 
@@ -61,11 +62,12 @@ pub struct Reconciled {
     pub problems: Vec<Problem>,
 }
 
-/// Brings the machine's network to the `desired` state, or deletes everything that belongs to Warren if there is none.
-/// The caller repeats this when nodes join or leave, after the container runtime has been down, and periodically,
-/// because other processes change firewall rules.
+/// Brings the machine's network to the `desired` state, or deletes everything that belongs to
+/// Warren if there is none. The caller repeats this when nodes join or leave, after the container
+/// runtime has been down, and periodically, because other processes change firewall rules.
 ///
-/// If a change fails, the rest are still applied, so one unreachable peer doesn't affect the others.
+/// If a change fails, the rest are still applied, so one unreachable peer doesn't affect the
+/// others.
 ///
 /// # Errors
 /// The current state cannot be read. Changes that fail are in [`problems`](Reconciled::problems).
@@ -94,9 +96,9 @@ pub async fn reconcile(
     Ok(Reconciled { changes: applied, problems })
 }
 
-/// The MTU for containers, if it differs from the link's. A tunnel adds headers to each packet, and the result must
-/// still fit the link. With [`Backend::Auto`], a peer that needs the largest overhead may join at any time, so there's
-/// always room for it.
+/// The MTU for containers, if it differs from the link's. A tunnel adds headers to each packet, and
+/// the result must still fit the link. With [`Backend::Auto`], a peer that needs the largest
+/// overhead may join at any time, so there's always room for it.
 #[must_use]
 pub fn container_mtu(backend: Backend, link_mtu: u32) -> Option<u16> {
     let overhead = match backend {

@@ -37,8 +37,9 @@ struct Target {
     routes: BTreeMap<Ipv4Net, Route>,
 }
 
-/// Computes the changes from the `actual` to the `desired` state. Without a desired state, the changes delete
-/// everything that is Warren's. After all changes are applied, the next plan is empty.
+/// Computes the changes from the `actual` to the `desired` state. Without a desired state, the
+/// changes delete everything that is Warren's. After all changes are applied, the next plan is
+/// empty.
 #[must_use]
 pub fn plan(desired: Option<&DesiredNetwork>, actual: &Actual) -> Plan {
     let mut problems = Vec::new();
@@ -67,11 +68,12 @@ fn target(desired: &DesiredNetwork, actual: &Actual, problems: &mut Vec<Problem>
         return target;
     };
 
-    // If the backend requires encryption, drop packets from pool addresses that arrive on the link, where any machine
-    // can spoof them.
+    // If the backend requires encryption, drop packets from pool addresses that arrive on the link,
+    // where any machine can spoof them.
     target.blocked = (desired.backend == Backend::WireGuard).then(|| uplink.name.clone());
 
-    // Packets to unassigned pool addresses must not leak out through the default route, where others could read them.
+    // Packets to unassigned pool addresses must not leak out through the default route, where
+    // others could read them.
     let nowhere = Route { hop: Hop::Nowhere, source: None };
     target.routes.insert(desired.owner.pool.trunc(), nowhere);
     if let Some(problem) = without_wireguard(desired, actual) {
@@ -175,8 +177,9 @@ fn without_wireguard(desired: &DesiredNetwork, actual: &Actual) -> Option<Proble
     }
 }
 
-/// Chooses the next hop to a peer. Both ends must make the same choice, so it only depends on what both know: the
-/// backend, which all nodes should share, their common link, and what the two nodes have announced.
+/// Chooses the next hop to a peer. Both ends must make the same choice, so it only depends on what
+/// both know: the backend, which all nodes should share, their common link, and what the two nodes
+/// have announced.
 fn hop(desired: &DesiredNetwork, peer: &Peer, uplink: &Uplink) -> Result<Hop, Problem> {
     let on_link = uplink.link.contains(&peer.address);
     let both_encrypt = desired.wireguard.is_some() && peer.encryption.wireguard.is_some();
@@ -206,7 +209,8 @@ fn hop(desired: &DesiredNetwork, peer: &Peer, uplink: &Uplink) -> Result<Hop, Pr
     }
 }
 
-/// Whether packets to `address` stay off the internet. Tailscale uses the shared address space of RFC 6598.
+/// Whether packets to `address` stay off the internet. Tailscale uses the shared address space of
+/// RFC 6598.
 fn is_private(address: Ipv4Addr) -> bool {
     const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
     address.is_private() || SHARED.contains(&address)
@@ -217,8 +221,8 @@ fn own_address(subnet: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(subnet.network()) + 1)
 }
 
-/// Finds a foreign route at least as specific as Warren's would be, which would divert or drop some of the subnet's
-/// packets. A route to a larger network is harmless.
+/// Finds a foreign route at least as specific as Warren's would be, which would divert or drop some
+/// of the subnet's packets. A route to a larger network is harmless.
 fn conflicting_route(subnet: Ipv4Net, actual: &Actual) -> Option<Ipv4Net> {
     actual.foreign.iter().copied().find(|route| subnet.contains(route))
 }
@@ -228,7 +232,8 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
     let same_tunnel = target.tunnel == actual.tunnel;
     let same_wireguard = target.wireguard == actual.wireguard;
 
-    // Routes are deleted before their device. Otherwise, the kernel would delete them together with it.
+    // Routes are deleted before their device. Otherwise, the kernel would delete them together with
+    // it.
     let stale_subnets = actual.routes.keys().filter(|subnet| !target.routes.contains_key(subnet));
     changes.extend(stale_subnets.copied().map(Change::RemoveRoute));
     if actual.tunnel.is_some() && !same_tunnel {
@@ -280,8 +285,8 @@ fn changes(target: &Target, actual: &Actual) -> Vec<Change> {
     changes
 }
 
-/// Adds the changes to WireGuard peers. Old peers are deleted first, because a device assigns each subnet to only one
-/// peer.
+/// Adds the changes to WireGuard peers. Old peers are deleted first, because a device assigns each
+/// subnet to only one peer.
 fn wireguard_changes(
     target: &Target,
     known: &BTreeMap<WireGuardKey, WireGuardPeer>,

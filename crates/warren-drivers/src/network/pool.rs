@@ -16,8 +16,8 @@ pub struct Overlap {
     pub route: Ipv4Net,
 }
 
-/// Refuses a pool that overlaps with a network which this machine reaches without Warren. The default route does not
-/// count.
+/// Refuses a pool that overlaps with a network which this machine reaches without Warren. The
+/// default route does not count.
 ///
 /// # Errors
 /// The first network that overlaps with the pool.

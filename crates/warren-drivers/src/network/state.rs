@@ -11,7 +11,8 @@ use warren_core::objects::node::WireGuardKey;
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// The MAC address of the container at `address`. Docker derived it in the same way before version 28.
+    /// The MAC address of the container at `address`. Docker derived it in the same way before
+    /// version 28.
     #[must_use]
     pub const fn of_container(address: Ipv4Addr) -> Self {
         let [a, b, c, d] = address.octets();
@@ -59,8 +60,8 @@ pub enum Hop {
 pub struct Route {
     /// The next hop.
     pub hop: Hop,
-    /// The node's own address in the pool, if an interface already has it. Without it, peers see a source address
-    /// outside the pool.
+    /// The node's own address in the pool, if an interface already has it. Without it, peers see a
+    /// source address outside the pool.
     pub source: Option<Ipv4Addr>,
 }
 
@@ -81,8 +82,8 @@ pub struct Tunnel {
     pub uplink: u32,
 }
 
-/// The WireGuard device, which is this machine's end of the encrypted connections to peers. It's provided by the kernel
-/// or by a userspace implementation.
+/// The WireGuard device, which is this machine's end of the encrypted connections to peers. It's
+/// provided by the kernel or by a userspace implementation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WireGuardDevice {
     /// This node's public key. The device holds the private key.
@@ -114,7 +115,8 @@ pub enum Rules {
     Right,
 }
 
-/// The state that [`super::NodeNetwork::read`] returns. By default, that of a machine without any network.
+/// The state that [`super::NodeNetwork::read`] returns. By default, that of a machine without any
+/// network.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Actual {
     /// Every address of this machine, with its interface.
@@ -146,8 +148,8 @@ pub struct Actual {
 }
 
 impl Actual {
-    /// The local address and interface behind a node's `advertised` address. If no interface has that, it belongs to a
-    /// NAT gateway on the default route.
+    /// The local address and interface behind a node's `advertised` address. If no interface has
+    /// that, it belongs to a NAT gateway on the default route.
     #[must_use]
     pub fn uplink(&self, advertised: Ipv4Addr) -> Option<(&Ipv4Addr, &Uplink)> {
         let own = self.addresses.get_key_value(&advertised);

@@ -1,4 +1,5 @@
-//! Property tests for the plan over arbitrary desired and actual states, and the contract tests for the fake.
+//! Property tests for the plan over arbitrary desired and actual states, and the contract tests for
+//! the fake.
 
 use super::fake::{Fake, make};
 use super::*;
@@ -269,8 +270,9 @@ proptest! {
         }
     }
 
-    /// Two nodes with the same information about each other choose the same transport, whatever their machines support,
-    /// as long as they use the same backend or one of them requires encryption.
+    /// Two nodes with the same information about each other choose the same transport, whatever
+    /// their machines support, as long as they use the same backend or one of them requires
+    /// encryption.
     #[test]
     fn both_ends_choose_the_same_transport(
         settings in prop_oneof![

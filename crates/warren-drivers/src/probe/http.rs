@@ -1,4 +1,5 @@
-//! The probe that passes if `GET` returns a status from 200 to 399. It does not follow redirects, so they pass.
+//! The probe that passes if `GET` returns a status from 200 to 399. It does not follow redirects,
+//! so they pass.
 
 use crate::probe::tcp;
 use bytes::Bytes;
@@ -34,7 +35,8 @@ pub(super) async fn check(
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| with_causes(&error))?;
 
-    // The connection only makes progress while it is polled. Its errors are also returned by the request.
+    // The connection only makes progress while it is polled. Its errors are also returned by the
+    // request.
     let drive = async {
         let _ = connection.await;
         future::pending::<()>().await;

@@ -1,4 +1,5 @@
-//! Probes a running task once. `warren_core::converge::health` decides what the results of several probes mean.
+//! Probes a running task once. `warren_core::converge::health` decides what the results of several
+//! probes mean.
 
 mod exec;
 mod grpc;

@@ -16,7 +16,8 @@ use warren_core::spec::{Image, PinnedImage, PullPolicy, Signal};
 /// The timeout for probes that must not time out.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// A runtime with only two commands: `exit CODE`, which prints an error unless the code is 0, and `hang`.
+/// A runtime with only two commands: `exit CODE`, which prints an error unless the code is 0, and
+/// `hang`.
 struct Commands;
 
 struct Exited(i32);

@@ -71,8 +71,8 @@ pub struct Container {
     pub labels: Labels,
     /// The address it was created with. Absent if the runtime no longer knows it.
     pub address: Option<Ipv4Addr>,
-    /// The current state, with wall-clock times in [`unix_nanos`]. Docker misses an OOM kill if it sees the exit before
-    /// the OOM event.
+    /// The current state, with wall-clock times in [`unix_nanos`]. Docker misses an OOM kill if it
+    /// sees the exit before the OOM event.
     pub state: ContainerState,
     /// The volumes that it can write to, whichever of their copies it mounts.
     pub writable_volumes: Vec<VolumeName>,
@@ -92,15 +92,16 @@ pub fn unix_nanos(at: SystemTime) -> u64 {
 /// The resource usage of a running container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stats {
-    /// Cumulative CPU time. To get the utilization, divide the difference between two readings by the time between
-    /// them.
+    /// Cumulative CPU time. To get the utilization, divide the difference between two readings by
+    /// the time between them.
     pub cpu: Duration,
     /// The memory in use. The page cache is excluded if the runtime can separate it.
     pub memory: Bytes,
     /// The memory limit, if there is one.
     pub memory_limit: Option<Bytes>,
-    /// How many processes were OOM-killed in this run, if the runtime knows. This doesn't cover the whole container
-    /// being killed: see [`Exit::out_of_memory`](crate::runtime::Exit::out_of_memory).
+    /// How many processes were OOM-killed in this run, if the runtime knows. This doesn't cover the
+    /// whole container being killed: see
+    /// [`Exit::out_of_memory`](crate::runtime::Exit::out_of_memory).
     pub oom_kills: Option<u64>,
 }
 
@@ -111,12 +112,12 @@ impl ContainerSpec {
         EngineVolume { volume, storage }
     }
 
-    /// The task's environment: the template's variables plus Warren's. If both set the same variable, Warren's value
-    /// wins.
+    /// The task's environment: the template's variables plus Warren's. If both set the same
+    /// variable, Warren's value wins.
     ///
-    /// `WARREN_ADDRESS` is the address to listen on. Tasks on the process runtime must use it, as they share the
-    /// machine's ports with all other tasks. `WARREN_SERVICE`, `WARREN_SLOT`, `WARREN_TASK`, `WARREN_VERSION` and
-    /// `WARREN_NODE` identify the task.
+    /// `WARREN_ADDRESS` is the address to listen on. Tasks on the process runtime must use it, as
+    /// they share the machine's ports with all other tasks. `WARREN_SERVICE`, `WARREN_SLOT`,
+    /// `WARREN_TASK`, `WARREN_VERSION` and `WARREN_NODE` identify the task.
     #[must_use]
     pub fn environment(&self) -> BTreeMap<String, String> {
         let labels = &self.labels;

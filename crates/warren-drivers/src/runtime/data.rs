@@ -20,7 +20,8 @@ pub struct Writer {
     pub started: String,
 }
 
-/// Some paused containers. They resume when this is dropped, when this process dies, or at their time limit.
+/// Some paused containers. They resume when this is dropped, when this process dies, or at their
+/// time limit.
 #[async_trait]
 pub trait Pause: Send {
     /// Resumes them, and returns how long they were paused.

@@ -7,7 +7,8 @@ use warren_core::spec::VolumeName;
 /// Why a runtime call failed, and what the user can do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
-    /// The runtime or a registry isn't responding, or is failing. The state of its containers is unknown.
+    /// The runtime or a registry isn't responding, or is failing. The state of its containers is
+    /// unknown.
     #[error("{runtime} is not available: {why}")]
     Unavailable {
         /// The runtime, with its address.

@@ -7,7 +7,8 @@ pub type BlobStream = BoxStream<'static, Result<Vec<u8>, String>>;
 
 /// Where the blobs of a pushed image come from.
 pub trait BlobSource: Send + Sync {
-    /// Streams the blob whose uncompressed content has `digest`, or the image's OCI manifest if that's empty.
+    /// Streams the blob whose uncompressed content has `digest`, or the image's OCI manifest if
+    /// that's empty.
     fn open(&self, digest: &str) -> BlobStream;
 }
 

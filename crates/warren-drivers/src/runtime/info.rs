@@ -51,13 +51,15 @@ pub struct NetworkSpec {
     pub subnet: Ipv4Net,
     /// The node's own address in it, where containers find the DNS server.
     pub gateway: Ipv4Addr,
-    /// The MTU. If absent, the runtime's default applies. Inside a tunnel, it is smaller than the MTU of the link.
+    /// The MTU. If absent, the runtime's default applies. Inside a tunnel, it is smaller than the
+    /// MTU of the link.
     pub mtu: Option<u16>,
 }
 
 impl NetworkSpec {
-    /// The addresses that the runtime may assign to containers which a user attaches by hand. This is the last 32nd of
-    /// the subnet, but never fewer than 4 addresses. Warren gives none of them to tasks.
+    /// The addresses that the runtime may assign to containers which a user attaches by hand. This
+    /// is the last 32nd of the subnet, but never fewer than 4 addresses. Warren gives none of them
+    /// to tasks.
     #[must_use]
     pub fn runtime_range(&self) -> Ipv4Net {
         let prefix = (self.subnet.prefix_len() + 5).min(30).max(self.subnet.prefix_len());

@@ -43,7 +43,8 @@ impl<R> Instrumented<R> {
     }
 }
 
-/// Implements the trait by delegating each method to the inner runtime and timing it under its name.
+/// Implements the trait by delegating each method to the inner runtime and timing it under its
+/// name.
 macro_rules! measured {
     ($($call:ident($($argument:ident: $type:ty),*) -> $output:ty;)+) => {
         #[async_trait]

@@ -1,4 +1,5 @@
-//! Container labels. They identify the task and its service, so that a restarted agent can find its tasks.
+//! Container labels. They identify the task and its service, so that a restarted agent can find its
+//! tasks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
@@ -9,8 +10,8 @@ use warren_core::spec::ServiceName;
 pub mod label {
     /// The cluster's id.
     pub const CLUSTER: &str = "warren.cluster";
-    /// The cluster epoch: how many times the cluster was restored from a backup. Warren does not stop containers of
-    /// another epoch.
+    /// The cluster epoch: how many times the cluster was restored from a backup. Warren does not
+    /// stop containers of another epoch.
     pub const EPOCH: &str = "warren.epoch";
     /// The service's name.
     pub const SERVICE: &str = warren_core::deployment_labels::SERVICE_LABEL;
@@ -24,7 +25,8 @@ pub mod label {
     pub const NODE: &str = "warren.node";
     /// The number of the revision, as in `v2`.
     pub const VERSION: &str = "warren.deployment.version";
-    /// The health check of the image, as JSON. Empty if it has none. Warren runs it instead of the container engine.
+    /// The health check of the image, as JSON. Empty if it has none. Warren runs it instead of the
+    /// container engine.
     pub const HEALTH: &str = "warren.health";
     /// Marks a container that runs restic.
     pub const RESTIC: &str = "warren.restic";
@@ -34,8 +36,8 @@ pub mod label {
     pub const DRIVER_OPTS: &str = "warren.volume.driver-opts";
 }
 
-/// The containers that a runtime sees: those of one node of one cluster. Two nodes that share an engine never see each
-/// other's containers.
+/// The containers that a runtime sees: those of one node of one cluster. Two nodes that share an
+/// engine never see each other's containers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scope {
     /// The cluster's id, 8 or more letters or digits.
@@ -124,7 +126,8 @@ impl Labels {
         format!("warren-{cluster}-{}-{}-{}", self.service, self.slot, self.task)
     }
 
-    /// Whether both belong to the same task. The other labels of a task can change, as the epoch does after a restore.
+    /// Whether both belong to the same task. The other labels of a task can change, as the epoch
+    /// does after a restore.
     #[must_use]
     pub fn is_same_task(&self, other: &Self) -> bool {
         self.task == other.task && self.node == other.node && self.cluster == other.cluster

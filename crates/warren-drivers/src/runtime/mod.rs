@@ -1,8 +1,8 @@
 //! Runs tasks on this machine.
 //!
-//! The agent uses Docker and plain processes through [`ContainerRuntime`]. Implementations keep no state of their own,
-//! but read what's running from the runtime ([`ContainerRuntime::list`]), so a restarted agent finds its tasks by their
-//! [`Labels`].
+//! The agent uses Docker and plain processes through [`ContainerRuntime`]. Implementations keep no
+//! state of their own, but read what's running from the runtime ([`ContainerRuntime::list`]), so a
+//! restarted agent finds its tasks by their [`Labels`].
 
 mod container;
 #[cfg(any(test, feature = "testing"))]
@@ -60,8 +60,8 @@ pub enum Options {
 /// Opens a runtime and measures its calls.
 ///
 /// # Errors
-/// [`RuntimeError::Unavailable`] if the runtime doesn't respond, [`RuntimeError::Refused`] if it lacks something that
-/// Warren needs.
+/// [`RuntimeError::Unavailable`] if the runtime doesn't respond, [`RuntimeError::Refused`] if it
+/// lacks something that Warren needs.
 pub async fn open(options: Options) -> Result<Arc<dyn ContainerRuntime>, RuntimeError> {
     match options {
         Options::Docker(options) => {
@@ -87,20 +87,20 @@ pub trait ContainerRuntime: Send + Sync {
     /// Creates the network that tasks get their addresses from, if it does not exist yet.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if something else uses the subnet, or if Warren's network of that name has another
-    /// subnet.
+    /// [`RuntimeError::Conflict`] if something else uses the subnet, or if Warren's network of that
+    /// name has another subnet.
     async fn prepare_network(&self, spec: &NetworkSpec) -> Result<(), RuntimeError>;
 
-    /// Resolves an image name to its current digest: `name@sha256:…` if a registry knows it, `sha256:…` if only this
-    /// machine does. It may query a registry, but it downloads nothing.
+    /// Resolves an image name to its current digest: `name@sha256:…` if a registry knows it,
+    /// `sha256:…` if only this machine does. It may query a registry, but it downloads nothing.
     ///
     /// # Errors
-    /// [`RuntimeError::ImageMissing`] if neither this machine nor a registry has the image, [`RuntimeError::Refused`]
-    /// if the registry rejects the credentials.
+    /// [`RuntimeError::ImageMissing`] if neither this machine nor a registry has the image,
+    /// [`RuntimeError::Refused`] if the registry rejects the credentials.
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, RuntimeError>;
 
-    /// The image that was built or loaded here under `name` since that resolved to `running`, if there is one. A pull
-    /// doesn't count, and an unreachable registry is no error.
+    /// The image that was built or loaded here under `name` since that resolved to `running`, if
+    /// there is one. A pull doesn't count, and an unreachable registry is no error.
     ///
     /// # Errors
     /// [`RuntimeError::NotFound`] if this machine has no image of that name.
@@ -113,11 +113,13 @@ pub trait ContainerRuntime: Send + Sync {
         Err(RuntimeError::NotFound { what: format!("image {name}") })
     }
 
-    /// Pulls `image` if this machine does not have it, and reports to `progress`. `name` is the name that `image` was
-    /// resolved from. A runtime without registries checks whether `name` still has the same content on this machine.
+    /// Pulls `image` if this machine does not have it, and reports to `progress`. `name` is the
+    /// name that `image` was resolved from. A runtime without registries checks whether `name`
+    /// still has the same content on this machine.
     ///
     /// # Errors
-    /// [`RuntimeError::ImageMissing`] if the image with this digest does not exist, or no longer does.
+    /// [`RuntimeError::ImageMissing`] if the image with this digest does not exist, or no longer
+    /// does.
     async fn pull(
         &self,
         image: &PinnedImage,
@@ -128,7 +130,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// Like [`pull`](Self::pull), for an image that was pushed to the cluster.
     ///
     /// # Errors
-    /// [`RuntimeError::Unavailable`] if `source` fails, [`RuntimeError::Refused`] if the runtime has no images.
+    /// [`RuntimeError::Unavailable`] if `source` fails, [`RuntimeError::Refused`] if the runtime
+    /// has no images.
     async fn pull_from(
         &self,
         _source: Arc<dyn BlobSource>,
@@ -148,7 +151,8 @@ pub trait ContainerRuntime: Send + Sync {
         Ok("{}".to_owned())
     }
 
-    /// The platforms of an image, such as `linux/amd64`, without pulling it. Empty if the runtime can't tell.
+    /// The platforms of an image, such as `linux/amd64`, without pulling it. Empty if the runtime
+    /// can't tell.
     ///
     /// # Errors
     /// Neither this machine nor the image's registry has it.
@@ -172,8 +176,9 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// The running containers that write to the file or directory at `path`, even if that has been renamed since they
-    /// have mounted it. For a task, it's the name of its service, and otherwise a slash and the container's name.
+    /// The running containers that write to the file or directory at `path`, even if that has been
+    /// renamed since they have mounted it. For a task, it's the name of its service, and otherwise
+    /// a slash and the container's name.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] while the runtime isn't responding.
@@ -181,7 +186,8 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns a handle to the same runtime that uses `login` to resolve and pull. `None` if it has no registries.
+    /// Returns a handle to the same runtime that uses `login` to resolve and pull. `None` if it has
+    /// no registries.
     ///
     /// # Errors
     /// None so far.
@@ -201,24 +207,26 @@ pub trait ContainerRuntime: Send + Sync {
         Err(RuntimeError::Refused { what: login.host.clone(), why })
     }
 
-    /// Creates the container of a task without starting it. If the task already has a container, returns that one
-    /// unchanged.
+    /// Creates the container of a task without starting it. If the task already has a container,
+    /// returns that one unchanged.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if something else has the container's name, [`RuntimeError::ImageMissing`] before a
-    /// [`pull`](Self::pull), [`RuntimeError::VolumeMissing`] if a volume with data is gone, [`RuntimeError::Refused`]
-    /// if the runtime does not support what the task needs.
+    /// [`RuntimeError::Conflict`] if something else has the container's name,
+    /// [`RuntimeError::ImageMissing`] before a [`pull`](Self::pull),
+    /// [`RuntimeError::VolumeMissing`] if a volume with data is gone, [`RuntimeError::Refused`] if
+    /// the runtime does not support what the task needs.
     async fn create(&self, spec: &ContainerSpec) -> Result<ContainerKey, RuntimeError>;
 
     /// Starts a container that was created or has exited. Does nothing if it is running.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if its address or a host port is in use, [`RuntimeError::Refused`] if its command
-    /// cannot be run. With an init process, the container exits with 127 instead.
+    /// [`RuntimeError::Conflict`] if its address or a host port is in use,
+    /// [`RuntimeError::Refused`] if its command cannot be run. With an init process, the container
+    /// exits with 127 instead.
     async fn start(&self, container: &ContainerKey) -> Result<(), RuntimeError>;
 
-    /// Starts a container that was created, connected to its input and output from the first byte. `tty` and `stdin`
-    /// must match its template.
+    /// Starts a container that was created, connected to its input and output from the first byte.
+    /// `tty` and `stdin` must match its template.
     ///
     /// # Errors
     /// As for [`start`](Self::start).
@@ -232,8 +240,8 @@ pub trait ContainerRuntime: Send + Sync {
         Err(RuntimeError::Refused { what: format!("container {container}"), why })
     }
 
-    /// Stops a container: sends `signal`, or else its image's, and SIGKILL if it still runs after `timeout`. Returns
-    /// when the container has exited. Does nothing if it is not running.
+    /// Stops a container: sends `signal`, or else its image's, and SIGKILL if it still runs after
+    /// `timeout`. Returns when the container has exited. Does nothing if it is not running.
     ///
     /// # Errors
     /// [`RuntimeError::NotFound`] if there is no such container.
@@ -250,8 +258,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::NotFound`] if there is no such container.
     async fn kill(&self, container: &ContainerKey) -> Result<(), RuntimeError>;
 
-    /// Deletes a container with its logs and files, and kills it first if it is running. Volumes stay. Does nothing if
-    /// there is no such container.
+    /// Deletes a container with its logs and files, and kills it first if it is running. Volumes
+    /// stay. Does nothing if there is no such container.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
@@ -269,8 +277,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::NotFound`] if there is no such container.
     async fn inspect(&self, container: &ContainerKey) -> Result<Container, RuntimeError>;
 
-    /// The container's output, oldest line first. With `follow`, the stream ends when the container exits. Otherwise,
-    /// it ends after the existing output.
+    /// The container's output, oldest line first. With `follow`, the stream ends when the container
+    /// exits. Otherwise, it ends after the existing output.
     ///
     /// # Errors
     /// [`RuntimeError::NotFound`] if there is no such container.
@@ -283,8 +291,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// Runs a command inside a running container.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if the container is not running, [`RuntimeError::Refused`] if the command cannot be
-    /// run.
+    /// [`RuntimeError::Conflict`] if the container is not running, [`RuntimeError::Refused`] if the
+    /// command cannot be run.
     async fn exec(
         &self,
         container: &ContainerKey,
@@ -300,12 +308,12 @@ pub trait ContainerRuntime: Send + Sync {
     /// The host PIDs of a running container's processes.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if the container is not running, [`RuntimeError::Refused`] if its processes run on
-    /// another machine.
+    /// [`RuntimeError::Conflict`] if the container is not running, [`RuntimeError::Refused`] if its
+    /// processes run on another machine.
     async fn processes(&self, container: &ContainerKey) -> Result<Vec<u32>, RuntimeError>;
 
-    /// The TCP ports that a running container listens on, without connecting to any. `None` if this machine's kernel
-    /// doesn't know them.
+    /// The TCP ports that a running container listens on, without connecting to any. `None` if this
+    /// machine's kernel doesn't know them.
     ///
     /// # Errors
     /// [`RuntimeError::Conflict`] if the container is not running.
@@ -313,7 +321,8 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(None)
     }
 
-    /// Fingerprints the files in a container's writable mounts, running or not. This takes seconds at most.
+    /// Fingerprints the files in a container's writable mounts, running or not. This takes seconds
+    /// at most.
     ///
     /// # Errors
     /// [`RuntimeError::Refused`] if they aren't on this machine, can't be read, or are too many.
@@ -329,21 +338,22 @@ pub trait ContainerRuntime: Send + Sync {
     /// [`RuntimeError::Unavailable`].
     async fn events(&self) -> Result<BoxStream<()>, RuntimeError>;
 
-    /// Protects `image` from the runtime's own cleanup. `name` is the name that it was resolved from.
+    /// Protects `image` from the runtime's own cleanup. `name` is the name that it was resolved
+    /// from.
     ///
     /// # Errors
     /// [`RuntimeError::ImageMissing`] if the image is not on this machine.
     async fn pin(&self, image: &PinnedImage, name: &Image) -> Result<(), RuntimeError>;
 
-    /// Removes every pin that is not in `keep`, and deletes unused images that Warren itself pulled. Users' own images
-    /// stay. Returns the deleted images.
+    /// Removes every pin that is not in `keep`, and deletes unused images that Warren itself
+    /// pulled. Users' own images stay. Returns the deleted images.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
     async fn cleanup(&self, keep: &[PinnedImage]) -> Result<Vec<PinnedImage>, RuntimeError>;
 
-    /// Removes every pin, but no image. If a pin is the only name of an image, it stays: the image would be deleted
-    /// with it.
+    /// Removes every pin, but no image. If a pin is the only name of an image, it stays: the image
+    /// would be deleted with it.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
@@ -351,18 +361,19 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(())
     }
 
-    /// Deletes a volume with its data, and any exited containers that mounted it. Does nothing if there is no such
-    /// volume, or if the data is or was at a user's own path.
+    /// Deletes a volume with its data, and any exited containers that mounted it. Does nothing if
+    /// there is no such volume, or if the data is or was at a user's own path.
     ///
     /// # Errors
-    /// [`RuntimeError::Conflict`] if a running container uses it, [`RuntimeError::Refused`] if it was neither created
-    /// for services nor adopted.
+    /// [`RuntimeError::Conflict`] if a running container uses it, [`RuntimeError::Refused`] if it
+    /// was neither created for services nor adopted.
     async fn remove_volume(&self, _name: &EngineVolume) -> Result<(), RuntimeError> {
         Ok(())
     }
 
-    /// Measures a volume's disk usage. This takes a few seconds at most, and only reads one volume at a time. Returns
-    /// `None` if the size is unknown, for example because the data is on another machine.
+    /// Measures a volume's disk usage. This takes a few seconds at most, and only reads one volume
+    /// at a time. Returns `None` if the size is unknown, for example because the data is on another
+    /// machine.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
@@ -376,7 +387,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// The directory on this machine that holds some data.
     ///
     /// # Errors
-    /// [`RuntimeError::NotFound`] if it doesn't exist, [`RuntimeError::Refused`] if it isn't a plain directory here.
+    /// [`RuntimeError::NotFound`] if it doesn't exist, [`RuntimeError::Refused`] if it isn't a
+    /// plain directory here.
     async fn locate_data(&self, _: &DataSource) -> Result<PathBuf, RuntimeError> {
         Err(data::unsupported())
     }
@@ -389,7 +401,8 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(PathFacts::NotData)
     }
 
-    /// Maps each path to its canonical path. One with a link that Warren doesn't follow maps to itself.
+    /// Maps each path to its canonical path. One with a link that Warren doesn't follow maps to
+    /// itself.
     ///
     /// # Errors
     /// The runtime is unavailable.
@@ -400,8 +413,9 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(BTreeMap::new())
     }
 
-    /// Checks that the paths of the `existing` volumes among `mounts` are still there, on disks that are mounted,
-    /// before a container is started again. [`create`](Self::create) does that by itself.
+    /// Checks that the paths of the `existing` volumes among `mounts` are still there, on disks
+    /// that are mounted, before a container is started again. [`create`](Self::create) does that by
+    /// itself.
     ///
     /// # Errors
     /// [`RuntimeError::VolumeMissing`] if one isn't.
@@ -413,7 +427,8 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(())
     }
 
-    /// An existing directory on the disk that would get the data for a path, or else for a new volume.
+    /// An existing directory on the disk that would get the data for a path, or else for a new
+    /// volume.
     ///
     /// # Errors
     /// As for [`locate_data`](Self::locate_data).
@@ -453,7 +468,8 @@ pub trait ContainerRuntime: Send + Sync {
         Err(data::unsupported())
     }
 
-    /// The containers that have ever started with a writable mount of some data, including those that aren't tasks.
+    /// The containers that have ever started with a writable mount of some data, including those
+    /// that aren't tasks.
     ///
     /// # Errors
     /// As for [`locate_data`](Self::locate_data).
@@ -461,7 +477,8 @@ pub trait ContainerRuntime: Send + Sync {
         Err(data::unsupported())
     }
 
-    /// Makes [`start`](Self::start) treat a copy as missing from now on. It can still be read and deleted.
+    /// Makes [`start`](Self::start) treat a copy as missing from now on. It can still be read and
+    /// deleted.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] or [`RuntimeError::Timeout`].
@@ -489,10 +506,12 @@ pub trait ContainerRuntime: Send + Sync {
         Ok(())
     }
 
-    /// Runs restic, and reports how many bytes it has read or written. Dropping the future stops it.
+    /// Runs restic, and reports how many bytes it has read or written. Dropping the future stops
+    /// it.
     ///
     /// # Errors
-    /// [`RuntimeError::Refused`] if the bucket is unreachable, the key is wrong, or restic fails otherwise.
+    /// [`RuntimeError::Refused`] if the bucket is unreachable, the key is wrong, or restic fails
+    /// otherwise.
     async fn restic(
         &self,
         _: &ResticOrder,

@@ -37,7 +37,8 @@ pub(super) fn of_container(pid: i64) -> io::Result<Sockets> {
     Ok(sockets)
 }
 
-/// What a task listens on that shares this machine's network, given its processes and its address. It blocks.
+/// What a task listens on that shares this machine's network, given its processes and its address.
+/// It blocks.
 pub(super) fn of_processes(pids: &[u32], own_address: Ipv4Addr) -> io::Result<Sockets> {
     let descriptors =
         pids.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/fd"))).flatten();

@@ -13,8 +13,8 @@ use tokio::io::AsyncWrite;
 /// A stream from a runtime. It ends after the first error.
 pub type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, RuntimeError>> + Send>>;
 
-/// The longest log line that stays in one piece. Longer lines are split, so that a task can't make a node buffer
-/// without bound.
+/// The longest log line that stays in one piece. Longer lines are split, so that a task can't make
+/// a node buffer without bound.
 pub const LOG_LINE_BYTES_MAX: usize = 64 * 1024;
 
 /// The stream that output came from.
@@ -44,7 +44,8 @@ pub struct LogLine {
     pub at: SystemTime,
     /// The stream that it came from.
     pub stream: OutputStream,
-    /// The line without its line break, at most [`LOG_LINE_BYTES_MAX`] long. It may not be valid UTF-8.
+    /// The line without its line break, at most [`LOG_LINE_BYTES_MAX`] long. It may not be valid
+    /// UTF-8.
     pub bytes: Bytes,
 }
 
@@ -81,8 +82,8 @@ pub struct OutputChunk {
     pub bytes: Bytes,
 }
 
-/// A command that runs inside a container. Dropping the session closes the command's input and terminal. It also kills
-/// the command if the runtime can do that; Docker cannot.
+/// A command that runs inside a container. Dropping the session closes the command's input and
+/// terminal. It also kills the command if the runtime can do that; Docker cannot.
 pub struct ExecSession {
     /// The command's input, if it was requested. Shutting it down ends the input.
     pub stdin: Option<Pin<Box<dyn AsyncWrite + Send>>>,
@@ -107,13 +108,14 @@ pub trait ExecControl: Send + Sync {
     /// [`RuntimeError::Refused`] if the command has no terminal.
     async fn resize(&self, size: TtySize) -> Result<(), RuntimeError>;
 
-    /// Waits for the command to exit and returns its exit code, which is 128 plus the signal number if a signal killed
-    /// it. Read all output first, since a command may block until it's read.
+    /// Waits for the command to exit and returns its exit code, which is 128 plus the signal number
+    /// if a signal killed it. Read all output first, since a command may block until it's read.
     ///
     /// # Errors
     /// [`RuntimeError::Unavailable`] if the runtime disappears meanwhile.
     async fn wait(&self) -> Result<i32, RuntimeError>;
 
-    /// Tries to kill the command. Only a runtime whose commands outlive their handles has to do anything.
+    /// Tries to kill the command. Only a runtime whose commands outlive their handles has to do
+    /// anything.
     async fn kill(&self) {}
 }

@@ -14,7 +14,8 @@ use url::{Position, Url};
 
 /// How much of an HTML page is read.
 pub(super) const BODY_BYTES_MAX: usize = 512 * 1024;
-/// How much is read from a connection. This also ends endless `100 Continue` responses and chunk extensions.
+/// How much is read from a connection. This also ends endless `100 Continue` responses and chunk
+/// extensions.
 const CONNECTION_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(super) struct Response {
@@ -83,7 +84,8 @@ async fn read(url: &Url, response: hyper::Response<Incoming>) -> Result<Response
         let data = frame?.into_data().unwrap_or_default();
         body.extend_from_slice(&data);
 
-        // Unless it's HTML, stop at the first content: it only has to be non-empty, and an event stream never ends.
+        // Unless it's HTML, stop at the first content: it only has to be non-empty, and an event
+        // stream never ends.
         if !is_html && !data.trim_ascii().is_empty() {
             break;
         }

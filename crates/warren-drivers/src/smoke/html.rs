@@ -6,7 +6,8 @@ use url::Url;
 
 /// The maximum number of scripts, and of style sheets, that are loaded.
 const ASSETS_MAX: usize = 10;
-/// The maximum number of each that are remembered until it's known which of them are the site's own.
+/// The maximum number of each that are remembered until it's known which of them are the site's
+/// own.
 const LINKS_MAX: usize = 200;
 /// The link relations with which a page gives its site's public address. The second is WordPress's.
 const PUBLIC_ADDRESS_RELS: [&str; 2] = ["canonical", "https://api.w.org/"];
@@ -65,8 +66,8 @@ pub(super) fn parse(page: &Url, html: &[u8]) -> Document {
         }
     }
 
-    // Keep only the site's own assets. That includes those at its public address, which many sites link to whichever
-    // hostname the request had.
+    // Keep only the site's own assets. That includes those at its public address, which many sites
+    // link to whichever hostname the request had.
     for links in [&mut document.scripts, &mut document.styles] {
         let mut seen = BTreeSet::new();
         links.retain(|link| own_origins.contains(&link.origin()) && seen.insert(link.clone()));

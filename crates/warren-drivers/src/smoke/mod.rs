@@ -1,7 +1,7 @@
 //! Loads a page of a task as a browser would, for [`warren_core::smoke`].
 //!
-//! The task is untrusted. Whatever it responds, connections only go to its own address and port, and the number of
-//! requests, their bytes and their time are bounded.
+//! The task is untrusted. Whatever it responds, connections only go to its own address and port,
+//! and the number of requests, their bytes and their time are bounded.
 
 mod client;
 mod html;
@@ -15,14 +15,16 @@ use tokio::time::{Instant, timeout, timeout_at};
 use url::{Host, Url};
 use warren_core::smoke::{BrokenScript, Loaded, Outcome, Page};
 
-/// How long a page may take with its redirects. The first request often fills caches or compiles templates.
+/// How long a page may take with its redirects. The first request often fills caches or compiles
+/// templates.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long its scripts and style sheets may take together.
 const ASSETS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of redirects that count as a loop.
 const REDIRECTS_MAX: u8 = 10;
 
-/// Requests `page` from the task at `address`, and then the scripts and style sheets of its own site.
+/// Requests `page` from the task at `address`, and then the scripts and style sheets of its own
+/// site.
 pub async fn load(address: Ipv4Addr, page: &Page) -> Outcome {
     let task = SocketAddr::from((address, page.port));
     let Ok(url) = Url::parse(&format!("{}{}", page.origin, page.path)) else {
@@ -77,7 +79,8 @@ async fn load_assets(task: SocketAddr, document: Document, loaded: &mut Loaded) 
         let path = url.path().to_owned();
         let Ok(result) = timeout_at(deadline, follow(task, url)).await else { return };
         let status = match result {
-            // Count HTML as a broken script: single-page apps return their front page for every missing file.
+            // Count HTML as a broken script: single-page apps return their front page for every
+            // missing file.
             Ok(response) if response.is_html && response.body.trim_ascii().starts_with(b"<") => {
                 Some(response.status.as_u16())
             }
@@ -113,7 +116,8 @@ async fn follow(task: SocketAddr, mut url: Url) -> Result<Response, Outcome> {
             Some(next) if response.status.is_redirection() => next,
             Some(_) | None => return Err(Outcome::Status(response.status.as_u16())),
         };
-        // WordPress keeps the visitor's hostname, but takes the port of a base URL such as `http://localhost:8080`.
+        // WordPress keeps the visitor's hostname, but takes the port of a base URL such as
+        // `http://localhost:8080`.
         let is_other_port =
             next.host() == url.host() && next.scheme() == url.scheme() && next.port() != url.port();
         if (is_local(&next, task) || is_other_port) && !is_local(&url, task) {

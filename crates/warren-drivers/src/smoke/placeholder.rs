@@ -1,6 +1,7 @@
 //! Recognises pages that have a good status, although the site behind them is missing or broken.
 //!
-//! The signs are narrow on purpose. A real page that's mistaken for one of these blocks a healthy release.
+//! The signs are narrow on purpose. A real page that's mistaken for one of these blocks a healthy
+//! release.
 
 use super::client::Response;
 use super::html::Document;
@@ -33,7 +34,8 @@ pub(super) fn recognise(
         return Some(Placeholder::DirectoryListing);
     }
 
-    // WordPress redirects to its installer, and Gitea serves it at `/`. A manual has such a title, but no such form.
+    // WordPress redirects to its installer, and Gitea serves it at `/`. A manual has such a title,
+    // but no such form.
     let is_redirected = is_setup_path(response.url.path()) && !is_setup_path(requested);
     let is_setup_form = document.has_password_field && is_setup_title(title);
     (is_redirected || is_setup_form).then_some(Placeholder::Installer)
@@ -68,7 +70,8 @@ pub(super) fn is_cut_off(response: &Response) -> bool {
         && body.matches("<div").count() > body.matches("</div").count()
 }
 
-/// Whether a path looks like `/setup/account` or `/wp-admin/install.php`, but not like `/docs/install`.
+/// Whether a path looks like `/setup/account` or `/wp-admin/install.php`, but not like
+/// `/docs/install`.
 fn is_setup_path(path: &str) -> bool {
     let directory = path.split('/').nth(1);
     let script = path.rsplit('/').next().and_then(|file| file.strip_suffix(".php"));

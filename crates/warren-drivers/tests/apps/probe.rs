@@ -1,5 +1,5 @@
-//! The probe that the runtime contract runs as a task; its first argument selects what it does. It's compiled
-//! standalone and statically linked, so that it runs in an otherwise empty image.
+//! The probe that the runtime contract runs as a task; its first argument selects what it does.
+//! It's compiled standalone and statically linked, so that it runs in an otherwise empty image.
 
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Limits on unauthenticated calls, which present neither a token nor a node certificate: joins, certificate renewals
-//! and health checks. Their total memory use is bounded, and each has a timeout.
+//! Limits on unauthenticated calls, which present neither a token nor a node certificate: joins,
+//! certificate renewals and health checks. Their total memory use is bounded, and each has a
+//! timeout.
 
 use super::connection::Connection;
 use super::rate_limit::CallerKey;
@@ -13,12 +14,14 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use warren_wire::status::{Code, api_status};
 
-/// Timeout for a call, from its first byte to the end of the response. A call takes milliseconds unless there's an
-/// election.
+/// Timeout for a call, from its first byte to the end of the response. A call takes milliseconds
+/// unless there's an election.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// Maximum concurrent unauthenticated calls. Each uses at most 80 KiB including headers, or 40 MiB in total.
+/// Maximum concurrent unauthenticated calls. Each uses at most 80 KiB including headers, or 40 MiB
+/// in total.
 const CALLS_MAX: usize = 512;
-/// Maximum size of a join or renewal request, which carries a CSR and the machine's facts and labels.
+/// Maximum size of a join or renewal request, which carries a CSR and the machine's facts and
+/// labels.
 const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of any other request. A health check only names a service.
 const BYTES_MAX: usize = 16 * 1024;
@@ -43,8 +46,8 @@ pub(super) struct Call {
 }
 
 impl AnonymousCalls {
-    /// Registers a call by `who` on `connection`. At the limit, it closes the connection of the busiest caller's oldest
-    /// call.
+    /// Registers a call by `who` on `connection`. At the limit, it closes the connection of the
+    /// busiest caller's oldest call.
     pub(super) fn enter(&self, who: CallerKey, connection: Connection) -> Call {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if calls.open.len() >= CALLS_MAX {
@@ -80,8 +83,8 @@ impl Drop for Call {
     }
 }
 
-/// Buffers the whole request, passes it to `handle`, and buffers the whole response, so that no unauthenticated call
-/// keeps running in the background.
+/// Buffers the whole request, passes it to `handle`, and buffers the whole response, so that no
+/// unauthenticated call keeps running in the background.
 pub(super) async fn serve<E, F>(
     request: Request<Body>,
     handle: impl FnOnce(Request<Body>) -> F,

@@ -48,8 +48,8 @@ pub struct AuthLayer {
 }
 
 impl AuthLayer {
-    /// Creates the layer. `raft` knows the nodes and the leader. A caller that is not a node may make
-    /// `calls_per_second`; 0 means no limit.
+    /// Creates the layer. `raft` knows the nodes and the leader. A caller that is not a node may
+    /// make `calls_per_second`; 0 means no limit.
     #[must_use]
     pub fn new(raft: Raft, forward: Forward, calls_per_second: u32) -> Self {
         let rate_limit = Arc::new(Mutex::new(RateLimit::new(calls_per_second)));
@@ -207,7 +207,8 @@ impl AuthLayer {
     ) -> Result<Authenticated, Status> {
         let headers = request.headers();
         let now = Instant::now();
-        // A pinned key is enough to replicate, but not to vouch for users: it may be that of a demoted manager.
+        // A pinned key is enough to replicate, but not to vouch for users: it may be that of a
+        // demoted manager.
         let uses_pins = need == Permission::Manager && self.raft.is_stale();
         let is_pinned = |key: &_| uses_pins && self.forward.knows(key);
         let mut principal = Principal::of(request.extensions(), state, is_pinned);
@@ -237,8 +238,8 @@ impl AuthLayer {
         Ok(Authenticated { principal, forwarded: false })
     }
 
-    /// Returns the owner of the access token with this secret. `secret` is `None` if the `authorization` header wasn't
-    /// a valid token.
+    /// Returns the owner of the access token with this secret. `secret` is `None` if the
+    /// `authorization` header wasn't a valid token.
     fn verify_token(
         &self,
         secret: Option<&TokenSecret>,
@@ -260,8 +261,8 @@ impl AuthLayer {
         ))
     }
 
-    /// The token to watch for revocation, if this manager authenticated the call. For a forwarded call, the forwarding
-    /// manager watches it.
+    /// The token to watch for revocation, if this manager authenticated the call. For a forwarded
+    /// call, the forwarding manager watches it.
     fn token(&self, request: &Request<Body>) -> Option<Token> {
         let Principal::Person { .. } = request.extensions().get()? else { return None };
         let secret = bearer(request.headers().get(AUTHORIZATION)?)?;
@@ -271,8 +272,8 @@ impl AuthLayer {
         is_valid().then(|| Token(Arc::new(is_valid)))
     }
 
-    /// The error for a call that got no response from the leader. It names the missing managers if there's no quorum to
-    /// elect another.
+    /// The error for a call that got no response from the leader. It names the missing managers if
+    /// there's no quorum to elect another.
     fn forwarding_error(&self, status: Status, need: Permission, served_by: ServedBy) -> Status {
         let error = unanswered(status, need, served_by);
         let state = Arc::clone(&self.raft.state().borrow());
@@ -284,8 +285,8 @@ impl AuthLayer {
         leaderless(&missing, &error).into()
     }
 
-    /// Resolves soon after another manager has replaced `leader`. A partitioned leader never responds, and the HTTP/2
-    /// keepalive takes 25s to notice.
+    /// Resolves soon after another manager has replaced `leader`. A partitioned leader never
+    /// responds, and the HTTP/2 keepalive takes 25s to notice.
     async fn until_deposed(&self, leader: NodeId) -> ApiError {
         let unchanged = [Leadership::None, Leadership::Follower { leader }];
         let _ = self.raft.leadership().wait_for(|now| !unchanged.contains(now)).await;
@@ -298,8 +299,9 @@ impl AuthLayer {
     }
 }
 
-/// Rejects a call after draining its request body, within limits. Responding any earlier would be followed by
-/// `RST_STREAM`, which the gRPC C core reports as "Stream removed" instead of our status.
+/// Rejects a call after draining its request body, within limits. Responding any earlier would be
+/// followed by `RST_STREAM`, which the gRPC C core reports as "Stream removed" instead of our
+/// status.
 async fn refuse(request: Request<Body>, status: Status) -> Response<Body> {
     let mut body = Limited::new(request.into_body(), REFUSED_BYTES_MAX);
     let drain = async { while let Some(Ok(_)) = body.frame().await {} };
@@ -315,7 +317,8 @@ fn too_many_calls(principal: &Principal, per_second: u32, wait: Duration) -> Sta
     retry_later(problem, wait, "to raise the limit, set calls_per_second on the managers")
 }
 
-/// Extracts the secret from a bearer token. The client may send the whole token as printed, or only its last part.
+/// Extracts the secret from a bearer token. The client may send the whole token as printed, or only
+/// its last part.
 fn bearer(header: &HeaderValue) -> Option<TokenSecret> {
     let text = header.to_str().ok()?.strip_prefix("Bearer ")?.trim();
     let whole = text.parse::<AccessToken>().ok().map(|token| token.secret);
@@ -361,8 +364,8 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
     }
 }
 
-/// The error for a call that got no response from the leader. A read has no side effects, and this manager may be able
-/// to serve it from stale state.
+/// The error for a call that got no response from the leader. A read has no side effects, and this
+/// manager may be able to serve it from stale state.
 fn unanswered(status: Status, need: Permission, served_by: ServedBy) -> ApiError {
     let error = ApiError::from(status);
     match (need, served_by) {
@@ -388,7 +391,8 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        // Only the original service was polled for readiness, so it handles this call and the clone takes its place.
+        // Only the original service was polled for readiness, so it handles this call and the clone
+        // takes its place.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let layer = self.layer.clone();

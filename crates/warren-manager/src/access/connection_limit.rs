@@ -1,10 +1,11 @@
-//! The connection limiter for a manager's port. New connections are always accepted; over a limit, an existing one is
-//! evicted.
+//! The connection limiter for a manager's port. New connections are always accepted; over a limit,
+//! an existing one is evicted.
 //!
-//! Nodes authenticate with a cluster certificate (mTLS) and may stay connected indefinitely. Everyone else is a guest:
-//! users with access tokens, joining machines and unauthenticated clients. Guests have a global limit and a per-address
-//! limit. At a limit, unauthenticated connections are evicted before those with an access token, so holding connections
-//! open can't lock out clients that have a certificate or token.
+//! Nodes authenticate with a cluster certificate (mTLS) and may stay connected indefinitely.
+//! Everyone else is a guest: users with access tokens, joining machines and unauthenticated
+//! clients. Guests have a global limit and a per-address limit. At a limit, unauthenticated
+//! connections are evicted before those with an access token, so holding connections open can't
+//! lock out clients that have a certificate or token.
 
 use super::connection::Connection;
 use std::cmp::Reverse;
@@ -15,22 +16,24 @@ use warren_core::client_network::client_network;
 
 /// Maximum connections from all nodes: 5,000 nodes and their managers, with headroom.
 const NODES_MAX: usize = 10_000;
-/// Maximum connections per node. A node needs only a handful; this stops a compromised one from crowding out the rest.
+/// Maximum connections per node. A node needs only a handful; this stops a compromised one from
+/// crowding out the rest.
 const OF_NODE_MAX: usize = 64;
-/// Maximum guest connections. CLI connections are short-lived, so this is enough for hundreds of users and pipelines.
-/// An idle one costs about 20 KiB, or 40 MiB in total.
+/// Maximum guest connections. CLI connections are short-lived, so this is enough for hundreds of
+/// users and pipelines. An idle one costs about 20 KiB, or 40 MiB in total.
 const GUESTS_MAX: usize = 2_000;
 /// Maximum guest connections per address, which may be a whole office and its pipelines.
 const GUESTS_OF_ADDRESS_MAX: usize = 256;
 /// Timeout for a guest's first call. Warren's clients call immediately.
 const FIRST_CALL_TIME_MAX: Duration = Duration::from_secs(10);
-/// Idle timeout for guests. Users and dashboards pause for less than this, and gRPC clients reconnect automatically.
+/// Idle timeout for guests. Users and dashboards pause for less than this, and gRPC clients
+/// reconnect automatically.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
-/// How long an unauthenticated connection may be continuously busy: twice the timeout of one call. Any longer means
-/// that the client isn't reading its responses.
+/// How long an unauthenticated connection may be continuously busy: twice the timeout of one call.
+/// Any longer means that the client isn't reading its responses.
 const ANONYMOUS_BUSY_TIME_MAX: Duration = Duration::from_secs(60);
-/// Timeout for a node's first call, for nodes that lost their network before making one. Keep-alive takes care of other
-/// dead node connections.
+/// Timeout for a node's first call, for nodes that lost their network before making one. Keep-alive
+/// takes care of other dead node connections.
 const NODE_FIRST_CALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The limits of a port.
@@ -143,7 +146,8 @@ impl ConnectionLimit {
         }
     }
 
-    /// Closes idle connections, and unauthenticated ones whose calls never finish. Returns how many it closed.
+    /// Closes idle connections, and unauthenticated ones whose calls never finish. Returns how many
+    /// it closed.
     pub fn close_idle(&mut self, now: Instant) -> usize {
         let idle = self.connections.iter().filter(|(_, (owner, connection))| {
             let activity = connection.activity(now);
@@ -175,10 +179,10 @@ impl ConnectionLimit {
         (self.nodes.count, self.guests.count)
     }
 
-    /// Evicts one guest, from the address `of` or from any. The order of preference is: unauthenticated guests, the
-    /// address with the most connections, idle guests with a token, then the oldest. Idleness is ignored for
-    /// unauthenticated guests; otherwise attackers could fake activity to stay, and new clients would be evicted before
-    /// they could present a token.
+    /// Evicts one guest, from the address `of` or from any. The order of preference is:
+    /// unauthenticated guests, the address with the most connections, idle guests with a token,
+    /// then the oldest. Idleness is ignored for unauthenticated guests; otherwise attackers could
+    /// fake activity to stay, and new clients would be evicted before they could present a token.
     fn make_room(&mut self, of: Option<&Owner>, now: Instant) {
         let owners = self.guests.of.iter().filter(|(owner, _)| of.is_none_or(|of| of == *owner));
         let guests = owners.flat_map(|(_, ids)| ids.iter().map(|id| (Reverse(ids.len()), *id)));
@@ -289,7 +293,8 @@ mod tests {
         }
         connection_limit.enter(from(1), now);
         assert_eq!(cut(&connections), [false, false, true, false, false, false]);
-        // Of those that remain, the newcomer is the only unauthenticated one at the busiest address.
+        // Of those that remain, the newcomer is the only unauthenticated one at the busiest
+        // address.
         connection_limit.enter(from(4), now);
         assert_eq!(cut(&connections), [false, false, true, false, false, false]);
         connection_limit.enter(from(5), now);

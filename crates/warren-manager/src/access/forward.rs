@@ -21,19 +21,19 @@ use warren_wire::status::ApiError;
 const NAME: &str = "warren-caller";
 /// The header with the caller's roles, separated by commas.
 const ROLES: &str = "warren-caller-roles";
-/// The header with the caller's address, percent-encoded. For an unauthenticated caller, it's the only one of the
-/// three.
+/// The header with the caller's address, percent-encoded. For an unauthenticated caller, it's the
+/// only one of the three.
 const FROM: &str = "warren-caller-from";
 /// The header with the scope of the caller's token, as percent-encoded JSON.
 const SCOPE: &str = "warren-caller-scope";
 /// The header that marks a forwarded request. A request is forwarded only once.
 const HOPS: &str = "warren-hops";
 
-/// The exec call. While the command isn't reading its input, the leader can only tell that the caller is gone from the
-/// connection closing.
+/// The exec call. While the command isn't reading its input, the leader can only tell that the
+/// caller is gone from the connection closing.
 const EXEC: &str = "/warren.v1.Tasks/Exec";
-/// Maximum exec calls with a dedicated connection, since the leader accepts only 64 connections per manager. Any more
-/// share one.
+/// Maximum exec calls with a dedicated connection, since the leader accepts only 64 connections per
+/// manager. Any more share one.
 const EXEC_CONNECTIONS_MAX: usize = 32;
 
 /// Forwards calls to the leader.
@@ -69,8 +69,9 @@ impl Forward {
     /// Forwards a request of `principal` to the leader `node` at `address`.
     ///
     /// # Errors
-    /// The leader is unreachable, or the request was already forwarded once; either way nothing was changed. If the
-    /// connection broke after the request was sent, the outcome is unknown and the code is `UNKNOWN`.
+    /// The leader is unreachable, or the request was already forwarded once; either way nothing was
+    /// changed. If the connection broke after the request was sent, the outcome is unknown and the
+    /// code is `UNKNOWN`.
     pub(super) async fn send(
         &self,
         node: NodeId,
@@ -86,8 +87,8 @@ impl Forward {
         }
         headers.insert(HOPS, HeaderValue::from_static("1"));
 
-        // Strip any identity headers that the client set, to prevent spoofing. An unauthenticated caller's token or key
-        // is in the request itself.
+        // Strip any identity headers that the client set, to prevent spoofing. An unauthenticated
+        // caller's token or key is in the request itself.
         headers.remove(NAME);
         headers.remove(ROLES);
         headers.remove(FROM);
@@ -118,8 +119,8 @@ impl Forward {
         }
     }
 
-    /// A dedicated connection for one call, and the guard that keeps it open. `None` if there are too many, or the
-    /// leader is unreachable.
+    /// A dedicated connection for one call, and the guard that keeps it open. `None` if there are
+    /// too many, or the leader is unreachable.
     async fn dedicated_connection(
         &self,
         node: NodeId,
@@ -147,8 +148,8 @@ impl Forward {
     }
 }
 
-/// Adds the caller's name and roles to a request to another manager. Managers trust these headers only from each other.
-/// Returns whether the caller is authenticated.
+/// Adds the caller's name and roles to a request to another manager. Managers trust these headers
+/// only from each other. Returns whether the caller is authenticated.
 pub fn vouch(principal: &Principal, headers: &mut HeaderMap) -> bool {
     let Some((by, roles)) = principal.vouch() else { return false };
     let value = |text: &str| HeaderValue::from_str(&encode(text));

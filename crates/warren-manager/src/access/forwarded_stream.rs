@@ -1,7 +1,8 @@
-//! Ends a forwarded stream with `UNAVAILABLE` once its leader is gone, which tells clients to open it again.
+//! Ends a forwarded stream with `UNAVAILABLE` once its leader is gone, which tells clients to open
+//! it again.
 //!
-//! Otherwise a leader that was killed would show as `INTERNAL`, and one that was cut off as silence until the HTTP/2
-//! keepalive notices.
+//! Otherwise a leader that was killed would show as `INTERNAL`, and one that was cut off as silence
+//! until the HTTP/2 keepalive notices.
 
 use http_body::Frame;
 use std::pin::Pin;

@@ -1,6 +1,6 @@
-//! Access control for a manager: who may make which call, and which manager handles it. The [`Auth`] middleware runs
-//! before every service on every port. It authenticates the caller, checks the call's required permission, and forwards
-//! leader-only calls.
+//! Access control for a manager: who may make which call, and which manager handles it. The
+//! [`Auth`] middleware runs before every service on every port. It authenticates the caller, checks
+//! the call's required permission, and forwards leader-only calls.
 
 mod anonymous;
 mod auth;

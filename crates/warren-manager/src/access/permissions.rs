@@ -1,5 +1,5 @@
-//! The permission that each call requires. Calls missing from the table are denied; a test checks it against the
-//! protobuf descriptors.
+//! The permission that each call requires. Calls missing from the table are denied; a test checks
+//! it against the protobuf descriptors.
 
 /// The permission that a call needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,7 +14,8 @@ pub(crate) enum Permission {
     Rollback,
     /// To approve a step of a rollout. The step names the roles that may.
     Approve,
-    /// To give services access to the nodes themselves. Whether a call needs it depends on the service.
+    /// To give services access to the nodes themselves. Whether a call needs it depends on the
+    /// service.
     Host,
     /// To change the cluster itself.
     Admin,

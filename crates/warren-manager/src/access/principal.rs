@@ -34,7 +34,8 @@ pub enum Principal {
         /// The fingerprint of its key.
         key: Fingerprint,
     },
-    /// The holder of an access token, verified by this manager or by the one that forwarded the call.
+    /// The holder of an access token, verified by this manager or by the one that forwarded the
+    /// call.
     Person {
         /// The token's name.
         name: String,
@@ -79,8 +80,8 @@ const ROLES: &[(&str, &[Permission])] = &[
     ("viewer", &[Permission::View]),
 ];
 
-/// Whether a role alone allows any calls. `host` only adds a permission for deployers. Any other role is a name that
-/// approvals can ask for.
+/// Whether a role alone allows any calls. `host` only adds a permission for deployers. Any other
+/// role is a name that approvals can ask for.
 pub(crate) fn opens_calls(role: &RoleName) -> bool {
     ROLES.iter().any(|(known, needs)| *known == role.as_str() && needs.contains(&Permission::View))
 }
@@ -90,8 +91,8 @@ pub(crate) fn roles_with(need: Permission) -> impl Iterator<Item = &'static str>
     ROLES.iter().filter(move |(_, needs)| needs.contains(&need)).map(|(role, _)| *role)
 }
 
-/// Whether the node with `key` is a manager; `None` if no node has that key. `is_pinned` takes precedence, because a
-/// stale state may have the leader as a worker, or not at all.
+/// Whether the node with `key` is a manager; `None` if no node has that key. `is_pinned` takes
+/// precedence, because a stale state may have the leader as a worker, or not at all.
 fn is_manager(
     key: &Fingerprint,
     state: &State,
@@ -105,8 +106,9 @@ fn is_manager(
 }
 
 impl Principal {
-    /// Identifies the sender of a request from its extensions. `state` has the keys of the nodes. `is_pinned` accepts
-    /// the keys of managers that `state` may be too old to know, and must reject all keys while it's current.
+    /// Identifies the sender of a request from its extensions. `state` has the keys of the nodes.
+    /// `is_pinned` accepts the keys of managers that `state` may be too old to know, and must
+    /// reject all keys while it's current.
     #[must_use]
     pub fn of(
         extensions: &Extensions,
@@ -136,7 +138,8 @@ impl Principal {
         Self::Node { node: node_id.unwrap_or(peer.node), manager, key: peer.key }
     }
 
-    /// Returns the owner of the access token with this secret, if the token is valid at `now` of the wall clock.
+    /// Returns the owner of the access token with this secret, if the token is valid at `now` of
+    /// the wall clock.
     #[must_use]
     pub fn with_token(
         secret: &TokenSecret,
@@ -175,8 +178,8 @@ impl Principal {
         }
     }
 
-    /// Returns which of the roles `wanted` the caller has. Root on a manager could write the state itself, so it has
-    /// all of them.
+    /// Returns which of the roles `wanted` the caller has. Root on a manager could write the state
+    /// itself, so it has all of them.
     #[must_use]
     pub fn roles(&self, wanted: &[RoleName]) -> Vec<RoleName> {
         match self {

@@ -1,5 +1,5 @@
-//! Per-caller concurrency limits, by the resource that a call uses. A caller who follows many logs or resolves many
-//! images can't starve others of the same, or stop them from deploying.
+//! Per-caller concurrency limits, by the resource that a call uses. A caller who follows many logs
+//! or resolves many images can't starve others of the same, or stop them from deploying.
 
 use super::rate_limit::CallerKey;
 use std::collections::BTreeMap;
@@ -10,14 +10,16 @@ use warren_wire::status::ApiError;
 /// The resource that a call uses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Resource {
-    /// Task logs. Each call sends a request to every node that has one of the tasks, and a node serves 128 at once.
+    /// Task logs. Each call sends a request to every node that has one of the tasks, and a node
+    /// serves 128 at once.
     Logs,
     /// A command in a task, or a forwarded connection. A node runs 64 at once.
     Exec,
-    /// Resolving an image or deleting a volume, for which a node asks a registry or its runtime. A node runs 64 of them
-    /// at once.
+    /// Resolving an image or deleting a volume, for which a node asks a registry or its runtime. A
+    /// node runs 64 of them at once.
     Lookup,
-    /// A watch, which lasts until the caller leaves. Each change is rendered separately for each watcher.
+    /// A watch, which lasts until the caller leaves. Each change is rendered separately for each
+    /// watcher.
     Watch,
     /// Everything else, which uses the leader's memory and the log.
     Call,
@@ -38,7 +40,8 @@ impl Resource {
         }
     }
 
-    /// Maximum concurrent calls per caller: a quarter of a node's capacity, so it takes four callers to exhaust it.
+    /// Maximum concurrent calls per caller: a quarter of a node's capacity, so it takes four
+    /// callers to exhaust it.
     const fn limit(self) -> usize {
         match self {
             Self::Logs => 32,

@@ -1,7 +1,7 @@
 //! The per-caller rate limiter, implemented as token buckets.
 //!
-//! Node-only calls are exempt, because the cluster depends on sessions and log replication. Root on a manager is exempt
-//! altogether.
+//! Node-only calls are exempt, because the cluster depends on sessions and log replication. Root on
+//! a manager is exempt altogether.
 
 use super::principal::SOCKET;
 use super::{Permission, Principal};
@@ -19,12 +19,14 @@ use warren_wire::status::{ApiError, with_retry_delay};
 
 /// The burst size, in seconds at the sustained rate.
 const BURST_SECONDS: f64 = 2.0;
-/// The burst of invalid tokens allowed per address: enough for someone who keeps pasting the wrong one.
+/// The burst of invalid tokens allowed per address: enough for someone who keeps pasting the wrong
+/// one.
 const INVALID_TOKENS_MAX: f64 = 10.0;
-/// The refill interval for invalid tokens. Secrets have 128 bits, so brute force is hopeless at this rate.
+/// The refill interval for invalid tokens. Secrets have 128 bits, so brute force is hopeless at
+/// this rate.
 const INVALID_TOKEN_INTERVAL: Duration = Duration::from_secs(6);
-/// Maximum buckets per table, which comes to 256 KiB. An evicted caller starts over with a full bucket, but no single
-/// caller has this many addresses at once.
+/// Maximum buckets per table, which comes to 256 KiB. An evicted caller starts over with a full
+/// bucket, but no single caller has this many addresses at once.
 const CALLERS_MAX: usize = 4_096;
 
 /// The key of a bucket.
@@ -99,8 +101,8 @@ impl RateLimit {
     }
 }
 
-/// Throttles invalid tokens and keys by address. Valid ones are never delayed, because the lookup comes first. Clones
-/// share state.
+/// Throttles invalid tokens and keys by address. Valid ones are never delayed, because the lookup
+/// comes first. Clones share state.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthThrottle(Arc<Mutex<Buckets<CallerKey>>>);
 

@@ -38,8 +38,8 @@ impl Token {
         }
     }
 
-    /// Makes a request body fail once the token is invalid. Guarding the response isn't enough: a client that never
-    /// reads it could keep typing commands.
+    /// Makes a request body fail once the token is invalid. Guarding the response isn't enough: a
+    /// client that never reads it could keep typing commands.
     pub(super) fn guard_request(&self, body: Body) -> Body {
         self.guard(body, false)
     }

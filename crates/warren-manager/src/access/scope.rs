@@ -1,7 +1,8 @@
 //! Tokens that are limited to some apps.
 //!
-//! Such a token may only make the calls listed here, and their handlers get a state with nothing but its apps in it. So
-//! a lookup can't find another app's service, and a list can't show it, even in a handler that knows nothing of scopes.
+//! Such a token may only make the calls listed here, and their handlers get a state with nothing
+//! but its apps in it. So a lookup can't find another app's service, and a list can't show it, even
+//! in a handler that knows nothing of scopes.
 
 use std::sync::Arc;
 use warren_core::State;
@@ -59,7 +60,8 @@ pub(crate) fn within<F: Future>(
     SCOPE.scope(scope, call)
 }
 
-/// The scope of the call that's being handled. A response stream runs outside of it, and must keep a copy.
+/// The scope of the call that's being handled. A response stream runs outside of it, and must keep
+/// a copy.
 pub(crate) fn current() -> Option<Arc<TokenScope>> {
     SCOPE.try_with(Clone::clone).ok().flatten()
 }

@@ -32,8 +32,8 @@ impl TokenBucket {
         (self.left + filled).min(self.full)
     }
 
-    /// Takes `count` tokens, or returns how long to wait for them. If `count` is larger than the bucket, a full bucket
-    /// is enough.
+    /// Takes `count` tokens, or returns how long to wait for them. If `count` is larger than the
+    /// bucket, a full bucket is enough.
     pub(crate) fn take(&mut self, count: u32, now: Instant) -> Result<(), Duration> {
         self.left = self.left(now);
         self.at = self.at.max(now);
@@ -55,8 +55,8 @@ pub(crate) struct Buckets<Caller> {
 }
 
 impl<Caller: Ord + Clone> Buckets<Caller> {
-    /// Each caller starts with a copy of `fresh`. At most `callers_max` buckets are stored, and an evicted caller
-    /// starts over.
+    /// Each caller starts with a copy of `fresh`. At most `callers_max` buckets are stored, and an
+    /// evicted caller starts over.
     pub(crate) fn new(fresh: TokenBucket, callers_max: usize) -> Self {
         Self { fresh, callers_max, buckets: BTreeMap::new() }
     }

@@ -5,7 +5,8 @@ use tonic::Request;
 use warren_core::objects::service::Actor;
 use warren_wire::channel::peer_uid;
 
-/// Returns the caller identified by the auth middleware. Without the middleware, that's the socket's peer.
+/// Returns the caller identified by the auth middleware. Without the middleware, that's the
+/// socket's peer.
 pub(super) fn principal<T>(request: &Request<T>) -> Principal {
     let known = request.extensions().get::<Principal>().cloned();
     known.unwrap_or_else(|| match peer_uid(request) {

@@ -1,6 +1,8 @@
-//! The one check of who may start which container, whether it's that of a service, a release, a source or a run.
+//! The one check of who may start which container, whether it's that of a service, a release, a
+//! source or a run.
 //!
-//! A template includes its `pre_start` steps. The image policy is separate, because it needs resolved images.
+//! A template includes its `pre_start` steps. The image policy is separate, because it needs
+//! resolved images.
 
 use super::{Api, scoped, source_scope};
 use crate::access::{Permission, Principal};
@@ -19,14 +21,16 @@ pub(super) enum Origin<'a> {
     Release(&'a AppName),
     /// This app's source has a new commit.
     Commit(&'a AppName),
-    /// An app returns to a spec that was admitted before, perhaps for somebody with more permissions.
+    /// An app returns to a spec that was admitted before, perhaps for somebody with more
+    /// permissions.
     Rollback,
     /// A command runs with a revision's settings, and in another image if it names one.
     Run { service: &'a Service, revision: RevisionNumber, image: Option<&'a Image> },
 }
 
 impl Api {
-    /// Checks that the caller may start the containers of `spec`. `current` is the service that the spec changes.
+    /// Checks that the caller may start the containers of `spec`. `current` is the service that the
+    /// spec changes.
     ///
     /// # Errors
     /// The spec reaches beyond the caller's apps, or into a node without the permission `host`.
@@ -92,8 +96,9 @@ impl Api {
     }
 }
 
-/// Refuses a new hostname without the permission `host`, unless it's the service's own name. Docker resolves it for
-/// every container that hasn't reserved that name, so the service could capture a privileged task's downloads.
+/// Refuses a new hostname without the permission `host`, unless it's the service's own name. Docker
+/// resolves it for every container that hasn't reserved that name, so the service could capture a
+/// privileged task's downloads.
 fn may_set_hostname(
     principal: &Principal,
     current: Option<&Service>,
@@ -113,8 +118,9 @@ fn may_set_hostname(
     Err(ApiError::new(Code::PermissionDenied, message).hint(hint))
 }
 
-/// Refuses a new alias with a dot without the permission `host`, unless the service is in an app, which confines it.
-/// Otherwise it applies to all of its neighbours without an app, and could capture a privileged task's downloads.
+/// Refuses a new alias with a dot without the permission `host`, unless the service is in an app,
+/// which confines it. Otherwise it applies to all of its neighbours without an app, and could
+/// capture a privileged task's downloads.
 fn may_add_domain(
     principal: &Principal,
     current: Option<&Service>,
@@ -148,8 +154,8 @@ fn check_hostname(
     app: Option<&AppName>,
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
-    // An administrator's apps may all have `hostname: db`, as long as their containers reserve that name. Those that
-    // are running haven't reserved one that's new to their app.
+    // An administrator's apps may all have `hostname: db`, as long as their containers reserve that
+    // name. Those that are running haven't reserved one that's new to their app.
     let is_reserved = |name: &String| {
         app.is_some_and(|app| state.app(app).is_err() || state.names_in_release(app).contains(name))
     };

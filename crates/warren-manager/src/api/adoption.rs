@@ -20,8 +20,8 @@ use warren_wire::v1;
 const VOLUMES_MAX: usize = 256;
 
 impl Api {
-    /// The change that adopts a Docker volume. Only its node knows whether it's a bind, and so needs the permission
-    /// `host`.
+    /// The change that adopts a Docker volume. Only its node knows whether it's a bind, and so
+    /// needs the permission `host`.
     pub(super) async fn adoption_of(
         &self,
         name: &VolumeName,
@@ -45,8 +45,9 @@ impl Api {
         }
     }
 
-    /// Refuses to point a volume that has had data at something on `node` that isn't a plain volume, unless the caller
-    /// has the permission `host`. Nodes mount such a volume without checking its label, in case it was adopted.
+    /// Refuses to point a volume that has had data at something on `node` that isn't a plain
+    /// volume, unless the caller has the permission `host`. Nodes mount such a volume without
+    /// checking its label, in case it was adopted.
     pub(super) async fn may_recreate_volume(
         &self,
         principal: &Principal,
@@ -116,7 +117,8 @@ pub(super) async fn stage_volumes(
     Ok(commands)
 }
 
-/// Gives the members the hostnames that they had under Compose and, in the adoption itself, its images.
+/// Gives the members the hostnames that they had under Compose and, in the adoption itself, its
+/// images.
 pub(super) fn carry_over(
     state: &State,
     app: &AppName,

@@ -9,8 +9,8 @@ use warren_core::spec::{
 };
 use warren_wire::status::{ApiError, Code};
 
-/// Constrains all members to the app's node, if it has one. An app that uses a directory of a node needs one, or
-/// the next task could start elsewhere without the data.
+/// Constrains all members to the app's node, if it has one. An app that uses a directory of a node
+/// needs one, or the next task could start elsewhere without the data.
 pub(super) fn pin_to_node(
     state: &State,
     app: &AppName,
@@ -58,11 +58,13 @@ fn needs_fixed_node(spec: &ServiceSpec) -> bool {
     spec.mode != Mode::Global && (uses_network || spec.template.mounts.iter().any(ties))
 }
 
-/// Refuses to move an app away from directories that no volume stands for. They would be created anew, empty.
+/// Refuses to move an app away from directories that no volume stands for. They would be created
+/// anew, empty.
 fn check_move(state: &State, app: &AppName, to: &HostName) -> Result<(), ApiError> {
     let Some(from) = state.app(app).ok().and_then(|app| app.node.as_ref()) else { return Ok(()) };
 
-    // Skip an app with a volume on a node: it can't move at all, and the check of its mounts reports that.
+    // Skip an app with a volume on a node: it can't move at all, and the check of its mounts
+    // reports that.
     let mut volumes =
         state.services_of(app).flat_map(|service| service.spec.template.volumes(Slot(1)));
     if from == to

@@ -224,7 +224,8 @@ fn rollback_command(app: &AppName, request: &v1::RollbackAppRequest, by: Actor) 
     }
 }
 
-/// Compares a release with the services as they are. Starting it has changed nothing but their `advance`.
+/// Compares a release with the services as they are. Starting it has changed nothing but their
+/// `advance`.
 pub(super) fn plan(prepared: Prepared) -> Result<v1::PlanReleaseResponse, ApiError> {
     let Prepared { app, before, state, result, mut warnings, hazards, .. } = prepared;
     let may_deploy = true;

@@ -17,8 +17,8 @@ const PART_BYTES: usize = 512 << 10;
 pub(super) type Parts = BoxStream<'static, Result<v1::BackupPart, Status>>;
 
 impl Api {
-    /// Reads the state after a barrier, so that the backup includes every change that was acknowledged before this
-    /// call.
+    /// Reads the state after a barrier, so that the backup includes every change that was
+    /// acknowledged before this call.
     pub(super) async fn stream_backup(&self, by: Actor) -> Result<Parts, ApiError> {
         let state = self.linearizable_read().await?.state;
         let StateBackup { head, encoded } =

@@ -16,7 +16,8 @@ use warren_wire::pki::{hex, sha256};
 use warren_wire::status::ApiError;
 use warren_wire::v1::{self, NodeRole};
 
-/// Maximum audit entries per page. An entry is a few hundred bytes, so a page stays far below the response size limit.
+/// Maximum audit entries per page. An entry is a few hundred bytes, so a page stays far below the
+/// response size limit.
 const AUDIT_PAGE_MAX: u32 = 1_000;
 
 impl Clusters for Api {

@@ -1,7 +1,8 @@
 //! Restricts changes to the dashboard's service.
 //!
-//! Users enter their access tokens at its routes. Without this rule, anyone allowed to deploy could point those routes
-//! at their own code and harvest tokens. The state separately rejects other services' routes on the same hostnames.
+//! Users enter their access tokens at its routes. Without this rule, anyone allowed to deploy could
+//! point those routes at their own code and harvest tokens. The state separately rejects other
+//! services' routes on the same hostnames.
 
 use crate::access::{Permission, Principal};
 use warren_core::State;
@@ -9,7 +10,8 @@ use warren_core::command::Command;
 use warren_core::spec::ServiceName;
 use warren_wire::status::{ApiError, Code};
 
-/// Refuses a command that changes the service of the dashboard if the caller does not have the permission `admin`.
+/// Refuses a command that changes the service of the dashboard if the caller does not have the
+/// permission `admin`.
 pub(super) fn check(
     principal: &Principal,
     state: &State,
@@ -34,8 +36,8 @@ pub(super) fn refuse(principal: &Principal, what: &str) -> Result<(), ApiError> 
     Err(ApiError::new(Code::PermissionDenied, message).hint("ask an administrator"))
 }
 
-/// The service that `command` creates, changes or deletes. `None` for commands that only administrators can send, and
-/// for those that do not change a service.
+/// The service that `command` creates, changes or deletes. `None` for commands that only
+/// administrators can send, and for those that do not change a service.
 fn changed_service<'a>(state: &'a State, command: &'a Command) -> Option<&'a ServiceName> {
     let id = match command {
         Command::CreateService { spec, .. } => return Some(&spec.name),

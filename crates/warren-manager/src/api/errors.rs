@@ -54,7 +54,8 @@ pub(crate) fn leaderless(missing: &[String], failed: &ApiError) -> ApiError {
     ApiError::unavailable(message).hint(hint)
 }
 
-/// The error that ends a stream on shutdown. This manager can't tell what a command in a task has done by then.
+/// The error that ends a stream on shutdown. This manager can't tell what a command in a task has
+/// done by then.
 pub(super) fn stopping() -> ApiError {
     ApiError::new(Code::Unavailable, "this manager is stopping")
 }

@@ -1,5 +1,5 @@
-//! Streams stored events, then new ones. The replicated state is the only queue, and each watcher has a cursor into it.
-//! A watcher that falls behind compaction gets an error.
+//! Streams stored events, then new ones. The replicated state is the only queue, and each watcher
+//! has a cursor into it. A watcher that falls behind compaction gets an error.
 
 use super::metrics::OpenStream;
 use super::{Api, CALL_TIMEOUT, RpcResult, errors, lookup};
@@ -49,7 +49,8 @@ struct Watch {
     follow: bool,
     /// The position up to which events were read from the state.
     cursor: LogIndex,
-    /// Events read but not sent yet. These are pointers, bounded by the number of events that the state retains.
+    /// Events read but not sent yet. These are pointers, bounded by the number of events that the
+    /// state retains.
     pending: VecDeque<Arc<Event>>,
     _open: OpenStream,
 }
@@ -76,7 +77,8 @@ impl Api {
             return Err(error.hint("list again, then watch without an index"));
         }
 
-        // Accept Raft's index too, because the caller may have seen that of a log entry that didn't change the state.
+        // Accept Raft's index too, because the caller may have seen that of a log entry that didn't
+        // change the state.
         let newest = state.applied().max(self.manager.raft.status().applied);
         if cursor > newest {
             let message = format!("index {cursor} does not exist yet: the newest is {newest}");

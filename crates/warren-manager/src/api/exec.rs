@@ -1,5 +1,5 @@
-//! Runs commands in tasks, and forwards connections to their ports. The node reads the caller's input only as fast as
-//! the command does, so backpressure keeps anything from piling up here.
+//! Runs commands in tasks, and forwards connections to their ports. The node reads the caller's
+//! input only as fast as the command does, so backpressure keeps anything from piling up here.
 
 use super::host::DEFAULT_USER;
 use super::metrics::OpenStream;
@@ -45,7 +45,8 @@ impl Api {
         };
 
         if start.port != 0 {
-            // Drop everything else, so that what's authorized and audited is all that the node sees.
+            // Drop everything else, so that what's authorized and audited is all that the node
+            // sees.
             start =
                 v1::ExecStart { task_id: start.task_id, port: start.port, ..Default::default() };
         }
@@ -53,7 +54,8 @@ impl Api {
         let snapshot = self.linearizable_read().await?;
         let task = if start.attach {
             let task = attached_task(&snapshot.state, &mut start, &principal)?;
-            // Check the permissions as well as the caller's name, which isn't unique: a token may be called `root`.
+            // Check the permissions as well as the caller's name, which isn't unique: a token may
+            // be called `root`.
             self.may_enter(&principal, &snapshot.state, &task, DEFAULT_USER)?;
             task
         } else {
@@ -102,8 +104,8 @@ impl Api {
     }
 }
 
-/// The task of the caller's own attached run, which was audited when it was created. Sets the streams in
-/// `start` to those of the run.
+/// The task of the caller's own attached run, which was audited when it was created. Sets the
+/// streams in `start` to those of the run.
 fn attached_task(
     state: &State,
     start: &mut v1::ExecStart,
@@ -161,8 +163,8 @@ fn check(start: &v1::ExecStart) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The caller's validated input, for the node. An invalid message ends it with an error, so that the command doesn't
-/// mistake truncated input for EOF.
+/// The caller's validated input, for the node. An invalid message ends it with an error, so that
+/// the command doesn't mistake truncated input for EOF.
 fn validated_input(requests: Streaming<ExecRequest>, refuse: oneshot::Sender<ApiError>) -> Input {
     let mut refuse = Some(refuse);
     let input = requests.map(move |request| {

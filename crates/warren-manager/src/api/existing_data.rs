@@ -27,7 +27,8 @@ pub(super) struct Findings {
 }
 
 impl Api {
-    /// Refuses to start with empty volumes while a node has data that the user may expect to find in them.
+    /// Refuses to start with empty volumes while a node has data that the user may expect to find
+    /// in them.
     pub(super) async fn check_data(
         &self,
         principal: &Principal,
@@ -73,7 +74,8 @@ impl Api {
             if let Some(name) = found.volumes.first()
                 && !principal.may(Permission::Host)
             {
-                // Don't advise stopping Compose, because this caller couldn't bring the site up again.
+                // Don't advise stopping Compose, because this caller couldn't bring the site up
+                // again.
                 let message = format!(
                     "{node} already has a volume {name}, and adopting it needs the role `host`"
                 );
@@ -90,8 +92,9 @@ impl Api {
         }
     }
 
-    /// Asks an app's node what else writes to the directories that are new to its members. The state only knows paths,
-    /// and a project whose directory was renamed has new ones for the same data.
+    /// Asks an app's node what else writes to the directories that are new to its members. The
+    /// state only knows paths, and a project whose directory was renamed has new ones for the same
+    /// data.
     pub(super) async fn check_directories(
         &self,
         state: &State,
@@ -153,8 +156,8 @@ impl Api {
     }
 }
 
-/// The volumes that `members` mount but the cluster doesn't have yet, sorted by name. Data that a user has given
-/// up is known as a copy, and doesn't count.
+/// The volumes that `members` mount but the cluster doesn't have yet, sorted by name. Data that a
+/// user has given up is known as a copy, and doesn't count.
 fn new_volumes(state: &State, members: &[Member]) -> Vec<String> {
     let mut names = BTreeSet::new();
     for mount in members.iter().flat_map(|member| &member.spec.template.mounts) {

@@ -24,7 +24,8 @@ impl Api {
                 waits.extend(state.services().flat_map(|service| sources.waits(service)));
                 waits.extend(self.problems(snapshot, None));
             }
-            // Accept a name that only a release knows: a new service doesn't exist until its release gets to it.
+            // Accept a name that only a release knows: a new service doesn't exist until its
+            // release gets to it.
             (Err(_), None) if waits.iter().any(|wait| wait.subject == name) => {
                 waits.retain(|wait| wait.subject == name);
             }
@@ -47,7 +48,8 @@ impl Api {
             }
         }
 
-        // Include every node's network faults, because any node may forward a service's requests or run its clients.
+        // Include every node's network faults, because any node may forward a service's requests or
+        // run its clients.
         for node in state.nodes() {
             let faults = sources.observed.path_problems(node.id);
             let mut reasons: Vec<_> = faults.into_iter().map(|fault| fault.text).collect();

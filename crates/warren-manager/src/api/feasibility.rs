@@ -5,7 +5,8 @@ use warren_core::spec::ServiceSpec;
 use warren_core::{State, scheduler};
 use warren_wire::status::ApiError;
 
-/// Refuses a change to constraints that no node meets if the service has tasks, because it could not keep them.
+/// Refuses a change to constraints that no node meets if the service has tasks, because it could
+/// not keep them.
 pub(super) fn check_constraints(
     state: &State,
     service: &Service,
@@ -18,8 +19,8 @@ pub(super) fn check_constraints(
     scheduler::check_constraints(spec, &nodes).map_err(|error| error.within("spec").into())
 }
 
-/// Refuses a spec that this cluster can't honour, because of its timings or its nodes' runtimes. Otherwise each node
-/// would refuse it again and again.
+/// Refuses a spec that this cluster can't honour, because of its timings or its nodes' runtimes.
+/// Otherwise each node would refuse it again and again.
 pub(super) fn check_capabilities(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     // A node takes a whole lease to give up on a silent leader, and then has to find the next one.
     let minimum = state.timings().leases.down_after();

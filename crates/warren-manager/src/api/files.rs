@@ -1,4 +1,5 @@
-//! Creates, updates and shows secrets and configs. The content of a secret is encrypted here and never shown again.
+//! Creates, updates and shows secrets and configs. The content of a secret is encrypted here and
+//! never shown again.
 
 use super::certificates::check_secret;
 use super::write::{Author, Written};
@@ -17,11 +18,12 @@ use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 use zeroize::Zeroizing;
 
-/// Maximum attempts to write a file. An attempt fails if someone else created a version concurrently, or if the seal
-/// key was rotated.
+/// Maximum attempts to write a file. An attempt fails if someone else created a version
+/// concurrently, or if the seal key was rotated.
 const CONFLICTS_MAX: u32 = 8;
 
-/// The linear backoff step between attempts, since this manager may still be waiting for the new key.
+/// The linear backoff step between attempts, since this manager may still be waiting for the new
+/// key.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
 
 impl Files for Api {
@@ -172,8 +174,8 @@ impl Api {
     }
 }
 
-/// Pins each unversioned file reference in a template to the latest version. Rejects references to files that don't
-/// exist, naming the offending list.
+/// Pins each unversioned file reference in a template to the latest version. Rejects references to
+/// files that don't exist, naming the offending list.
 pub(super) fn pin(state: &State, template: &mut Template) -> Result<(), ApiError> {
     state.pin_files(template).map_err(|rejection| match &rejection {
         Rejection::NoFile { kind, .. } | Rejection::NoFileVersion { kind, .. } => {

@@ -1,4 +1,5 @@
-//! The history of services and nodes. The numbers come from the nodes, and most of the marks from the state.
+//! The history of services and nodes. The numbers come from the nodes, and most of the marks from
+//! the state.
 
 use super::{Api, lookup};
 use crate::access::Principal;
@@ -105,7 +106,8 @@ impl Api {
         }
         marks.add_outages(&state, Some(node.id));
 
-        // Name the services that have crashed, unless some of them have left or didn't fit in the query.
+        // Name the services that have crashed, unless some of them have left or didn't fit in the
+        // query.
         if faults_in(&of_services) == faults_in(std::slice::from_ref(&recorded)) {
             for (service, own) in services.iter().zip(&of_services) {
                 marks.add_faults(Some(service), &own.nodes);
@@ -184,7 +186,8 @@ impl Recorded {
         self.nodes.push(None);
     }
 
-    /// Accounts for the nodes that have taken their part of the period with them. Only events tell of those.
+    /// Accounts for the nodes that have taken their part of the period with them. Only events tell
+    /// of those.
     fn add_removed_nodes(&mut self, state: &State, period: history::Period, now: WallTime) {
         for event in state.events().filter(|event| event.wall >= period.first_step(now)) {
             if let EventKind::Node { hostname, change: NodeChange::Removed, .. } = &event.kind {

@@ -1,8 +1,9 @@
-//! Enforces the `host` permission: who may give services access to their nodes, and who may change such services.
+//! Enforces the `host` permission: who may give services access to their nodes, and who may change
+//! such services.
 //!
-//! Without `host`, a caller can't write a spec with host access, change or delete a service that has it, exec into its
-//! tasks, or change the files it reads. They can still scale, restart and roll back such a service, because that only
-//! runs what was already allowed.
+//! Without `host`, a caller can't write a spec with host access, change or delete a service that
+//! has it, exec into its tasks, or change the files it reads. They can still scale, restart and
+//! roll back such a service, because that only runs what was already allowed.
 
 use super::{Api, dashboard};
 use crate::access::{Permission, Principal};
@@ -22,8 +23,8 @@ pub(super) const HOST_HINT: &str = "ask an administrator for a token with it: wa
 pub(super) const DEFAULT_USER: &str = "";
 
 impl Api {
-    /// Refuses a spec that needs the permission `host` if the caller does not have it. `current` is the service that
-    /// the spec changes.
+    /// Refuses a spec that needs the permission `host` if the caller does not have it. `current` is
+    /// the service that the spec changes.
     pub(super) fn may_write(
         &self,
         principal: &Principal,
@@ -59,7 +60,8 @@ impl Api {
         Err(ApiError { field: Some(format!("spec.{field}")), ..error })
     }
 
-    /// Refuses a change of a service with access to its nodes if the caller does not have the permission `host`.
+    /// Refuses a change of a service with access to its nodes if the caller does not have the
+    /// permission `host`.
     pub(super) fn may_change(
         &self,
         principal: &Principal,
@@ -76,8 +78,9 @@ impl Api {
         refuse(principal, "changing it", service, uses)
     }
 
-    /// Refuses to change where a service runs if any kept version has access to its node, unless the caller has the
-    /// permission `host`. A rollback would start that version on a node of the caller's choice.
+    /// Refuses to change where a service runs if any kept version has access to its node, unless
+    /// the caller has the permission `host`. A rollback would start that version on a node of the
+    /// caller's choice.
     pub(super) fn may_place(
         &self,
         principal: &Principal,
@@ -92,8 +95,8 @@ impl Api {
         Ok(())
     }
 
-    /// Refuses a command that gives access to the node if the caller does not have the permission `host`. The access
-    /// can come from the task or from the user that the command runs as.
+    /// Refuses a command that gives access to the node if the caller does not have the permission
+    /// `host`. The access can come from the task or from the user that the command runs as.
     pub(super) fn may_enter(
         &self,
         principal: &Principal,
@@ -112,7 +115,8 @@ impl Api {
         self.may_run(principal, service, task.revision, &template)
     }
 
-    /// Like [`Self::may_enter`], for a command that runs with `template`, which is derived from `revision`.
+    /// Like [`Self::may_enter`], for a command that runs with `template`, which is derived from
+    /// `revision`.
     pub(super) fn may_run(
         &self,
         principal: &Principal,
@@ -123,7 +127,8 @@ impl Api {
         let open = &self.open_paths;
         let state = self.state();
 
-        // The command gets the service's secrets, so it's protected like them, even if it has no such access itself.
+        // The command gets the service's secrets, so it's protected like them, even if it has no
+        // such access itself.
         let mut uses = host_access::version_uses(&state, service, Some(revision), open);
         uses.extend(host_access::template_uses(template, open));
         uses.extend(host_access::shared_versions(&state, service, template, open));
@@ -131,8 +136,8 @@ impl Api {
         refuse(principal, "running a command in it", service, uses)
     }
 
-    /// Refuses to replace a volume that gives access to its node, or one of a service with such access, which may run
-    /// what is in the volume. Callers with the permission `host` may do it.
+    /// Refuses to replace a volume that gives access to its node, or one of a service with such
+    /// access, which may run what is in the volume. Callers with the permission `host` may do it.
     pub(super) fn may_change_volume(
         &self,
         principal: &Principal,
@@ -173,8 +178,9 @@ impl Api {
         self.may_change_volume(principal, &self.state(), volume)
     }
 
-    /// Refuses a new version of a file if a service with access to its nodes reads it. The next update of that service
-    /// would use the new version. Callers with the permission `host` may do it; the dashboard's files need `admin`.
+    /// Refuses a new version of a file if a service with access to its nodes reads it. The next
+    /// update of that service would use the new version. Callers with the permission `host` may do
+    /// it; the dashboard's files need `admin`.
     pub(super) fn may_change_file(
         &self,
         principal: &Principal,
@@ -185,8 +191,8 @@ impl Api {
         self.may_touch_file(principal, state, kind, name, "changing")
     }
 
-    /// Refuses secrets of protected services to callers who may not change those services. Whoever can mount a secret,
-    /// or send it to a metrics server, can read it.
+    /// Refuses secrets of protected services to callers who may not change those services. Whoever
+    /// can mount a secret, or send it to a metrics server, can read it.
     pub(super) fn may_use_secrets<'n>(
         &self,
         principal: &Principal,

@@ -13,9 +13,9 @@ use warren_core::spec::{Image, PinnedImage};
 /// Maximum nodes asked to resolve an image, in sequence. If three can't find it, it's missing.
 const RESOLVE_NODES_MAX: usize = 3;
 
-/// Whether to accept a node's claim that `image` resolves to `pinned`. That must be a digest in the same repository, or
-/// the hash of the node's local copy. Every node will run the result, so a worker may only return a bare hash for a
-/// binary or for an image without a registry.
+/// Whether to accept a node's claim that `image` resolves to `pinned`. That must be a digest in the
+/// same repository, or the hash of the node's local copy. Every node will run the result, so a
+/// worker may only return a bare hash for a binary or for an image without a registry.
 pub(crate) fn is_valid_resolution(image: &str, pinned: &str, is_manager: bool) -> bool {
     let repository = |name: &str| {
         let name = name.split_once('@').map_or(name, |(name, _)| name);
@@ -31,8 +31,8 @@ pub(crate) fn is_valid_resolution(image: &str, pinned: &str, is_manager: bool) -
         || (pinned.contains("@sha256:") && repository(pinned) == repository(image))
 }
 
-/// The nodes to ask about `image`, best first. A manager comes first, even a drained one, because the whole cluster
-/// will run the result. Nodes that already run the image come next.
+/// The nodes to ask about `image`, best first. A manager comes first, even a drained one, because
+/// the whole cluster will run the result. Nodes that already run the image come next.
 pub(crate) fn candidates(state: &State, observed: &Observed, image: &Image) -> Vec<NodeId> {
     let connected =
         |node: NodeId| observed.nodes.get(&node).is_some_and(|observed| observed.connected);
@@ -61,7 +61,8 @@ pub(crate) fn nodes_with_repository(state: &State, image: &Image) -> BTreeSet<No
     nodes_serving(state, |service| has_repository(service, image))
 }
 
-/// The nodes that serve an app's current version of an image, and so are likely to run the next one.
+/// The nodes that serve an app's current version of an image, and so are likely to run the next
+/// one.
 pub(crate) fn nodes_to_update(state: &State, app: &str, image: &Image) -> BTreeSet<NodeId> {
     let is_in_app = |service: &Service| service.app.as_ref().is_some_and(|own| own.as_str() == app);
     nodes_serving(state, |service| is_in_app(service) && has_repository(service, image))

@@ -135,8 +135,8 @@ impl Api {
         let base = service.revisions.get(&revision).ok_or(Rejection::NoService(service.id))?;
 
         let mut spec = RunSpec { pinned: None, ..read(&spec)? };
-        // Only keep a compose `entrypoint`. A manifest's `command` is usually the whole program, and would run instead
-        // of the caller's.
+        // Only keep a compose `entrypoint`. A manifest's `command` is usually the whole program,
+        // and would run instead of the caller's.
         if state.is_entrypoint(&service, &base.template.command) {
             spec.inherit_entrypoint(&base.template);
         }
@@ -235,7 +235,8 @@ impl Snapshot {
         }
     }
 
-    /// The status of a run in progress. It's only `running` once that is committed, because its logs need that.
+    /// The status of a run in progress. It's only `running` once that is committed, because its
+    /// logs need that.
     fn progress(&self, run: &Run) -> RunStatus {
         let Some(task) = run.task.and_then(|task| self.state.task(task)) else {
             return RunStatus::Pending;

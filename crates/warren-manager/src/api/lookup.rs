@@ -1,5 +1,5 @@
-//! Looks up the service, task or node that a request names. Text that could be a name as well as an ID is refused if it
-//! matches both.
+//! Looks up the service, task or node that a request names. Text that could be a name as well as an
+//! ID is refused if it matches both.
 
 use std::sync::Arc;
 use warren_core::State;
@@ -28,8 +28,8 @@ pub(super) fn service(state: &State, text: &str) -> Result<Arc<Service>, ApiErro
     })
 }
 
-/// Finds a node by hostname or ID. Ambiguous input is rejected, because draining or removing the wrong node can't be
-/// undone. IDs are unique, so `id:n3` is always unambiguous.
+/// Finds a node by hostname or ID. Ambiguous input is rejected, because draining or removing the
+/// wrong node can't be undone. IDs are unique, so `id:n3` is always unambiguous.
 pub(super) fn node(state: &State, text: &str) -> Result<Arc<Node>, ApiError> {
     if text.is_empty() {
         return Err(ApiError::field("node_id", "is empty: write a node's name or id"));
@@ -114,7 +114,8 @@ impl Tasks {
         }
     }
 
-    /// Picks a running task to exec into, preferring a ready one. The node's reports may be ahead of the Raft log.
+    /// Picks a running task to exec into, preferring a ready one. The node's reports may be ahead
+    /// of the Raft log.
     pub(super) fn running(
         self,
         text: &str,
@@ -130,7 +131,8 @@ impl Tasks {
         let mut running: Vec<_> =
             tasks.into_iter().filter(|task| phase(task) == TaskPhase::Running).collect();
 
-        // Prefer a version with traffic: after a rollback or a switch, the other one keeps running for a while.
+        // Prefer a version with traffic: after a rollback or a switch, the other one keeps running
+        // for a while.
         let has_traffic = |task: &Task| {
             let split = state.service(task.service).map(|service| &service.split);
             split.is_none_or(|split| has_weight(&split.weights, task.revision))

@@ -1,5 +1,5 @@
-//! Measures metrics once for the stable version of a service, to catch a mistake in a query before it holds up a
-//! rollout.
+//! Measures metrics once for the stable version of a service, to catch a mistake in a query before
+//! it holds up a rollout.
 
 use super::{Api, lookup};
 use crate::access::Principal;
@@ -37,8 +37,9 @@ const FIELD: &str = "spec.analysis";
 const NEW_METRIC_HINT: &str = "if only the new version has this metric, add it with the next update, or write `on_error: continue` for it";
 
 impl Api {
-    /// Refuses an update that adds a metric which cannot be measured for the stable version. Metrics that the service
-    /// had before are not measured, so that a server outage doesn't block updates. The same holds for optional metrics.
+    /// Refuses an update that adds a metric which cannot be measured for the stable version.
+    /// Metrics that the service had before are not measured, so that a server outage doesn't block
+    /// updates. The same holds for optional metrics.
     pub(super) async fn try_new_metrics(
         &self,
         state: &State,
@@ -54,7 +55,8 @@ impl Api {
         let is_known =
             |rule: &Rule| old_rules.iter().any(|old| is_same_metric(&old.check, &rule.check));
         let mut rules = rules_of(state, spec)?;
-        // Also skip what can't be measured under the old spec: the running tasks may have no port yet.
+        // Also skip what can't be measured under the old spec: the running tasks may have no port
+        // yet.
         rules.retain(|rule| {
             !is_optional(rule, &spec.update) && !is_known(rule) && rule.is_measured(&service.spec)
         });
@@ -78,7 +80,8 @@ impl Api {
         Ok(())
     }
 
-    /// Authorizes and audits each secret that `spec` will send to a server that doesn't get it from `current` already.
+    /// Authorizes and audits each secret that `spec` will send to a server that doesn't get it from
+    /// `current` already.
     pub(super) async fn authorize_new_secrets(
         &self,
         principal: &Principal,
@@ -150,8 +153,8 @@ impl Api {
                 return render_result(rule, Some(&error));
             }
             let sample = match &rule.check.source {
-                // There is one response per server rule, in order. Such a rule never has an obstacle, so the return
-                // above skips none.
+                // There is one response per server rule, in order. Such a rule never has an
+                // obstacle, so the return above skips none.
                 MetricSource::Prometheus(_) | MetricSource::Webhook(_) => responses.next(),
                 MetricSource::Scrape(_) => {
                     if let Some(scrape) = &last_scrape
@@ -199,8 +202,8 @@ impl Api {
         Ok((window, last_scrape))
     }
 
-    /// Queries the servers of these metrics, and returns one result per metric that has a server. An error contains the
-    /// server's message, which only callers who may deploy can read.
+    /// Queries the servers of these metrics, and returns one result per metric that has a server.
+    /// An error contains the server's message, which only callers who may deploy can read.
     async fn query_servers(
         &self,
         state: &State,
@@ -242,8 +245,8 @@ impl Api {
     }
 }
 
-/// Whether the running version may lack a metric: its own `on_error` says so, or it comes from a profile that does. The
-/// defaults of a profile say nothing about the metrics that a user adds.
+/// Whether the running version may lack a metric: its own `on_error` says so, or it comes from a
+/// profile that does. The defaults of a profile say nothing about the metrics that a user adds.
 fn is_optional(rule: &Rule, update: &UpdateSettings) -> bool {
     let of_profile = update.profile.map(|name| profile(name).analysis.metrics.checks);
     let is_of_profile =

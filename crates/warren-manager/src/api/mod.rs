@@ -1,8 +1,9 @@
-//! The public API. A handler parses the request, proposes a change or reads the state, and renders the result. It makes
-//! no decisions.
+//! The public API. A handler parses the request, proposes a change or reads the state, and renders
+//! the result. It makes no decisions.
 //!
-//! [`Api`] implements every service of `proto/warren/v1` except those that nodes use among themselves. [`router`] turns
-//! it into routes, and [`server`] creates a server with the limits that a public port needs.
+//! [`Api`] implements every service of `proto/warren/v1` except those that nodes use among
+//! themselves. [`router`] turns it into routes, and [`server`] creates a server with the limits
+//! that a public port needs.
 
 mod actor;
 mod admission;
@@ -106,11 +107,13 @@ use warren_wire::render::Sources;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1::{self, NodeStatus};
 
-/// The timeout of a call that reads or writes. A proposal and a barrier both have a timeout of 10 s.
+/// The timeout of a call that reads or writes. A proposal and a barrier both have a timeout of 10
+/// s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum node names listed in one line; nobody reads more.
 const NAMES_MAX: usize = 5;
-/// The timeout of a call that resolves an image. The relay asks up to three nodes and gives each 120 s.
+/// The timeout of a call that resolves an image. The relay asks up to three nodes and gives each
+/// 120 s.
 const RESOLVE_CALL_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The timeout of a call that uploads or pulls an image: 2 GB at 1 MB/s, and a little more.
@@ -141,8 +144,8 @@ pub struct Api {
 /// The result of a gRPC handler.
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// This manager's latest applied state, plus what the leader observed in its last round. The two can differ slightly in
-/// age.
+/// This manager's latest applied state, plus what the leader observed in its last round. The two
+/// can differ slightly in age.
 struct Snapshot {
     state: Arc<State>,
     raft: warren_raft::Status,
@@ -172,8 +175,8 @@ impl Snapshot {
         }
     }
 
-    /// Describes the nodes that are silent but not down yet. With a service in `of`, includes only nodes that run its
-    /// tasks.
+    /// Describes the nodes that are silent but not down yet. With a service in `of`, includes only
+    /// nodes that run its tasks.
     fn silences(&self, of: Option<ServiceId>) -> Vec<v1::Wait> {
         let runs = |node| {
             let mut tasks = self.state.tasks_on(node).filter(|task| task.is_live());
@@ -189,8 +192,9 @@ impl Snapshot {
         waits.collect()
     }
 
-    /// The problems that nodes have with ports and requests. With a service in `of`, includes only its own ports, those
-    /// of all routes if it has any, and those of all virtual addresses if it has one.
+    /// The problems that nodes have with ports and requests. With a service in `of`, includes only
+    /// its own ports, those of all routes if it has any, and those of all virtual addresses if it
+    /// has one.
     fn port_problems(&self, of: Option<ServiceId>) -> Vec<v1::Wait> {
         let of = of.and_then(|id| self.state.service(id)).map(|service| &service.spec);
         let has_routes = of.is_some_and(|spec| !spec.routes.is_empty());
@@ -219,8 +223,9 @@ impl Snapshot {
         waits
     }
 
-    /// The nodes that keep a published port of the service `of` closed because they can't reach any of its tasks.
-    /// That's normal for process tasks, so it's only shown when the caller asks about this service.
+    /// The nodes that keep a published port of the service `of` closed because they can't reach any
+    /// of its tasks. That's normal for process tasks, so it's only shown when the caller asks about
+    /// this service.
     fn closed_ports(&self, of: Option<ServiceId>) -> Vec<v1::Wait> {
         let Some(service) = of.and_then(|id| self.state.service(id)) else { return Vec::new() };
         let traffic = service_traffic(&self.state, self.sources().observed, service);
@@ -300,8 +305,8 @@ fn abbreviate_names(names: &[String]) -> String {
 }
 
 impl Api {
-    /// Creates the API of a manager. Every service may mount the directories in `open_paths`. `shutdown` ends every
-    /// stream.
+    /// Creates the API of a manager. Every service may mount the directories in `open_paths`.
+    /// `shutdown` ends every stream.
     #[must_use]
     pub fn new(
         manager: ManagerHandle,
@@ -346,8 +351,8 @@ impl Api {
         if missing.is_empty() { error } else { leaderless(&missing, &error) }
     }
 
-    /// A linearizable read: the state includes every change acknowledged before this call. Within a mutating
-    /// call, that is only confirmed at its end.
+    /// A linearizable read: the state includes every change acknowledged before this call. Within a
+    /// mutating call, that is only confirmed at its end.
     async fn linearizable_read(&self) -> Result<Snapshot, ApiError> {
         if !write::defers_barrier(self.leads()) {
             self.manager.raft.barrier().await.map_err(errors::barrier_error)?;
@@ -378,7 +383,8 @@ impl Api {
         matches!(*self.manager.raft.leadership().borrow(), Leadership::Leader { .. })
     }
 
-    /// Records an action in the audit log before it happens. This is for actions that do not change the state.
+    /// Records an action in the audit log before it happens. This is for actions that do not change
+    /// the state.
     async fn audit(
         &self,
         by: Actor,

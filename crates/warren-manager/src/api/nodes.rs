@@ -23,12 +23,14 @@ use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-/// How long `RemoveNode` waits for a manager to leave the Raft membership. Well below [`CALL_TIMEOUT`].
+/// How long `RemoveNode` waits for a manager to leave the Raft membership. Well below
+/// [`CALL_TIMEOUT`].
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum drain deadline. To remove a machine more than a month from now, drain it then.
 const DRAIN_WITHIN_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-/// Removing a node revokes its certificate, but Warren can't revoke what the bucket's provider has issued.
+/// Removing a node revokes its certificate, but Warren can't revoke what the bucket's provider has
+/// issued.
 const BUCKET_CREDENTIALS_WARNING: &str = "if somebody else may control that machine, they can still read new backups of \
     its volumes, and delete any backup. Revoke the bucket's credentials, and run `warren backup setup` with new ones";
 
@@ -154,8 +156,8 @@ impl Nodes for Api {
             let found = lookup::node(&state, &request.node_id)?;
             let node = found.id;
 
-            // Forcing a manager out demotes it, which needs a quorum check. One that's up gets none, so it mustn't be
-            // forced even if it goes down before the commit.
+            // Forcing a manager out demotes it, which needs a quorum check. One that's up gets
+            // none, so it mustn't be forced even if it goes down before the commit.
             let is_manager = found.role == Role::Manager;
             let force = request.force && !(is_manager && found.up);
             if is_manager && force {
@@ -189,7 +191,8 @@ impl Api {
         self.manager.raft.status().voters.contains_key(&node)
     }
 
-    /// Gives the leader time to stop replicating the log to a removed manager, whose machine may have been stolen.
+    /// Gives the leader time to stop replicating the log to a removed manager, whose machine may
+    /// have been stolen.
     async fn await_departure(&self, node: NodeId) {
         let departed = async {
             while self.is_voter(node) || self.manager.raft.status().learners.contains_key(&node) {
@@ -237,8 +240,8 @@ fn drain_within(availability: Availability, ms: u64) -> Result<Duration, ApiErro
     Ok(within)
 }
 
-/// Parses the labels that an administrator sets on a node. Only `ingress=off` keeps the routes' private keys off a
-/// node, so near misses are rejected.
+/// Parses the labels that an administrator sets on a node. Only `ingress=off` keeps the routes'
+/// private keys off a node, so near misses are rejected.
 pub(super) fn node_labels(
     field: &str,
     given: BTreeMap<String, String>,
@@ -254,8 +257,8 @@ pub(super) fn node_labels(
     }
 }
 
-/// Rejects a label change that would leave a running service with no eligible node. A global service would lose all its
-/// tasks.
+/// Rejects a label change that would leave a running service with no eligible node. A global
+/// service would lose all its tasks.
 fn check_labels(
     state: &State,
     node: &Node,

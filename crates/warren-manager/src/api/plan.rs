@@ -16,8 +16,8 @@ use warren_wire::status::ApiError;
 use warren_wire::v1::{self, DeploymentStrategy};
 
 impl Api {
-    /// Previews an update. Nothing is proposed, and no node is asked to resolve an image: the last known digest is
-    /// used.
+    /// Previews an update. Nothing is proposed, and no node is asked to resolve an image: the last
+    /// known digest is used.
     pub(super) async fn plan(
         &self,
         request: v1::PlanUpdateRequest,
@@ -61,7 +61,8 @@ impl Api {
             by: principal.actor(),
             cause: String::new(),
         };
-        // The preview has notes for other refusals, which may well be over by the time of the update.
+        // The preview has notes for other refusals, which may well be over by the time of the
+        // update.
         let update = update.accepting(consent);
         let hazards = match try_on(&mut State::clone(&state), update) {
             Err(Rejection::Unaccepted(hazards)) => convert::hazard::render(&hazards),
@@ -78,14 +79,16 @@ impl Api {
         })
     }
 
-    /// The requests per second to a service in the last half hour, if an update with `spec` would be analysed.
+    /// The requests per second to a service in the last half hour, if an update with `spec` would
+    /// be analysed.
     async fn per_second(
         &self,
         state: &State,
         service: &Service,
         spec: &ServiceSpec,
     ) -> Option<f64> {
-        // During a rollout, proxies report to the judge instead, so their history would read as no traffic.
+        // During a rollout, proxies report to the judge instead, so their history would read as no
+        // traffic.
         if service.stable.is_none() || service.active_rollout().is_some() || !spec.is_analysed() {
             return None;
         }
@@ -104,8 +107,8 @@ impl Api {
     }
 }
 
-/// Finds the digest of an image in the newest other revision that uses it. The current revision does not count:
-/// somebody who names its image again expects that the tag has moved.
+/// Finds the digest of an image in the newest other revision that uses it. The current revision
+/// does not count: somebody who names its image again expects that the tag has moved.
 fn last_known_digest(service: &Service, image: &Image) -> Option<PinnedImage> {
     let others = service.revisions.values().rev().filter(|one| one.number != service.current);
     let known = others.map(|revision| &revision.template).find(|one| one.image == *image);

@@ -39,7 +39,8 @@ struct Candidate {
 struct Verification {
     /// A summary of why the image passes, or why it doesn't.
     result: Result<String, Failure>,
-    /// The matching rule and what was found in the registry. Empty if the policy decided without a signature.
+    /// The matching rule and what was found in the registry. Empty if the policy decided without a
+    /// signature.
     details: Vec<String>,
 }
 
@@ -89,8 +90,8 @@ impl ImagePolicies for Api {
 }
 
 impl Api {
-    /// Checks the images of a template that `service` is about to get, and records the results. Returns the commands
-    /// that did so, for callers with a copy of the state.
+    /// Checks the images of a template that `service` is about to get, and records the results.
+    /// Returns the commands that did so, for callers with a copy of the state.
     pub(super) async fn check_policy(
         &self,
         service: Option<&Service>,
@@ -263,8 +264,8 @@ impl Snapshot {
     }
 }
 
-/// Whether a stored result makes a new check unnecessary. An exemption counts for every service while it lasts, but a
-/// pass only counts for a service that has a revision with this image.
+/// Whether a stored result makes a new check unnecessary. An exemption counts for every service
+/// while it lasts, but a pass only counts for a service that has a revision with this image.
 fn is_already_admitted(state: &State, service: Option<&Service>, subject: Subject<'_>) -> bool {
     let key = subject.key();
     let Some(stored) = state.verified(&key) else { return false };

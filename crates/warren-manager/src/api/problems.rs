@@ -22,7 +22,8 @@ use warren_wire::v1;
 
 /// How many rounds there are in the time that a problem must last.
 const ROUNDS_PER_DELAY: u32 = 10;
-/// A round renders the whole cluster. In a huge one, the pauses grow to this many times its duration.
+/// A round renders the whole cluster. In a huge one, the pauses grow to this many times its
+/// duration.
 const PAUSE_PER_WORK: u32 = 20;
 
 impl Api {
@@ -128,8 +129,8 @@ fn facts<'a>(sources: &Sources<'a>, certificates: &'a [CertificateFacts]) -> Fac
     Facts { state, observed, report, is_leader, now, wall: wall_now(), certificates }
 }
 
-/// Whether a token that's limited to some apps may see a problem. Its state only has its own services and volumes, but
-/// all nodes, whose problems can name other apps.
+/// Whether a token that's limited to some apps may see a problem. Its state only has its own
+/// services and volumes, but all nodes, whose problems can name other apps.
 fn is_for_scoped_tokens(problem: &Problem) -> bool {
     !problem.services.is_empty()
         || matches!(
@@ -155,7 +156,8 @@ fn first_wait(snapshot: &Snapshot, name: &str) -> Option<String> {
     Some(cause)
 }
 
-/// Every recent release waits out its probation. Calling that the cause of an outage would blame the release.
+/// Every recent release waits out its probation. Calling that the cause of an outage would blame
+/// the release.
 fn is_probation(reason: &WaitReason) -> bool {
     matches!(reason, WaitReason::Rollout(RolloutWait::Probation { .. }))
 }

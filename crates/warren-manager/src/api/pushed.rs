@@ -90,7 +90,8 @@ impl Images for Api {
             let written =
                 self.commit_as(&author, Command::PushImage(Box::new(image.clone()))).await?;
 
-            // Before the commit, another push may have deleted a layer of an old version. Clients then resend it.
+            // Before the commit, another push may have deleted a layer of an old version. Clients
+            // then resend it.
             if let Some(lost) = image.blobs().find(|blob| !self.manager.blobs.has(&blob.digest)) {
                 return Err(missing(&lost.digest));
             }
@@ -156,7 +157,8 @@ impl Images for Api {
                 scoped::check_image(scope, &image)?;
             }
 
-            // Describe the image that the app's next release gets, which may not be what the tag points to now.
+            // Describe the image that the app's next release gets, which may not be what the tag
+            // points to now.
             let state = self.linearizable_read().await?.state;
             let app = request.app.parse::<AppName>().ok();
             let running = app.and_then(|app| state.app_pin(&app, &image));
@@ -187,8 +189,8 @@ impl Api {
         Ok(config_summary(&config))
     }
 
-    /// Records the platforms of a template's image for the scheduler. Registries rate-limit requests, so this only
-    /// asks if the nodes differ.
+    /// Records the platforms of a template's image for the scheduler. Registries rate-limit
+    /// requests, so this only asks if the nodes differ.
     pub(super) async fn record_platforms(&self, template: &Template) -> Result<(), ApiError> {
         let Some(pinned) = &template.pinned else { return Ok(()) };
         let state = self.state();
@@ -229,8 +231,8 @@ impl Api {
         Ok(text("name", &format!("{repository}:{tag}"))?)
     }
 
-    /// Frees some space for an upload of the image `name`, and counts the versions that this deletes in `evicted`.
-    /// Returns `false` if there's nothing left to free.
+    /// Frees some space for an upload of the image `name`, and counts the versions that this
+    /// deletes in `evicted`. Returns `false` if there's nothing left to free.
     async fn make_room(&self, caller: &Principal, name: &str, evicted: &AtomicU32) -> bool {
         let state = self.state();
         if self.manager.blobs.delete_released(&state) {
@@ -254,8 +256,8 @@ impl Api {
         false
     }
 
-    /// A blob that the caller may put in an image. A digest is no secret, so a scoped token only finds the blobs of its
-    /// own images, and those that it has uploaded itself.
+    /// A blob that the caller may put in an image. A digest is no secret, so a scoped token only
+    /// finds the blobs of its own images, and those that it has uploaded itself.
     async fn find_blob(&self, caller: &Principal, digest: &Digest) -> Option<Blob> {
         if let Some(scope) = caller.scope() {
             let state = self.state();
@@ -269,7 +271,8 @@ impl Api {
         self.manager.blobs.find(digest).await
     }
 
-    /// Reads an image's config, and checks that this manager has its layers and that a node can run it.
+    /// Reads an image's config, and checks that this manager has its layers and that a node can run
+    /// it.
     async fn describe(
         &self,
         name: Image,

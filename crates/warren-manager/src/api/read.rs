@@ -1,6 +1,6 @@
-//! Read-only calls. Reads are linearizable by default: they include everything that any manager acknowledged before the
-//! call. A caller may opt into a stale read of the receiving manager's state, in which case the response says how old
-//! it may be.
+//! Read-only calls. Reads are linearizable by default: they include everything that any manager
+//! acknowledged before the call. A caller may opt into a stale read of the receiving manager's
+//! state, in which case the response says how old it may be.
 
 use super::actor::principal;
 use super::{Api, CALL_TIMEOUT, RpcResult, Snapshot};
@@ -43,7 +43,8 @@ impl Api {
             return self.call(method, CALL_TIMEOUT, work).await;
         }
 
-        // Take the age before reading the state, so that anything the state lacks was acknowledged later.
+        // Take the age before reading the state, so that anything the state lacks was acknowledged
+        // later.
         let age = self.manager.raft.age();
         let snapshot = for_caller(self.local_read());
         let result = std::future::ready(respond(&snapshot, message));

@@ -21,8 +21,8 @@ impl Api {
         Ok(render(&state, &found))
     }
 
-    /// Moves the tasks. A service that changed in the meantime is skipped and named in the response. The call is safe
-    /// to retry: tasks that are already moving aren't moved again.
+    /// Moves the tasks. A service that changed in the meantime is skipped and named in the
+    /// response. The call is safe to retry: tasks that are already moving aren't moved again.
     pub(super) async fn apply_rebalance(
         &self,
         service: &str,

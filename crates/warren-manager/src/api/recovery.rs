@@ -47,7 +47,8 @@ impl Api {
         Ok(response)
     }
 
-    /// This asks the nodes, because the state only knows that a volume is missing once a task has needed it.
+    /// This asks the nodes, because the state only knows that a volume is missing once a task has
+    /// needed it.
     async fn lost_volumes(
         &self,
         state: &State,
@@ -77,8 +78,8 @@ impl Api {
         Ok(lost)
     }
 
-    /// The copies of these volumes that their nodes no longer have. A restored manager takes the place of the old one,
-    /// but not its disk.
+    /// The copies of these volumes that their nodes no longer have. A restored manager takes the
+    /// place of the old one, but not its disk.
     async fn vanished_copies(
         &self,
         state: &State,

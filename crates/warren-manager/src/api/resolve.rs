@@ -15,7 +15,8 @@ pub(super) enum Lookup {
 }
 
 impl Api {
-    /// Pins the images that `pre_start` steps name. Call it after the template's own image is pinned.
+    /// Pins the images that `pre_start` steps name. Call it after the template's own image is
+    /// pinned.
     pub(super) async fn resolve_steps(&self, template: &mut Template) -> Result<(), ApiError> {
         for step in &mut template.pre_start {
             let Some(image) = &step.image else { continue };
@@ -58,7 +59,8 @@ impl Api {
             return self.resolve(field, image, pull).await;
         }
 
-        // A local image mustn't be replaced by a stranger's on Docker Hub that happens to have the same name.
+        // A local image mustn't be replaced by a stranger's on Docker Hub that happens to have the
+        // same name.
         if !running.is_some_and(PinnedImage::is_in_registry) {
             let found = self.resolve(field, image, PullPolicy::Missing).await?;
             if !found.is_in_registry() {
@@ -78,7 +80,8 @@ impl Api {
     ) -> Result<Option<PinnedImage>, ApiError> {
         match self.node_access.find_rebuilt(image, running, pull).await {
             Ok(rebuilt) => Ok(rebuilt),
-            // Hardly anybody builds over an image from a registry, so a manager without Docker mustn't block a deploy.
+            // Hardly anybody builds over an image from a registry, so a manager without Docker
+            // mustn't block a deploy.
             Err(_) if running.is_in_registry() => Ok(None),
             Err(error) => Err(ApiError::unavailable(format!(
                 "cannot check whether {image} was rebuilt: {}",
@@ -99,7 +102,8 @@ impl Api {
         }
 
         self.node_access.resolve(image, pull).await.map_err(|error| match error.code {
-            // A node looked for the image and didn't find it, so the request is at fault rather than the cluster.
+            // A node looked for the image and didn't find it, so the request is at fault rather
+            // than the cluster.
             Code::NotFound | Code::InvalidArgument | Code::FailedPrecondition => {
                 ApiError::field(field, error.message)
             }

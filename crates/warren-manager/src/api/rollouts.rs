@@ -246,7 +246,8 @@ impl Api {
                 );
                 return Err(ApiError::field("gradual", problem));
             }
-            // The update expects the generation that was read here, so this still holds when it's applied.
+            // The update expects the generation that was read here, so this still holds when it's
+            // applied.
             if let Some(named) = rollout {
                 service.check_latest(named)?;
             }
@@ -256,7 +257,8 @@ impl Api {
             return self.commit_as(&author, update.accepting(consent)).await;
         }
 
-        // For a scoped token, an administrator's update after the check below must not change the target.
+        // For a scoped token, an administrator's update after the check below must not change the
+        // target.
         let latest = service.latest_rollout().map(|latest| latest.id);
         let command = Command::RollbackService {
             service: service.id,
@@ -270,7 +272,8 @@ impl Api {
         self.commit_as(&author, command.accepting(consent)).await
     }
 
-    /// Keeps a scoped token from returning to a version with a port or a mount that an administrator has removed since.
+    /// Keeps a scoped token from returning to a version with a port or a mount that an
+    /// administrator has removed since.
     fn check_scoped_return(
         &self,
         author: &Author,
@@ -288,8 +291,8 @@ impl Api {
         scoped::check_host_access(&old.spec, &new.spec, &self.open_paths)
     }
 
-    /// The command that releases a kept revision that was never accepted. That's no way back but an update, with its
-    /// role and its gates.
+    /// The command that releases a kept revision that was never accepted. That's no way back but an
+    /// update, with its role and its gates.
     async fn update_to_revision(
         &self,
         state: &State,
@@ -359,7 +362,8 @@ impl Api {
 }
 
 impl Snapshot {
-    /// Returns the rollout `id` of a service. Without an ID: the current rollout or, if there is none, the last one.
+    /// Returns the rollout `id` of a service. Without an ID: the current rollout or, if there is
+    /// none, the last one.
     pub(super) fn rollout(
         &self,
         service: &Service,

@@ -36,7 +36,8 @@ impl Api {
         };
 
         let secret_count = state.left_to_reseal();
-        // Report no rotation time for the cluster's first CA, whose `seal_key` is empty because it replaced none.
+        // Report no rotation time for the cluster's first CA, whose `seal_key` is empty because it
+        // replaced none.
         let rotated_trust = state.trust().filter(|trust| !trust.seal_key.is_empty());
         let rotated_at = rotated_trust.and_then(|trust| issued_at(&trust.authority).ok());
         let rotated_at = rotated_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());

@@ -29,8 +29,8 @@ use warren_wire::v1::tasks_server::TasksServer;
 use warren_wire::v1::tls_certificates_server::TlsCertificatesServer;
 use warren_wire::v1::volumes_server::VolumesServer;
 
-/// Maximum concurrent calls per connection; any more are shed immediately with `RESOURCE_EXHAUSTED`. 64 writers
-/// saturate the log's group commit, and twice as many can wait.
+/// Maximum concurrent calls per connection; any more are shed immediately with
+/// `RESOURCE_EXHAUSTED`. 64 writers saturate the log's group commit, and twice as many can wait.
 pub const REQUESTS_PER_CONNECTION_MAX: usize = 128;
 /// Maximum open HTTP/2 streams per connection, including those that only send.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;

@@ -44,7 +44,8 @@ pub(super) fn explain(
             .hint("`warren route ls` shows all routes")
     })?;
 
-    // Look the route up again as a ready task's node sees it, because other nodes may reach none of the tasks.
+    // Look the route up again as a ready task's node sees it, because other nodes may reach none of
+    // the tasks.
     let task_node = service.endpoints.iter().find(|task| task.ready).map(|task| task.node);
     let route = task_node.and_then(route_on).unwrap_or(route);
 
@@ -75,7 +76,8 @@ pub(super) fn explain(
     })
 }
 
-/// The traffic view, restricted to services with routes. Without a client address, address stickiness is turned off.
+/// The traffic view, restricted to services with routes. Without a client address, address
+/// stickiness is turned off.
 fn view(snapshot: &Snapshot, knows_client: bool) -> TrafficView {
     let observed = snapshot.sources().observed;
     let services = snapshot.state.services().filter(|service| !service.deleting);

@@ -1,4 +1,5 @@
-//! What a token that's limited to some apps may put in a release. It must reach nothing that others share.
+//! What a token that's limited to some apps may put in a release. It must reach nothing that others
+//! share.
 
 use super::images::is_valid_resolution;
 use std::collections::BTreeSet;
@@ -15,7 +16,8 @@ use warren_wire::convert::text;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-/// The maximum number of a token's apps, and separately of its hostnames. They travel in a header between managers.
+/// The maximum number of a token's apps, and separately of its hostnames. They travel in a header
+/// between managers.
 const PATTERNS_MAX: usize = 16;
 
 /// Reads the scope of a new token.
@@ -123,7 +125,8 @@ pub(super) fn has_own_pin(scope: &TokenScope, state: &State, template: &Template
         || own.images().any(|image| image.pinned() == *pinned)
 }
 
-/// Checks one service of `app`. `current` is its spec so far, whose ports and routes the token may keep.
+/// Checks one service of `app`. `current` is its spec so far, whose ports and routes the token may
+/// keep.
 pub(super) fn check(
     scope: &TokenScope,
     state: &State,
@@ -131,7 +134,8 @@ pub(super) fn check(
     current: Option<&ServiceSpec>,
     spec: &ServiceSpec,
 ) -> Result<(), ApiError> {
-    // Every field is named, so that a new one needs a decision. The permission `host` covers the rest of the template.
+    // Every field is named, so that a new one needs a decision. The permission `host` covers the
+    // rest of the template.
     let ServiceSpec {
         name,
         template,
@@ -218,8 +222,8 @@ pub(super) fn check_host_access(
     Ok(())
 }
 
-/// Refuses a port unless somebody with more permissions has given it to the service exactly like this. Any change could
-/// open it to more clients, or take another port from the nodes.
+/// Refuses a port unless somebody with more permissions has given it to the service exactly like
+/// this. Any change could open it to more clients, or take another port from the nodes.
 fn check_ports(current: Option<&ServiceSpec>, spec: &ServiceSpec) -> Result<(), ApiError> {
     let hint = "use a route, or have an administrator make this change once";
     for port in &spec.publish {
@@ -268,7 +272,8 @@ fn check_routes(
     Ok(())
 }
 
-/// Refuses a route on a hostname that belongs to an app outside the scope, whose cookies it would get.
+/// Refuses a route on a hostname that belongs to an app outside the scope, whose cookies it would
+/// get.
 fn check_hostnames(scope: &TokenScope, state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     match foreign_hostname(scope, state, spec) {
         Some(host) => Err(denied(format_args!("route {host}, which another app serves"))),

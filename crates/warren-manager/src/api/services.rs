@@ -30,8 +30,8 @@ use warren_wire::pages::PageRequest;
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-/// Maximum attempts to apply an update under concurrent writes to the same service. Each failed attempt means that one
-/// other writer succeeded.
+/// Maximum attempts to apply an update under concurrent writes to the same service. Each failed
+/// attempt means that one other writer succeeded.
 const CONFLICTS_MAX: u32 = 8;
 
 impl Services for Api {
@@ -326,7 +326,8 @@ impl Api {
         let consent = author.principal.consent(&request.accept)?;
         let id = lookup::service(&self.linearizable_read().await?.state, &request.service_id)?.id;
 
-        // Unless the caller expects a generation, a conflict is retried on top of the other writer's change.
+        // Unless the caller expects a generation, a conflict is retried on top of the other
+        // writer's change.
         let is_unconditional = request.expect_generation == 0;
         let mut resolved = None;
         let mut attempt = 1;
@@ -394,7 +395,8 @@ impl Api {
         let field = if names_image { "image" } else { "spec.image" };
         let mut spec = self.draft_spec(principal, state, service, request)?;
         if let Some((image, pull)) = update::resolution(&service.spec, &spec, names_image) {
-            // Unpin the steps too, or a new version would run the old version's migration under the same tag.
+            // Unpin the steps too, or a new version would run the old version's migration under the
+            // same tag.
             for step in &mut spec.template.pre_start {
                 step.pinned = None;
             }
@@ -440,7 +442,8 @@ impl Api {
         let mut spec = update::overlay(&service.spec, request)?;
         service.adapt(&mut spec);
 
-        // Skip the check for a spec that was read at another generation: the command reports that as a conflict.
+        // Skip the check for a spec that was read at another generation: the command reports that
+        // as a conflict.
         let is_unconditional = request.expect_generation == 0;
         let is_fresh = is_unconditional || request.expect_generation == service.generation.0;
         if let Some(seen) = &request.seen
@@ -489,7 +492,8 @@ impl Api {
         if !matches!(service.spec.mode, Mode::Replicated { .. }) {
             return Err(Rejection::NotScalable(service.spec.name.clone()).into());
         }
-        // Check the writers again: a single task has exclusive access to its volume, which not every strategy allows.
+        // Check the writers again: a single task has exclusive access to its volume, which not
+        // every strategy allows.
         let scaled = ServiceSpec { mode: Mode::Replicated { replicas }, ..service.spec.clone() };
         scaled.check_writers()?;
 

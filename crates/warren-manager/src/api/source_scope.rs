@@ -1,6 +1,8 @@
-//! Keeps a source's commits within its app. Whoever can push to one repository mustn't get at the data of all others.
+//! Keeps a source's commits within its app. Whoever can push to one repository mustn't get at the
+//! data of all others.
 //!
-//! Unlike a scoped token, a source may publish ports, set hooks, and claim hostnames and other names that are free.
+//! Unlike a scoped token, a source may publish ports, set hooks, and claim hostnames and other
+//! names that are free.
 
 use super::scoped::{foreign_hostname, has_own_pin, images_of};
 use std::collections::BTreeSet;
@@ -34,7 +36,8 @@ pub(super) fn check(state: &State, app: &AppName, spec: &ServiceSpec) -> Result<
         Err(ApiError::new(Code::PermissionDenied, message))
     };
 
-    // Allow what the app's versions already use: it's the app's own, or somebody with more permissions granted it.
+    // Allow what the app's versions already use: it's the app's own, or somebody with more
+    // permissions granted it.
     let mut granted = BTreeSet::new();
     for service in state.services_of(app) {
         for revision in service.revisions.values() {
@@ -103,8 +106,8 @@ fn objects(state: &State, scope: &TokenScope, spec: &ServiceSpec) -> BTreeSet<Ob
 }
 
 impl Object {
-    /// Whether it's the app's own, or free. A name with an underscore is reserved for the app before that, which may
-    /// not exist yet.
+    /// Whether it's the app's own, or free. A name with an underscore is reserved for the app
+    /// before that, which may not exist yet.
     fn is_open_to(&self, state: &State, scope: &TokenScope, app: &AppName) -> bool {
         let may_have =
             |name: &str, is_free: bool| scope.has_object(name) || (is_free && !name.contains('_'));

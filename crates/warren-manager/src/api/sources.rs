@@ -1,4 +1,5 @@
-//! Calls that add, steer and show sources, and the release path that their poller submits commits to.
+//! Calls that add, steer and show sources, and the release path that their poller submits commits
+//! to.
 
 use super::actor::principal;
 use super::rollouts::check_reason;
@@ -229,7 +230,8 @@ impl Api {
         let purpose = Source::purpose(name);
         let mut credential = Zeroizing::new(login.into_bytes());
 
-        // A source that keeps its URL also keeps the credential and trust settings that the request leaves out.
+        // A source that keeps its URL also keeps the credential and trust settings that the request
+        // leaves out.
         let state = self.linearizable_read().await?.state;
         if let Ok(old) = state.source(name)
             && old.settings.url == settings.url
@@ -418,8 +420,8 @@ fn parse_action(request: &v1::SteerSourceRequest) -> Result<SourceChange, ApiErr
     }
 }
 
-/// Checks that a repository is reachable. For SSH, this pins the host's keys in `settings` (trust on first use) and
-/// returns their fingerprints.
+/// Checks that a repository is reachable. For SSH, this pins the host's keys in `settings` (trust
+/// on first use) and returns their fingerprints.
 async fn probe_repository(
     repository: &Repository,
     settings: &mut SourceSettings,
@@ -433,8 +435,8 @@ async fn probe_repository(
         return Ok(String::new());
     }
 
-    // Tolerate a failure unless the host's key has changed, because a new deploy key has no access yet. Even a failed
-    // attempt records the host's key.
+    // Tolerate a failure unless the host's key has changed, because a new deploy key has no access
+    // yet. Even a failed attempt records the host's key.
     let head_error = match head {
         Err(error) if has_host_key_changed(&error) => {
             return Err(unreachable(error));

@@ -1,5 +1,5 @@
-//! Creates and lists tokens. Join tokens let machines join the cluster, and access tokens give users and automation
-//! remote access to the API. Each token is shown once and stored as a hash.
+//! Creates and lists tokens. Join tokens let machines join the cluster, and access tokens give
+//! users and automation remote access to the API. Each token is shown once and stored as a hash.
 
 use super::nodes::node_labels;
 use super::write::{Author, Written};
@@ -45,8 +45,8 @@ impl Api {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> RpcResult<v1::CreateJoinTokenResponse> {
-        // `apply` leaves the secret here for `respond`, because the state only has its hash. The cell stays empty if an
-        // earlier attempt of this request created the token.
+        // `apply` leaves the secret here for `respond`, because the state only has its hash. The
+        // cell stays empty if an earlier attempt of this request created the token.
         let token_cell = &OnceLock::new();
         let apply = |request: v1::CreateJoinTokenRequest, author: Author| async move {
             let role = request.role().try_into()?;
@@ -84,8 +84,8 @@ impl Api {
         &self,
         request: Request<v1::CreateAccessTokenRequest>,
     ) -> RpcResult<v1::CreateAccessTokenResponse> {
-        // `apply` leaves the secret here for `respond`, because the state only has its hash. The cell stays empty if an
-        // earlier attempt of this request created the token.
+        // `apply` leaves the secret here for `respond`, because the state only has its hash. The
+        // cell stays empty if an earlier attempt of this request created the token.
         let token_cell = &OnceLock::new();
         let apply = |request: v1::CreateAccessTokenRequest, author: Author| async move {
             let name = access_name(&request.name)?;
@@ -167,7 +167,8 @@ impl Api {
         Ok(NewToken { secret, expires, authority: sha256(&trust.authority) })
     }
 
-    /// The managers' addresses. Those that are up come first, because users are shown the first one.
+    /// The managers' addresses. Those that are up come first, because users are shown the first
+    /// one.
     fn addresses(&self) -> Vec<String> {
         let mut managers = self.local_read().managers();
         managers.retain(|manager| !manager.address.is_empty());
@@ -176,7 +177,8 @@ impl Api {
     }
 }
 
-/// Keeps a new token for the response, unless a concurrent duplicate of the request created a different one.
+/// Keeps a new token for the response, unless a concurrent duplicate of the request created a
+/// different one.
 fn keep_for_response(
     written: Written,
     token_cell: &OnceLock<NewToken>,

@@ -1,4 +1,5 @@
-//! Parses and authorizes the calls that start or cancel a transfer. Core checks whether it's possible.
+//! Parses and authorizes the calls that start or cancel a transfer. Core checks whether it's
+//! possible.
 
 use super::host::HOST_HINT;
 use super::trial::try_on;
@@ -312,7 +313,8 @@ impl Caller<'_> {
         Ok(Some(lookup::node(self.visible, name)?.id))
     }
 
-    /// An app that's tied to a node follows its volumes with all of its services, even those that mount none.
+    /// An app that's tied to a node follows its volumes with all of its services, even those that
+    /// mount none.
     fn may_move_apps(&self, volumes: &[&VolumeName]) -> Result<(), ApiError> {
         let state = self.api.state();
         for app in state.tied_apps_with(volumes) {

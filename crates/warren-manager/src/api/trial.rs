@@ -17,7 +17,8 @@ pub(super) fn try_on(state: &mut State, command: Command) -> Result<Applied, Rej
     state.apply(Entry { index: state.applied(), at: state.time(), wall: wall_now(), command })
 }
 
-/// The same for a plan, which lists the hazards that `consent` doesn't cover instead of failing on them.
+/// The same for a plan, which lists the hazards that `consent` doesn't cover instead of failing on
+/// them.
 pub(super) fn try_despite_hazards(
     state: &mut State,
     command: &Command,

@@ -11,15 +11,16 @@ use warren_wire::convert::{text, variant};
 use warren_wire::status::{ApiError, Code};
 use warren_wire::v1;
 
-/// The image that was already resolved for an update, so that a second attempt does not resolve it again.
+/// The image that was already resolved for an update, so that a second attempt does not resolve it
+/// again.
 pub(super) struct Resolved {
     pub(super) image: Image,
     pub(super) pull: PullPolicy,
     pub(super) pinned: PinnedImage,
 }
 
-/// Applies `request` to the spec `current`. The image digest is copied from `current`; [`resolution`] says whether it
-/// is still valid.
+/// Applies `request` to the spec `current`. The image digest is copied from `current`;
+/// [`resolution`] says whether it is still valid.
 ///
 /// # Errors
 /// A field has an invalid value, or the request changes nothing.
@@ -223,8 +224,9 @@ fn apply_shorthand(
     })
 }
 
-/// Returns the image that a node must resolve before `next` replaces `current`. `None` if the known digest is still
-/// valid. An image that the caller names is always resolved, because a tag may have moved.
+/// Returns the image that a node must resolve before `next` replaces `current`. `None` if the known
+/// digest is still valid. An image that the caller names is always resolved, because a tag may have
+/// moved.
 pub(super) fn resolution(
     current: &ServiceSpec,
     next: &ServiceSpec,
@@ -382,7 +384,8 @@ mod tests {
         }
     }
 
-    /// Simulates a client from before `init` and `routes[].max_body` existed: prost drops unknown fields.
+    /// Simulates a client from before `init` and `routes[].max_body` existed: prost drops unknown
+    /// fields.
     #[test]
     fn old_client_cannot_erase_fields_it_does_not_know() {
         let mut now = current();

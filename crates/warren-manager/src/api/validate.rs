@@ -10,8 +10,8 @@ use warren_wire::status::ApiError;
 use warren_wire::v1;
 
 impl Api {
-    /// Checks each service against the state that the ones before it would leave. `last` is set to the name of the one
-    /// that's being checked.
+    /// Checks each service against the state that the ones before it would leave. `last` is set to
+    /// the name of the one that's being checked.
     pub(super) async fn validate(
         &self,
         request: v1::ValidateServicesRequest,

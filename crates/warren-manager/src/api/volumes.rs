@@ -104,7 +104,8 @@ impl Volumes for Api {
         let apply = |request: v1::DeleteVolumeRequest, author: Author| async move {
             let name: VolumeName = text("name", &request.name)?;
             self.linearizable_read().await?.state.deletable_volume(&name)?;
-            // Check again in the unscoped state, because services that the caller can't see may use the volume too.
+            // Check again in the unscoped state, because services that the caller can't see may use
+            // the volume too.
             let state = self.state();
             let volume = state.deletable_volume(&name)?;
             self.may_change_volume(&author.principal, &state, &name)?;
@@ -115,7 +116,8 @@ impl Volumes for Api {
                 return Err(ApiError::new(Code::FailedPrecondition, message).hint(hint));
             };
 
-            // Delete the record last, so that the call can be retried if the node's response is lost.
+            // Delete the record last, so that the call can be retried if the node's response is
+            // lost.
             let removed = self.node_access.remove_volume(node, &volume.location()).await;
             removed.map_err(|error| match error.code {
                 Code::Unavailable => error.hint(format!(

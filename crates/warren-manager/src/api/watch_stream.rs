@@ -1,5 +1,5 @@
-//! Streams a service, a rollout or a release after each change. Only the newest state matters: a slow reader skips
-//! outdated ones, and nothing is queued for it.
+//! Streams a service, a rollout or a release after each change. Only the newest state matters: a
+//! slow reader skips outdated ones, and nothing is queued for it.
 
 use super::metrics::OpenStream;
 use super::{Api, Snapshot, errors};
@@ -16,8 +16,8 @@ use warren_wire::render::Sources;
 use warren_wire::status::ApiError;
 use warren_wire::v1::{self, WatchReleaseResponse, WatchRolloutResponse, WatchServiceResponse};
 
-/// Minimum interval between messages. It's faster than anyone reads, and caps a service with 50,000 tasks at a tenth of
-/// a core.
+/// Minimum interval between messages. It's faster than anyone reads, and caps a service with 50,000
+/// tasks at a tenth of a core.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// A message that is sent after each change.
@@ -46,8 +46,8 @@ struct Watch<P> {
 }
 
 impl Api {
-    /// Sends the current message, and another one after each change until `render` returns `None`. The last
-    /// message is then empty.
+    /// Sends the current message, and another one after each change until `render` returns `None`.
+    /// The last message is then empty.
     ///
     /// `render` sees the whole state, so check first that the caller may see its subject.
     pub(super) fn stream_changes<P: WatchMessage>(

@@ -1,5 +1,5 @@
-//! Mutating calls. The response shows the object as it was right after the change. A request with an ID is idempotent:
-//! it's applied once, and every retry gets the original result.
+//! Mutating calls. The response shows the object as it was right after the change. A request with
+//! an ID is idempotent: it's applied once, and every retry gets the original result.
 
 use super::actor::principal;
 use super::{Api, RpcResult, Snapshot, dashboard, lookup, propose_error};
@@ -28,8 +28,8 @@ enum Stage {
     Proposed,
 }
 
-/// Whether a read needs no barrier, because it prepares a change on a manager that `leads`. The commit proves that it
-/// still did, so a barrier would only add a round trip to every write.
+/// Whether a read needs no barrier, because it prepares a change on a manager that `leads`. The
+/// commit proves that it still did, so a barrier would only add a round trip to every write.
 pub(super) fn defers_barrier(leads: bool) -> bool {
     if !leads {
         return false;
@@ -99,7 +99,8 @@ impl Written {
         Ok(self.snapshot.sources().service(self.service_record()?))
     }
 
-    /// The rollout that was started or acted on. A retry returns the same one, even if it has since ended.
+    /// The rollout that was started or acted on. A retry returns the same one, even if it has since
+    /// ended.
     pub(super) fn rollout(&self) -> Result<v1::Rollout, ApiError> {
         let id = match &self.applied {
             Applied::Rollout { id, .. } | Applied::Queued { rollout: id, .. } => Some(*id),
@@ -152,9 +153,9 @@ fn gone() -> ApiError {
 }
 
 impl Api {
-    /// Handles a mutating call. `apply` applies the change, and `respond` builds the response, both for the original
-    /// request and for retries. The retry of a committed request skips `apply`, so anything that `apply` leaves for
-    /// `respond` in a `OnceLock` is then missing.
+    /// Handles a mutating call. `apply` applies the change, and `respond` builds the response, both
+    /// for the original request and for retries. The retry of a committed request skips `apply`, so
+    /// anything that `apply` leaves for `respond` in a `OnceLock` is then missing.
     pub(super) async fn write<M, W, T>(
         &self,
         method: &'static str,
@@ -184,7 +185,8 @@ impl Api {
         self.call(method, limit, work).await
     }
 
-    /// Runs a change. A refusal may rest on a stale read, so it only stands once a barrier has confirmed the leader.
+    /// Runs a change. A refusal may rest on a stale read, so it only stands once a barrier has
+    /// confirmed the leader.
     async fn with_leader_check(
         &self,
         change: impl Future<Output = Result<Written, ApiError>>,
@@ -197,7 +199,8 @@ impl Api {
         result
     }
 
-    /// Commits a command, at most once per request ID. Rejects it if the caller may not change the dashboard's service.
+    /// Commits a command, at most once per request ID. Rejects it if the caller may not change the
+    /// dashboard's service.
     pub(super) async fn commit_as(
         &self,
         author: &Author,

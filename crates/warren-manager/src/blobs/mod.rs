@@ -1,6 +1,7 @@
 //! The layers and configs of pushed images, as files on each manager (ADR-035).
 //!
-//! A file is a gzip stream, named by the digest of its uncompressed content. Nothing is ever extracted from it.
+//! A file is a gzip stream, named by the digest of its uncompressed content. Nothing is ever
+//! extracted from it.
 
 mod replicate;
 
@@ -26,7 +27,8 @@ use warren_wire::status::{ApiError, Code};
 const FREE_MIN: u64 = 2 << 30;
 /// How much an upload writes before it looks at the disk again, which others are filling too.
 const RECHECK_BYTES: u64 = 16 << 20;
-/// The size of a streamed part. A part of zeros unpacks to a thousand times as much, in the node's memory.
+/// The size of a streamed part. A part of zeros unpacks to a thousand times as much, in the node's
+/// memory.
 const PART_BYTES: usize = 32 * 1024;
 /// How long an upload may be silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,7 +57,8 @@ struct Upload {
 struct Known {
     verified: Option<Verified>,
     used: Instant,
-    /// Whether an image has had it. Otherwise, it was uploaded for a push that may still be in progress.
+    /// Whether an image has had it. Otherwise, it was uploaded for a push that may still be in
+    /// progress.
     was_in_image: bool,
 }
 
@@ -69,7 +72,8 @@ struct Verified {
 }
 
 impl Blobs {
-    /// Keeps up to `space` in `directory`, which is created with the first blob. `dialer` reaches the other managers.
+    /// Keeps up to `space` in `directory`, which is created with the first blob. `dialer` reaches
+    /// the other managers.
     #[must_use]
     pub fn new(directory: PathBuf, space: Bytes, dialer: Dialer) -> Self {
         Self {
@@ -140,7 +144,8 @@ impl Blobs {
         serde_json::from_reader(content).map_err(|_| invalid())
     }
 
-    /// Stores a blob durably, or nothing. While it doesn't fit, this calls `make_room`, until that returns `false`.
+    /// Stores a blob durably, or nothing. While it doesn't fit, this calls `make_room`, until that
+    /// returns `false`.
     ///
     /// # Errors
     /// The stream breaks, has another digest, or doesn't fit.
@@ -192,7 +197,8 @@ impl Blobs {
         Ok(())
     }
 
-    /// Deletes the files of removed images now, rather than in an hour. Returns whether there were any.
+    /// Deletes the files of removed images now, rather than in an hour. Returns whether there were
+    /// any.
     pub(crate) fn delete_released(&self, state: &State) -> bool {
         let blobs = state.images().flat_map(|image| image.blobs());
         let used: BTreeSet<_> = blobs.map(|blob| self.directory.join(blob.digest.hex())).collect();
@@ -294,8 +300,9 @@ impl Blobs {
     }
 }
 
-/// The size and digest of what a gzip file unpacks to, up to `limit` bytes. The digest doesn't cover padding, which
-/// would break or slow down the pulls of every image with this layer, so that's an error.
+/// The size and digest of what a gzip file unpacks to, up to `limit` bytes. The digest doesn't
+/// cover padding, which would break or slow down the pulls of every image with this layer, so
+/// that's an error.
 fn hash_content(file: File, limit: u64) -> io::Result<(u64, Digest)> {
     let packed = file.metadata()?.len();
     let mut reader = io::BufReader::new(file);
@@ -313,7 +320,8 @@ fn hash_content(file: File, limit: u64) -> io::Result<(u64, Digest)> {
         bytes += length as u64;
     }
 
-    // Deflate's worst case is nine bits for a byte. Empty blocks or a long header could add any amount.
+    // Deflate's worst case is nine bits for a byte. Empty blocks or a long header could add any
+    // amount.
     let is_padded = !reader.fill_buf()?.is_empty() || packed > bytes + bytes / 4 + 1024;
     if bytes < limit && is_padded {
         return Err(io::Error::other("it has more data than its gzip stream needs"));

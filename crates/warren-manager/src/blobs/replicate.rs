@@ -72,7 +72,8 @@ impl Blobs {
         Err(last_error)
     }
 
-    /// Has the other managers fetch blobs from this one. Returns how many have them, which is a majority.
+    /// Has the other managers fetch blobs from this one. Returns how many have them, which is a
+    /// majority.
     pub(crate) async fn replicate(
         &self,
         raft: &Raft,
@@ -107,7 +108,8 @@ impl Blobs {
         Ok(copies)
     }
 
-    /// New connections to the other managers, the leader first. Those of Raft must not carry gigabytes.
+    /// New connections to the other managers, the leader first. Those of Raft must not carry
+    /// gigabytes.
     fn peers(&self, raft: &Raft) -> Vec<SessionsClient<Channel>> {
         let status = raft.status();
         let mut others: Vec<_> =

@@ -13,7 +13,8 @@ use warren_core::spec::{RouteHost, RouteTls};
 use warren_core::time::{WallTime, millis};
 use warren_wire::v1;
 
-/// How long before expiry a certificate in a secret is flagged, since someone has to renew it by hand.
+/// How long before expiry a certificate in a secret is flagged, since someone has to renew it by
+/// hand.
 const SECRET_EXPIRES: Duration = Duration::from_secs(14 * 24 * 3_600);
 
 /// What the leader knows about each hostname's certificate. Clones share it.
@@ -72,7 +73,8 @@ impl KnownCertificates {
         facts
     }
 
-    /// The hostnames that have a problem or no certificate, restricted to the service `of` if given.
+    /// The hostnames that have a problem or no certificate, restricted to the service `of` if
+    /// given.
     pub(crate) fn waits(&self, state: &State, of: Option<ServiceId>) -> Vec<v1::Wait> {
         let name = of.and_then(|id| state.service(id)).map(|service| service.spec.name.to_string());
         let is_selected = |certificate: &v1::HostCertificate| {

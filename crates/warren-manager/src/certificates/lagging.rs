@@ -1,11 +1,12 @@
-//! Tracks entry points that aren't serving the latest certificates yet. They normally catch up within milliseconds.
+//! Tracks entry points that aren't serving the latest certificates yet. They normally catch up
+//! within milliseconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the leader waits for an entry point before treating it as hung, so that it can't hold up the cluster's
-/// certificates.
+/// How long the leader waits for an entry point before treating it as hung, so that it can't hold
+/// up the cluster's certificates.
 pub(super) const LAG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The lagging entry points, and when each started to lag.

@@ -1,5 +1,5 @@
-//! TLS certificates for routes. The leader reads them from secrets or orders them from an ACME server, and distributes
-//! them to the entry points along with the HTTP-01 challenge responses.
+//! TLS certificates for routes. The leader reads them from secrets or orders them from an ACME
+//! server, and distributes them to the entry points along with the HTTP-01 challenge responses.
 
 mod known;
 mod lagging;
@@ -34,13 +34,15 @@ use warren_raft::Raft;
 use warren_wire::internal;
 use warren_wire::pki::{hex, random};
 
-/// How often the leader checks for new routes and due orders. A new route is delayed by up to this long.
+/// How often the leader checks for new routes and due orders. A new route is delayed by up to this
+/// long.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum concurrent orders. A hung order mustn't delay the others, but ACME servers limit how many there can be.
+/// Maximum concurrent orders. A hung order mustn't delay the others, but ACME servers limit how
+/// many there can be.
 const ORDERS_MAX: usize = 4;
 
-/// What entry points must serve. `None` until the leader has the full set, since a partial one would make them drop
-/// certificates.
+/// What entry points must serve. `None` until the leader has the full set, since a partial one
+/// would make them drop certificates.
 pub(crate) type ServedCertificates = Option<Arc<internal::Certificates>>;
 
 /// The leader's loop for certificates. It lives for one term.
@@ -66,8 +68,8 @@ pub(crate) struct Work {
     challenges: watch::Sender<BTreeSet<Challenge>>,
     /// The challenges that entry points were last sent.
     sent: BTreeSet<Challenge>,
-    /// Warren's own challenge, which entry points always serve. The leader uses it as a preflight check that a hostname
-    /// points to them. `None` before the first order.
+    /// Warren's own challenge, which entry points always serve. The leader uses it as a preflight
+    /// check that a hostname points to them. `None` before the first order.
     self_check: Option<Challenge>,
     orders: JoinSet<Result<(), Postponed>>,
     /// The hostname of each order.
@@ -195,8 +197,8 @@ impl CertificateLoop {
         }
     }
 
-    /// What the leader knows about each hostname beyond the state. The old expiry is reported until every entry point
-    /// serves the new certificate.
+    /// What the leader knows about each hostname beyond the state. The old expiry is reported until
+    /// every entry point serves the new certificate.
     fn statuses(
         &self,
         hosts: &BTreeMap<&RouteHost, HttpsHost<'_>>,
@@ -241,7 +243,8 @@ impl Work {
     }
 }
 
-/// Orders hostnames with recent failures last. Otherwise, many hostnames that point elsewhere could starve the rest.
+/// Orders hostnames with recent failures last. Otherwise, many hostnames that point elsewhere could
+/// starve the rest.
 fn by_wait<'h>(
     hosts: BTreeSet<&'h RouteHost>,
     postponed: &BTreeMap<RouteHost, (Instant, Postponed)>,
@@ -251,16 +254,17 @@ fn by_wait<'h>(
     hosts
 }
 
-/// Whether a hostname's next order is still backing off. A user's request skips the backoff, but only once; otherwise
-/// an order whose result keeps getting lost would be repeated until the ACME server rate-limits us.
+/// Whether a hostname's next order is still backing off. A user's request skips the backoff, but
+/// only once; otherwise an order whose result keeps getting lost would be repeated until the ACME
+/// server rate-limits us.
 fn is_backing_off(postponed: Option<&(Instant, Postponed)>, is_requested: bool) -> bool {
     postponed.is_some_and(|(until, last)| {
         *until > Instant::now() && (last.was_requested || !is_requested)
     })
 }
 
-/// Identifies the content sent to entry points. Digests increase monotonically, even across leaders. The time covers a
-/// loop that restarts within the same term.
+/// Identifies the content sent to entry points. Digests increase monotonically, even across
+/// leaders. The time covers a loop that restarts within the same term.
 fn digest(term: u64, now: ClusterTime, changes: u64) -> Vec<u8> {
     [term, now.as_ms(), changes].map(u64::to_be_bytes).concat()
 }

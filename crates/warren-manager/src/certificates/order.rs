@@ -1,5 +1,5 @@
-//! A single ACME order. Before it's placed, the hostname must point to this cluster; before the server validates it,
-//! every entry point must be serving the challenge response.
+//! A single ACME order. Before it's placed, the hostname must point to this cluster; before the
+//! server validates it, every entry point must be serving the challenge response.
 
 use super::known::wall_time;
 use super::lagging::LAG_TIMEOUT;
@@ -26,15 +26,15 @@ use warren_raft::Raft;
 use warren_wire::pki::SiteCertificate;
 use zeroize::Zeroizing;
 
-/// The interval between preflight checks of a hostname that isn't ready. A check costs a few connections, and whoever
-/// changed the DNS record is waiting for the result.
+/// The interval between preflight checks of a hostname that isn't ready. A check costs a few
+/// connections, and whoever changed the DNS record is waiting for the result.
 const CHECK_PAUSE: Duration = Duration::from_secs(10);
 /// The longest backoff while the ACME server is unreachable or failing.
 const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How often the leader polls whether entry points are serving a challenge.
 const CHALLENGE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum attempts to write a result to the log, and the delay between them. Orders are rate-limited, so a certificate
-/// mustn't be lost.
+/// Maximum attempts to write a result to the log, and the delay between them. Orders are
+/// rate-limited, so a certificate mustn't be lost.
 const WRITES_MAX: u32 = 10;
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -82,7 +82,8 @@ impl Order {
         let was_requested = self.known.requested;
         let postpone = |why| Postponed { why, pause: CHECK_PAUSE, was_requested };
         self.check_room().map_err(postpone)?;
-        // Skip the preflight check for an explicit request: the user knows better where the hostname points.
+        // Skip the preflight check for an explicit request: the user knows better where the
+        // hostname points.
         if !was_requested {
             self.check().await.map_err(postpone)?;
         }
@@ -95,7 +96,8 @@ impl Order {
             }
         }
 
-        // Back off after a transient error, unless a user requested the order and is waiting to see its result.
+        // Back off after a transient error, unless a user requested the order and is waiting to see
+        // its result.
         if let Err(error) = &result
             && is_transient(error)
             && !was_requested
@@ -127,7 +129,8 @@ impl Order {
         written.map_err(|why| Postponed { why, pause: BACK_OFF, was_requested })
     }
 
-    /// Checks that the certificate can be stored. The ACME server counts every order, also if its result is lost.
+    /// Checks that the certificate can be stored. The ACME server counts every order, also if its
+    /// result is lost.
     fn check_room(&self) -> Result<(), String> {
         if let Some(why) = self.raft.status().full {
             return Err(format!("its certificate could not be stored: {why}"));
@@ -205,8 +208,8 @@ impl Order {
         Ok(guard)
     }
 
-    /// Waits until all entry points serve these challenges, with a timeout so that a hung one can't block every
-    /// certificate in the cluster.
+    /// Waits until all entry points serve these challenges, with a timeout so that a hung one can't
+    /// block every certificate in the cluster.
     async fn until_served(&self, challenges: &[Challenge]) -> Result<(), String> {
         let is_served = |served: &ServedCertificates| {
             let served_challenges = served.iter().flat_map(|content| &content.challenges);
@@ -245,7 +248,8 @@ fn is_transient(error: &BoxError) -> bool {
     error.downcast_ref().is_some_and(AcmeError::is_transient)
 }
 
-/// Writes a change to the state. Each attempt rebuilds it, because the seal key may have been rotated.
+/// Writes a change to the state. Each attempt rebuilds it, because the seal key may have been
+/// rotated.
 pub(crate) async fn write(
     raft: &Raft,
     change: impl Fn() -> Result<CertificateChange, String>,
@@ -277,8 +281,9 @@ pub(super) fn behind(state: &State, observed: &Observed, digest: &[u8]) -> Vec<S
     nodes.map(|node| node.facts.hostname.to_string()).collect()
 }
 
-/// Whether the ACME server will get the right challenge response. A renewal may succeed even if this manager can't
-/// reach any of the addresses: on networks without hairpin NAT, public addresses only work from outside.
+/// Whether the ACME server will get the right challenge response. A renewal may succeed even if
+/// this manager can't reach any of the addresses: on networks without hairpin NAT, public addresses
+/// only work from outside.
 fn points_here(host: &str, results: &SelfCheck, is_renewal: bool) -> Result<(), String> {
     let SelfCheck { right, wrong, redirected, silent } = results;
     if let Some(address) = wrong.first() {

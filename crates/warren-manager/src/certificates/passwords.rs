@@ -1,4 +1,5 @@
-//! The password hashes of routes with basic authentication. Like private keys, they only go to entry points.
+//! The password hashes of routes with basic authentication. Like private keys, they only go to
+//! entry points.
 
 use crate::secrets::Secrets;
 use std::collections::BTreeMap;
@@ -8,8 +9,8 @@ use warren_core::spec::{FileKind, FileName, FileVersion, htpasswd};
 use warren_wire::internal;
 use warren_wire::status::{ApiError, Code};
 
-/// The content of each secret that routes use, and the message with its users. Routes with an unusable secret let
-/// nobody pass.
+/// The content of each secret that routes use, and the message with its users. Routes with an
+/// unusable secret let nobody pass.
 #[derive(Default)]
 pub(super) struct Passwords {
     sources: BTreeMap<FileName, StoredContent>,

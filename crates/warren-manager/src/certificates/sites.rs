@@ -22,7 +22,8 @@ struct Site {
 }
 
 impl Sites {
-    /// Reads new certificates, and forgets those that no route uses. Returns whether anything has changed.
+    /// Reads new certificates, and forgets those that no route uses. Returns whether anything has
+    /// changed.
     pub(super) fn follow(
         &mut self,
         state: &State,
@@ -45,8 +46,8 @@ impl Sites {
                 continue;
             }
             if source.is_none() && uses_acme {
-                // If the interim secret was deleted, keep serving its certificate for as long as this leader remembers
-                // it.
+                // If the interim secret was deleted, keep serving its certificate for as long as
+                // this leader remembers it.
                 if matches!(self.of(host), Some(Err(_))) {
                     self.0.remove(*host);
                 }
@@ -66,7 +67,8 @@ impl Sites {
         self.0.get(host).map(|site| &site.certificate)
     }
 
-    /// The usable certificates, for entry points. A certificate that several hostnames share is sent only once.
+    /// The usable certificates, for entry points. A certificate that several hostnames share is
+    /// sent only once.
     pub(super) fn messages(&self) -> Vec<internal::Certificate> {
         let mut messages: BTreeMap<(&str, &str), internal::Certificate> = BTreeMap::new();
         for (host, site) in &self.0 {

@@ -1,5 +1,5 @@
-//! The self-signed certificate that a hostname has until its first order succeeds. A CDN that redirects everything to
-//! HTTPS needs one to fetch the challenge.
+//! The self-signed certificate that a hostname has until its first order succeeds. A CDN that
+//! redirects everything to HTTPS needs one to fetch the challenge.
 
 use super::sites::Sites;
 use std::collections::BTreeMap;
@@ -8,7 +8,8 @@ use warren_core::spec::{RouteHost, RouteTls};
 use warren_wire::internal;
 use warren_wire::pki::SiteCertificate;
 
-/// One certificate for all hostnames that are waiting. No client can verify it, so it needn't name them.
+/// One certificate for all hostnames that are waiting. No client can verify it, so it needn't name
+/// them.
 #[derive(Default)]
 pub(super) struct Temporary {
     hosts: Vec<String>,

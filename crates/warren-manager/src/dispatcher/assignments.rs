@@ -1,5 +1,6 @@
-//! Computes the assignments sent to nodes, as a full snapshot or a delta. A delta only costs as much as it changes.
-//! A node's assignment revision is the log index of their last change, so it stays monotonic across leader changes.
+//! Computes the assignments sent to nodes, as a full snapshot or a delta. A delta only costs as
+//! much as it changes. A node's assignment revision is the log index of their last change, so it
+//! stays monotonic across leader changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use warren_core::assignment::{self, Assignments, Want};
@@ -47,7 +48,8 @@ pub(crate) fn affected(
 ) -> BTreeMap<NodeId, BTreeSet<TaskId>> {
     let mut affected: BTreeMap<NodeId, BTreeSet<TaskId>> = BTreeMap::new();
 
-    // Compare only what is wanted of a task. Most changes concern its phase, which its node reported itself.
+    // Compare only what is wanted of a task. Most changes concern its phase, which its node
+    // reported itself.
     let want = |state: &State, task| state.task(task).map(|task| assignment::want(task));
     for (task, _, node) in &changes.tasks {
         if want(old, *task) != want(new, *task) {
@@ -55,7 +57,8 @@ pub(crate) fn affected(
         }
     }
 
-    // Include all tasks of a node whose volumes changed, because it must know which volumes have data.
+    // Include all tasks of a node whose volumes changed, because it must know which volumes have
+    // data.
     for task in changes.volumes.iter().flat_map(|node| new.tasks_on(*node)) {
         affected.entry(task.node).or_default().insert(task.id);
     }
@@ -87,7 +90,8 @@ pub(crate) fn affected(
     affected
 }
 
-/// Whether anything differs that [`assignment::of`] reads from a service. Most of a rollout's progress doesn't count.
+/// Whether anything differs that [`assignment::of`] reads from a service. Most of a rollout's
+/// progress doesn't count.
 fn affects_tasks(old: &Service, new: &Service, timings: Timings) -> bool {
     if old.spec != new.spec
         || old.runs != new.runs
@@ -108,8 +112,8 @@ fn changes_next_image(old: &State, new: &State, id: ServiceId) -> bool {
     revisions.any(|&revision| next_image(old, revision) != next_image(new, revision))
 }
 
-/// The change to the assignments of a node that is at `from` in `old`, given its [`affected`] tasks. `None` if they are
-/// the same in `new`.
+/// The change to the assignments of a node that is at `from` in `old`, given its [`affected`]
+/// tasks. `None` if they are the same in `new`.
 pub(crate) fn delta(
     old: &State,
     new: &State,
@@ -175,8 +179,8 @@ fn of(state: &State, node: NodeId) -> Assignments {
     state.node(node).map(|node| assignment::assignments(state, node)).unwrap_or_default()
 }
 
-/// How many tasks the agent may stop. `None` leaves this to the agent. Stops that the message itself asks for do not
-/// mean that the leader has lost data.
+/// How many tasks the agent may stop. `None` leaves this to the agent. Stops that the message
+/// itself asks for do not mean that the leader has lost data.
 fn allowance(assignments: &Assignments, stops: Stops) -> Option<u32> {
     let named = assignments.values().filter(|item| item.want != Want::Run).count();
     match stops {

@@ -1,4 +1,5 @@
-//! Request counts and task metrics that nodes collect for the leader, for live traffic and rollout analysis.
+//! Request counts and task metrics that nodes collect for the leader, for live traffic and rollout
+//! analysis.
 
 use super::Dispatcher;
 use crate::dispatcher::watched::WATCHED_MAX;
@@ -14,10 +15,12 @@ use warren_wire::convert::task_metrics::render_query;
 use warren_wire::internal;
 use warren_wire::internal::manager_message::Message as ToAgent;
 
-/// Maximum rollouts analyzed at once. Nodes count a few more services than this, for live traffic watchers.
+/// Maximum rollouts analyzed at once. Nodes count a few more services than this, for live traffic
+/// watchers.
 const ANALYSED_MAX: usize = SERVICES_MAX - WATCHED_MAX;
-/// How many services are counted at all times, for the dashboard, and in clusters of up to how many nodes. Each costs
-/// the leader a message per node every two seconds. The others are counted while someone watches them.
+/// How many services are counted at all times, for the dashboard, and in clusters of up to how many
+/// nodes. Each costs the leader a message per node every two seconds. The others are counted while
+/// someone watches them.
 const CHARTED_MAX: usize = 50;
 const CHARTED_NODES_MAX: usize = 100;
 /// The number in `CountRequests` that asks for counts without a history.
@@ -32,8 +35,8 @@ impl Dispatcher {
         let counted = analysed.take(ANALYSED_MAX).map(|service| service.spec.name.to_string());
 
         let mut counted_services = BTreeMap::new();
-        // Nodes send a service's history whenever its number changes. Start from the time, to get a number that no
-        // earlier leader has used.
+        // Nodes send a service's history whenever its number changes. Start from the time, to get a
+        // number that no earlier leader has used.
         let new_number =
             self.counted_services.values().fold(now.as_ms(), |highest, old| highest.max(*old)) + 1;
         for name in self.outputs.watched.names().into_iter().chain(counted) {
@@ -42,7 +45,8 @@ impl Dispatcher {
             counted_services.insert(name, number.unwrap_or(new_number));
         }
 
-        // Renumber a service when a rollout or a baseline starts, because each needs the history as of its start.
+        // Renumber a service when a rollout or a baseline starts, because each needs the history as
+        // of its start.
         let old_analysed = std::mem::take(&mut self.analysed);
         for service in state.services() {
             let rollout_start = service.analysed_rollout().map(|rollout| rollout.started);

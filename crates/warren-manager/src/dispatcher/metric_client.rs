@@ -1,4 +1,5 @@
-//! Queries Prometheus servers and webhooks for metrics, authenticating with the secret that the user configured.
+//! Queries Prometheus servers and webhooks for metrics, authenticating with the secret that the
+//! user configured.
 
 use crate::secrets::Secrets;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! The dispatcher: the leader's loop that owns the sessions with agents. It lives for one term of leadership.
+//! The dispatcher: the leader's loop that owns the sessions with agents. It lives for one term of
+//! leadership.
 //!
-//! [`Dispatcher::next`] only waits; [`Dispatcher::handle`] and [`Dispatcher::perform`] are synchronous. Proposals run
-//! as child tasks and return as events, so a slow disk does not stop the dispatcher from receiving messages.
+//! [`Dispatcher::next`] only waits; [`Dispatcher::handle`] and [`Dispatcher::perform`] are
+//! synchronous. Proposals run as child tasks and return as events, so a slow disk does not stop the
+//! dispatcher from receiving messages.
 
 pub(crate) mod assignments;
 mod counts;
@@ -52,27 +54,29 @@ use warren_wire::v1;
 pub(crate) use questions::MetricQueries;
 pub(crate) use session::{Arrival, RequestSender};
 
-/// The event queue's capacity: a few rounds of heartbeats from a large cluster. A full queue applies backpressure to
-/// the readers.
+/// The event queue's capacity: a few rounds of heartbeats from a large cluster. A full queue
+/// applies backpressure to the readers.
 pub(crate) const EVENTS_QUEUED: usize = 4_096;
-/// Maximum events handled before the resulting messages are sent, which keeps the latency of readiness changes to
-/// milliseconds.
+/// Maximum events handled before the resulting messages are sent, which keeps the latency of
+/// readiness changes to milliseconds.
 const EVENTS_AT_ONCE: usize = 1_024;
 /// Maximum concurrent registration writes. Anything beyond one Raft batch would just queue.
 const REGISTRATIONS_MAX: usize = 512;
 /// Maximum sessions per manager, more than the largest tested cluster needs.
 const SESSIONS_MAX: usize = 10_000;
-/// How often heartbeats are published if agents report nothing else: well within a lease. Each time costs a copy of
-/// what changed.
+/// How often heartbeats are published if agents report nothing else: well within a lease. Each time
+/// costs a copy of what changed.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the dispatcher checks whether the managers have changed. Each check walks over all nodes.
+/// How often the dispatcher checks whether the managers have changed. Each check walks over all
+/// nodes.
 const MANAGERS_CHECK: Duration = Duration::from_millis(250);
 
-/// The rate limit on a worker's new sessions: burst, then per second. An agent starts at most one every few seconds.
+/// The rate limit on a worker's new sessions: burst, then per second. An agent starts at most one
+/// every few seconds.
 const ARRIVALS_AT_ONCE: u32 = 60;
 const ARRIVALS_PER_SECOND: u32 = 1;
-/// The rate limit on log lines about misbehaving nodes: burst, then per second. It shows the problem without filling
-/// the disk.
+/// The rate limit on log lines about misbehaving nodes: burst, then per second. It shows the
+/// problem without filling the disk.
 const LOGS_AT_ONCE: u32 = 100;
 const LOGS_PER_SECOND: u32 = 5;
 
@@ -154,7 +158,8 @@ pub(crate) struct Dispatcher {
     watchers: watch::Receiver<Services>,
     /// The services whose requests all nodes count, as in `CountRequests`.
     counted_services: BTreeMap<String, u64>,
-    /// The services whose history nodes were asked for, each with the start of the rollout or baseline that needs it.
+    /// The services whose history nodes were asked for, each with the start of the rollout or
+    /// baseline that needs it.
     analysed: BTreeSet<(ServiceId, ClusterTime)>,
     /// When these counts were last judged.
     judged: Instant,
@@ -192,7 +197,8 @@ impl Dispatcher {
         let since = raft.now();
         let warm_up = options.warm_up_for(state.leases());
         let observer = Observer::new(since, since.after(warm_up));
-        // Publish at once, because the loops that start next need to know when the leader started listening.
+        // Publish at once, because the loops that start next need to know when the leader started
+        // listening.
         outputs.observed.send_replace(observer.observed().clone());
         let traffic = Traffic::new(&state, observer.observed());
 
@@ -329,7 +335,8 @@ impl Dispatcher {
         }
     }
 
-    /// Whether `session` is still the node's session. Events of one that has been replaced may arrive late.
+    /// Whether `session` is still the node's session. Events of one that has been replaced may
+    /// arrive late.
     fn is_current_session(&self, node: NodeId, session: u64) -> bool {
         self.sessions.get(&node).is_some_and(|open| open.id == session)
     }
@@ -398,8 +405,8 @@ impl Dispatcher {
         self.flush();
     }
 
-    /// Publishes what agents reported. Heartbeats alone do not wake the receivers, and are only published from time to
-    /// time.
+    /// Publishes what agents reported. Heartbeats alone do not wake the receivers, and are only
+    /// published from time to time.
     fn publish_observed(&mut self) {
         let news = self.observer.take_changed();
         if !news && self.published_at.elapsed() < PUBLISH_INTERVAL {
@@ -412,7 +419,8 @@ impl Dispatcher {
         });
     }
 
-    /// Publishes the traffic view. Each session sends a delta from its previous view, at its own pace.
+    /// Publishes the traffic view. Each session sends a delta from its previous view, at its own
+    /// pace.
     fn publish_traffic(&mut self) {
         let now = Instant::now();
         let first = !self.warm;
@@ -473,7 +481,8 @@ impl Dispatcher {
         }
     }
 
-    /// Sends a message to a node, closing the session if its queue is full. The node resyncs when it reconnects.
+    /// Sends a message to a node, closing the session if its queue is full. The node resyncs when
+    /// it reconnects.
     fn send(&mut self, node: NodeId, message: ToAgent) {
         let Some(session) = self.sessions.get(&node) else { return };
         match session.control.try_send(Box::new(ManagerMessage { message: Some(message) })) {

@@ -1,5 +1,5 @@
-//! Indirect probes: asks other nodes whether they can reach a silent one. Core decides whom to ask, about which node,
-//! and when.
+//! Indirect probes: asks other nodes whether they can reach a silent one. Core decides whom to ask,
+//! about which node, and when.
 
 use super::Dispatcher;
 use crate::metrics;
@@ -41,7 +41,8 @@ impl Dispatcher {
         }
     }
 
-    /// Handles the result of an indirect probe. `response` holds the probing node and when it was asked.
+    /// Handles the result of an indirect probe. `response` holds the probing node and when it was
+    /// asked.
     pub(super) fn handle_probe_result(
         &mut self,
         suspect: NodeId,

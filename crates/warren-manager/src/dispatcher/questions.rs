@@ -26,7 +26,8 @@ impl MetricQueries {
     pub(super) fn next_response(&mut self) -> Option<(MetricQuery, Sample)> {
         let (call, response) = match self.calls.try_join_next_with_id()? {
             Ok(response) => response,
-            // The query would panic every time. Reporting it as a server error makes it count towards the blind limit.
+            // The query would panic every time. Reporting it as a server error makes it count
+            // towards the blind limit.
             Err(error) => {
                 tracing::error!(%error, "a query to a metrics server has crashed");
                 let why = "the query failed because of an internal error".to_owned();
@@ -36,7 +37,8 @@ impl MetricQueries {
         Some((self.open.remove(&call)?, response))
     }
 
-    /// Starts as many of these queries as there's room for, in order, skipping those already in flight.
+    /// Starts as many of these queries as there's room for, in order, skipping those already in
+    /// flight.
     pub(super) fn start(&mut self, state: &State, questions: Vec<MetricQuery>) {
         for question in questions {
             if self.open.len() >= OPEN_MAX {

@@ -1,5 +1,6 @@
-//! Reads and validates one agent's messages and passes them to the dispatcher, rate-limited to what an agent could
-//! need. The reader is a separate task, so a node that floods its session only delays itself.
+//! Reads and validates one agent's messages and passes them to the dispatcher, rate-limited to what
+//! an agent could need. The reader is a separate task, so a node that floods its session only
+//! delays itself.
 
 use super::SessionEvent;
 use crate::access::token_bucket::TokenBucket;
@@ -10,8 +11,8 @@ use warren_core::id::NodeId;
 use warren_wire::convert::agent_report::{AgentReport, parse};
 use warren_wire::internal::AgentMessage;
 
-/// The burst of task statuses allowed per node. A node sends one per task when it connects, and this covers several
-/// times that.
+/// The burst of task statuses allowed per node. A node sends one per task when it connects, and
+/// this covers several times that.
 const STATUSES_AT_ONCE: u32 = 10_000;
 /// The sustained rate, enough for every task on a large node to change several times a second.
 const STATUSES_PER_SECOND: u32 = 5_000;

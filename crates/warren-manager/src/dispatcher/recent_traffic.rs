@@ -1,4 +1,5 @@
-//! The requests of the last minute, by service and by the node whose tasks served them. It's in the leader's memory.
+//! The requests of the last minute, by service and by the node whose tasks served them. It's in the
+//! leader's memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -54,7 +55,8 @@ impl<K: Ord> Windows<K> {
         }
     }
 
-    /// The averages over the window, or since its first request. `None` if no request was counted in it.
+    /// The averages over the window, or since its first request. `None` if no request was counted
+    /// in it.
     pub(crate) fn get(&self, key: &K, now: ClusterTime) -> Option<v1::Traffic> {
         let buckets = self.0.get(key)?.iter().filter(|(began, _)| now.since(*began) < WINDOW);
         let seconds = now.since(buckets.clone().next()?.0).max(BUCKET).as_secs_f64();

@@ -18,9 +18,11 @@ use warren_wire::convert::agent_report::AgentReport;
 use warren_wire::internal;
 use warren_wire::internal::manager_message::Message as ToAgent;
 
-/// The minimum time between a node's resyncs. Snapshots are large, and a node could trigger one with every message.
+/// The minimum time between a node's resyncs. Snapshots are large, and a node could trigger one
+/// with every message.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a node of a small cluster may stay behind, or hold back its assignments, before it gets them again.
+/// How long a node of a small cluster may stay behind, or hold back its assignments, before it gets
+/// them again.
 const RESYNC_OVERDUE: Duration = Duration::from_secs(30);
 
 impl Dispatcher {
@@ -57,8 +59,8 @@ impl Dispatcher {
                     self.observer.record_shutdown(node, self.raft.now());
                 }
 
-                // Resync first: an acknowledgment without an `AssignmentSnapshot` before it tells the node that its
-                // assignments are correct.
+                // Resync first: an acknowledgment without an `AssignmentSnapshot` before it tells
+                // the node that its assignments are correct.
                 self.resync_if_diverged(node, revision, &digest);
                 self.acknowledge_heartbeat(node);
             }
@@ -98,8 +100,8 @@ impl Dispatcher {
         self.send(node, ToAgent::HeartbeatAck(ack));
     }
 
-    /// Records the traffic epoch that a node has applied, and which tasks have drained there. An uncommitted epoch
-    /// can't be right, and is ignored.
+    /// Records the traffic epoch that a node has applied, and which tasks have drained there. An
+    /// uncommitted epoch can't be right, and is ignored.
     fn handle_traffic_applied(&mut self, node: NodeId, epoch: u64, drained: &[TaskId]) {
         if epoch <= self.state.traffic_epoch() {
             self.observer.acked(node, epoch, self.raft.now());
@@ -117,7 +119,8 @@ impl Dispatcher {
         }
     }
 
-    /// Resends a full snapshot to a node whose assignments have diverged, or that hasn't accepted what was sent.
+    /// Resends a full snapshot to a node whose assignments have diverged, or that hasn't accepted
+    /// what was sent.
     fn resync_if_diverged(&mut self, node: NodeId, revision: u64, digest: &[u8]) {
         let node_count = self.sessions.len();
         let Some(session) = self.sessions.get_mut(&node) else { return };
@@ -140,7 +143,8 @@ impl Dispatcher {
         let now = self.raft.now();
         let state = Arc::clone(&self.state);
 
-        // Tasks never move, so reporting another node's task is a protocol violation, not a late report.
+        // Tasks never move, so reporting another node's task is a protocol violation, not a late
+        // report.
         let is_foreign = |id: &TaskId| state.task(*id).is_some_and(|task| task.node != node);
         let foreign_count = tasks.iter().filter(|(id, _)| is_foreign(id)).count();
         if foreign_count > 0 {
@@ -168,14 +172,15 @@ impl Dispatcher {
     }
 }
 
-/// Whether a node needs a snapshot, given that its assignments at `revision` aren't those that it was last sent.
+/// Whether a node needs a snapshot, given that its assignments at `revision` aren't those that it
+/// was last sent.
 fn needs_resync(session: &Session, revision: u64, node_count: usize) -> bool {
     if session.resynced_at.is_some_and(|at| at.elapsed() < RESYNC_INTERVAL) {
         return false;
     }
 
-    // A session loses no messages, so a node that's only behind will catch up. The delay may well be in the leader's
-    // own queue, and snapshots would add to it.
+    // A session loses no messages, so a node that's only behind will catch up. The delay may well
+    // be in the leader's own queue, and snapshots would add to it.
     let is_catching_up = revision != session.position.revision && !session.has_rejected;
     if is_catching_up || session.is_holding_back {
         return session.sent_at.elapsed() >= RESYNC_OVERDUE * timings::factor(node_count);

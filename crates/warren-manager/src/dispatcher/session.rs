@@ -33,9 +33,11 @@ use warren_wire::status::ApiError;
 
 /// The version of the session protocol that this manager speaks.
 const PROTOCOL: u32 = 1;
-/// The capacity of an agent's control queue. An agent that falls further behind should reconnect and resync.
+/// The capacity of an agent's control queue. An agent that falls further behind should reconnect
+/// and resync.
 const CONTROL_QUEUED: usize = 256;
-/// The capacity of an agent's request queue, at up to 128 KiB per request. Callers block when it's full.
+/// The capacity of an agent's request queue, at up to 128 KiB per request. Callers block when it's
+/// full.
 const REQUESTS_QUEUED: usize = 16;
 
 /// The rate limit cost of a new session that needs a Raft write. One that changes nothing costs 1.
@@ -43,7 +45,8 @@ const WRITE_COST: u32 = 10;
 /// Maximum bytes of a hostname or version shown when an agent is rejected.
 const NAME_BYTES_SHOWN: usize = 64;
 
-/// A message in a session's queue. It's boxed because even an empty channel has room for 32 or 64 of them.
+/// A message in a session's queue. It's boxed because even an empty channel has room for 32 or 64
+/// of them.
 type Queued = Box<ManagerMessage>;
 
 /// An agent that has sent its `Hello` and waits for its session.
@@ -93,11 +96,11 @@ impl Session {
     }
 }
 
-/// The messages to an agent: control messages first, then certificates, traffic changes and requests. The stream ends
-/// with the session.
+/// The messages to an agent: control messages first, then certificates, traffic changes and
+/// requests. The stream ends with the session.
 ///
-/// Traffic views aren't queued. When the agent is ready for more, it gets a delta from the last view it was sent, so a
-/// slow agent skips the views in between.
+/// Traffic views aren't queued. When the agent is ready for more, it gets a delta from the last
+/// view it was sent, so a slow agent skips the views in between.
 pub(crate) struct Outbound {
     control: mpsc::Receiver<Queued>,
     /// The certificates of routes. Absent if the node is not an entry point.
@@ -228,9 +231,10 @@ impl Dispatcher {
         }
     }
 
-    /// Why a node is rejected because another process holds its session, or `None` if there is no such process. Two
-    /// machines with one identity would steal each other's tasks. A session closes as soon as its process exits; if the
-    /// whole machine fails, it counts until the lease expires.
+    /// Why a node is rejected because another process holds its session, or `None` if there is no
+    /// such process. Two machines with one identity would steal each other's tasks. A session
+    /// closes as soon as its process exits; if the whole machine fails, it counts until the lease
+    /// expires.
     fn session_conflict(&self, node: &Node, hello: &internal::Hello) -> Option<String> {
         let session = self.sessions.get(&node.id)?;
         let lease = Duration::from_millis(self.lease_ms());
@@ -354,7 +358,8 @@ impl Dispatcher {
             self.send_snapshot(node, Stops::after(was_down, was_restored));
         }
 
-        // Hand out the stream only now that `Welcome` is queued, so that no traffic view gets ahead of it.
+        // Hand out the stream only now that `Welcome` is queued, so that no traffic view gets ahead
+        // of it.
         let views = WatchStream::new(self.views.subscribe());
         let certificates = is_entry.then(|| WatchStream::new(self.certificates.clone()));
         let outbound = Outbound {
@@ -391,8 +396,8 @@ impl Dispatcher {
         }
     }
 
-    /// The role that the node must have. A demoted manager stays a manager until it is no longer a Raft member. Until
-    /// then, others may need the data on its disk.
+    /// The role that the node must have. A demoted manager stays a manager until it is no longer a
+    /// Raft member. Until then, others may need the data on its disk.
     pub(super) fn role_of(&self, node: NodeId) -> String {
         let status = self.raft.status();
         let counted = status.voters.contains_key(&node) || status.learners.contains_key(&node);
@@ -415,9 +420,10 @@ impl Dispatcher {
     }
 }
 
-/// Restores the old hostname in a registration if the node may not change it. A worker always keeps the name that it
-/// joined with. Constraints use names, so a new name could bring it the tasks of another node. A manager keeps its name
-/// if another node already has the new one, because people drain and remove nodes by name.
+/// Restores the old hostname in a registration if the node may not change it. A worker always keeps
+/// the name that it joined with. Constraints use names, so a new name could bring it the tasks of
+/// another node. A manager keeps its name if another node already has the new one, because people
+/// drain and remove nodes by name.
 fn keep_name(state: &State, node: &Node, register: &mut Command, logs: &mut TokenBucket) {
     let Command::RegisterNode { facts, .. } = register else { return };
     let asked = &facts.hostname;
@@ -444,8 +450,9 @@ fn is_unchanged(node: &Node, register: &Command) -> bool {
     node.up && node.role == *role && node.facts == **facts && node.own_labels == *labels
 }
 
-/// The nodes whose sessions a state change ends, and why. That includes a change in whether a node may be an entry
-/// point, because certificates are only sent in sessions that started with that permission.
+/// The nodes whose sessions a state change ends, and why. That includes a change in whether a node
+/// may be an entry point, because certificates are only sent in sessions that started with that
+/// permission.
 pub(super) fn ended(old: &State, new: &State, changes: &Changes) -> Vec<(NodeId, Closed)> {
     let permission = |state: &State, node| state.node(node).map(|node| node.may_be_entry_point());
     let mut ended = Vec::new();
@@ -457,7 +464,8 @@ pub(super) fn ended(old: &State, new: &State, changes: &Changes) -> Vec<(NodeId,
         }
     }
 
-    // After a forced raise, older workers would ignore the fields they don't know. Reconnecting tells them why.
+    // After a forced raise, older workers would ignore the fields they don't know. Reconnecting
+    // tells them why.
     let level = |state: &State| state.cluster().map(|cluster| cluster.level);
     if level(new) > level(old) {
         let outdated = new.nodes().filter(|node| Some(node.facts.level) < level(new));

@@ -1,5 +1,6 @@
-//! Batches nodes' status updates into Raft writes. Nodes number their updates per boot, so duplicates are written only
-//! once. An update is acknowledged once it's durable on a quorum, or if it needs no write.
+//! Batches nodes' status updates into Raft writes. Nodes number their updates per boot, so
+//! duplicates are written only once. An update is acknowledged once it's durable on a quorum, or if
+//! it needs no write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use warren_core::objects::task::{Incident, Task, TaskPhase};
 const BATCH_WINDOW: Duration = Duration::from_millis(50);
 /// Maximum phase changes per write: with 512-byte messages, 60% of a log entry.
 const EDGES_MAX: usize = 1_000;
-/// Maximum phase changes waiting for the disk. At this point the dispatcher applies backpressure by no longer reading
-/// from nodes.
+/// Maximum phase changes waiting for the disk. At this point the dispatcher applies backpressure by
+/// no longer reading from nodes.
 const EDGES_WAITING_MAX: usize = 10_000;
 /// With this many incidents waiting, further ones are dropped.
 const INCIDENTS_MAX: usize = 100;
@@ -67,8 +68,8 @@ pub(crate) struct StatusBatcher {
     /// How many phase changes have ever been added, and how many of them are written.
     added: usize,
     written: usize,
-    /// The updates to acknowledge, in order, each with the value that `written` must reach first. They mustn't wait
-    /// for the whole backlog, or every node would time out and add to it.
+    /// The updates to acknowledge, in order, each with the value that `written` must reach first.
+    /// They mustn't wait for the whole backlog, or every node would time out and add to it.
     acks: Vec<(usize, Ack)>,
 }
 
@@ -78,7 +79,8 @@ impl StatusBatcher {
         self.waiting.edges.len() < EDGES_WAITING_MAX
     }
 
-    /// Whether the update `seq` of a node's `boot` is new. The next call with the same update returns `false`.
+    /// Whether the update `seq` of a node's `boot` is new. The next call with the same update
+    /// returns `false`.
     pub(crate) fn is_new(&mut self, node: NodeId, boot: u64, seq: u64) -> bool {
         match self.last_update.get(&node) {
             Some(last) if last.boot == boot && seq <= last.seq => false,
@@ -159,7 +161,8 @@ impl StatusBatcher {
         Flush::Propose { edges, commands }
     }
 
-    /// Handles the result of a proposal, and returns the updates to acknowledge. A failed batch is written again later.
+    /// Handles the result of a proposal, and returns the updates to acknowledge. A failed batch is
+    /// written again later.
     pub(crate) fn settled(&mut self, written: bool, now: Instant) -> Vec<Ack> {
         let Some(mut batch) = self.writing.take() else { return Vec::new() };
         if written {

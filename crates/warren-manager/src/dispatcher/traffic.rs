@@ -12,8 +12,8 @@ use warren_core::{Changes, State, timings};
 const MESSAGE: Duration = Duration::from_micros(400);
 /// The leader's time budget for sending one endpoint to one node: 64 bytes at 64 MB/s.
 const ENDPOINT: Duration = Duration::from_micros(1);
-/// Maximum delay of a traffic change that follows a large one. It keeps readiness changes under a second, and grows
-/// with the leases in a large cluster.
+/// Maximum delay of a traffic change that follows a large one. It keeps readiness changes under a
+/// second, and grows with the leases in a large cluster.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The traffic view as last computed, and what has changed since.
@@ -59,8 +59,8 @@ impl Traffic {
         self.remove_gone(old, new);
     }
 
-    /// Deletes services at once when they are gone, before the next refresh. Otherwise a new service of the same name
-    /// could be mistaken for the old one.
+    /// Deletes services at once when they are gone, before the next refresh. Otherwise a new
+    /// service of the same name could be mistaken for the old one.
     fn remove_gone(&mut self, old: &State, new: &State) {
         let is_gone = |id: &ServiceId| new.service(*id).is_none_or(|service| service.deleting);
         let gone: Vec<_> = self.dirty.iter().copied().filter(is_gone).collect();
@@ -111,14 +111,16 @@ impl Traffic {
             Arc::make_mut(&mut self.view).hosts = hosts.collect();
         }
 
-        // Comparing pointers is enough: `sent` shares the view, so the first `make_mut` after a refresh clones it.
+        // Comparing pointers is enough: `sent` shares the view, so the first `make_mut` after a
+        // refresh clones it.
         let has_changed = !Arc::ptr_eq(&self.view, &self.sent);
         self.sent = Arc::clone(&self.view);
         has_changed.then_some(changed_count)
     }
 }
 
-/// How many endpoints of `fresh` are new or different from those in `previous`. Both are sorted by task ID.
+/// How many endpoints of `fresh` are new or different from those in `previous`. Both are sorted by
+/// task ID.
 fn count_changed(previous: &[Endpoint], fresh: &[Endpoint]) -> usize {
     let is_known = |one: &&Endpoint| {
         let at = previous.binary_search_by_key(&one.task, |known| known.task);
@@ -127,7 +129,8 @@ fn count_changed(previous: &[Endpoint], fresh: &[Endpoint]) -> usize {
     fresh.len() - fresh.iter().filter(is_known).count()
 }
 
-/// How long to wait before the next traffic view, after one that changed `endpoints` was sent to `nodes`.
+/// How long to wait before the next traffic view, after one that changed `endpoints` was sent to
+/// `nodes`.
 ///
 /// A view without such a change, as after a join, still costs a message to every node.
 pub(super) fn pause(endpoints: usize, nodes: usize) -> Duration {

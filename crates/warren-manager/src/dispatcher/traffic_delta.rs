@@ -1,12 +1,12 @@
-//! Encodes a traffic view for many nodes, in messages of bounded size. Nodes on the same older view share one encoded
-//! delta.
+//! Encodes a traffic view for many nodes, in messages of bounded size. Nodes on the same older view
+//! share one encoded delta.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use warren_core::traffic::TrafficView;
 use warren_wire::convert::traffic;
 
-/// How many older views have their delta cached. Nodes that keep up are on one of the last few; for the rest, the delta
-/// is encoded individually.
+/// How many older views have their delta cached. Nodes that keep up are on one of the last few; for
+/// the rest, the delta is encoded individually.
 const DELTAS_CACHED: usize = 16;
 
 /// Encoded messages, shared.
@@ -36,9 +36,10 @@ impl EncodedView {
         &self.view
     }
 
-    /// The messages that a node needs to get this view. `sent` is the last view that it got in this session, if any.
-    /// `known_digest` is the digest of the view that it had when the session started. If the same messages are being
-    /// encoded for another node, this call waits, which is faster than encoding them again.
+    /// The messages that a node needs to get this view. `sent` is the last view that it got in this
+    /// session, if any. `known_digest` is the digest of the view that it had when the session
+    /// started. If the same messages are being encoded for another node, this call waits, which is
+    /// faster than encoding them again.
     pub(crate) fn from(&self, sent: Option<&Arc<TrafficView>>, known_digest: &[u8]) -> Parts {
         let messages = match sent {
             None if self.digest() == known_digest => {

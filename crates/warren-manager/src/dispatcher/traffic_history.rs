@@ -22,7 +22,8 @@ pub(crate) struct TrafficHistory(BTreeMap<ServiceName, ServiceHistory>);
 
 #[derive(Debug, Default)]
 struct ServiceHistory {
-    /// All reports since the last sample. Requests and errors are totals, and `in_flight` is in request-milliseconds.
+    /// All reports since the last sample. Requests and errors are totals, and `in_flight` is in
+    /// request-milliseconds.
     sums: BTreeMap<RevisionNumber, Rate>,
     /// When the last sample was taken.
     sampled: ClusterTime,
@@ -32,8 +33,8 @@ struct ServiceHistory {
 }
 
 impl TrafficHistory {
-    /// Adds the counts from a node's proxy, unless too many other services have a history. Counts without tasks don't
-    /// start one, because a node could make up services.
+    /// Adds the counts from a node's proxy, unless too many other services have a history. Counts
+    /// without tasks don't start one, because a node could make up services.
     pub(crate) fn add(&mut self, counts: &ServiceCounts, now: ClusterTime) {
         if !self.0.contains_key(&counts.service) {
             self.0.retain(|_, past| now.since(past.sampled) < RETENTION);

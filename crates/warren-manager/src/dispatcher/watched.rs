@@ -1,4 +1,5 @@
-//! The services whose live traffic is being watched. The leader asks all nodes to count requests for these services.
+//! The services whose live traffic is being watched. The leader asks all nodes to count requests
+//! for these services.
 
 use crate::dispatcher::recent_traffic::RecentTraffic;
 use crate::dispatcher::traffic_history::TrafficHistory;
@@ -76,7 +77,8 @@ impl Watched {
         self.services.borrow().keys().map(ToString::to_string).collect()
     }
 
-    /// Adds what the proxy of `node` has counted. If nobody watches the service, only its history grows.
+    /// Adds what the proxy of `node` has counted. If nobody watches the service, only its history
+    /// grows.
     pub(crate) fn add(&self, node: NodeId, counts: &ServiceCounts, now: ClusterTime) {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).add(counts, now);
         self.services.send_if_modified(|services| {
@@ -97,8 +99,8 @@ impl Watched {
         self.history.lock().unwrap_or_else(PoisonError::into_inner).of(service, now)
     }
 
-    /// Adds how many requests per second `node` forwarded in the last half hour. Nothing happens if nobody watches the
-    /// service.
+    /// Adds how many requests per second `node` forwarded in the last half hour. Nothing happens if
+    /// nobody watches the service.
     pub(crate) fn remember(&self, node: NodeId, service: &ServiceName, per_second: f64) {
         self.services.send_if_modified(|services| {
             let Some(known) = services.get_mut(service) else { return false };
@@ -109,8 +111,9 @@ impl Watched {
 }
 
 impl Watcher {
-    /// The service's requests per second over the last half hour, once `nodes` nodes have reported theirs. After a
-    /// second it settles for fewer. `None` if none reports, for example because they're already counting for a rollout.
+    /// The service's requests per second over the last half hour, once `nodes` nodes have reported
+    /// theirs. After a second it settles for fewer. `None` if none reports, for example because
+    /// they're already counting for a rollout.
     pub(crate) async fn past(&self, nodes: usize) -> Option<f64> {
         let mut services = self.watched.subscribe();
         let all = services.wait_for(|services| past(services, &self.service).0 >= nodes);

@@ -1,4 +1,5 @@
-//! Signs certificates for machines that join and for nodes that renew theirs, and lets nodes leave the cluster.
+//! Signs certificates for machines that join and for nodes that renew theirs, and lets nodes leave
+//! the cluster.
 
 use crate::access::token_bucket::{NodeBuckets, TokenBucket};
 use crate::access::{AuthThrottle, Principal, Remote};
@@ -35,8 +36,8 @@ use zeroize::Zeroizing;
 /// The purpose for which a new seal key is sealed with the previous one.
 const SEAL_KEY: &str = "seal key";
 
-/// Maximum lifetime of a manager's certificate. It's short because machines and users with a token trust anyone who
-/// presents one.
+/// Maximum lifetime of a manager's certificate. It's short because machines and users with a token
+/// trust anyone who presents one.
 const MANAGER_CERTIFICATE_LIFE: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The last second that can be written with a four-digit year.
@@ -45,12 +46,14 @@ const SHOWN_MS_MAX: u64 = 253_402_300_799_000;
 /// Minimum interval between log lines about rejected machines. Each line includes a count.
 const REFUSALS_PAUSE: Duration = Duration::from_secs(60);
 
-/// The burst of renewals and leave steps allowed per node. Each costs a signature or a Raft round trip.
+/// The burst of renewals and leave steps allowed per node. Each costs a signature or a Raft round
+/// trip.
 const CALLS_AT_ONCE: u32 = 50;
 /// The sustained rate, per second.
 const CALLS_PER_SECOND: u32 = 10;
 
-/// Signs certificates with the cluster's CA, whose private key is decrypted with this manager's seal keys.
+/// Signs certificates with the cluster's CA, whose private key is decrypted with this manager's
+/// seal keys.
 #[derive(Clone)]
 pub struct NodeCa {
     raft: Raft,
@@ -69,9 +72,9 @@ struct Refusals {
     logged_at: Option<Instant>,
 }
 
-/// Creates a new CA for `cluster`, and a new seal key. `before` are the seal keys of the CA that it replaces, if any.
-/// In a new cluster, the caller must store the returned keys. Later, managers learn the new key from the state with
-/// [`NodeCa::follow`].
+/// Creates a new CA for `cluster`, and a new seal key. `before` are the seal keys of the CA that it
+/// replaces, if any. In a new cluster, the caller must store the returned keys. Later, managers
+/// learn the new key from the state with [`NodeCa::follow`].
 ///
 /// # Errors
 /// The keys cannot be generated.
@@ -102,8 +105,8 @@ impl NodeCa {
         Self { raft, keys, life: CERTIFICATE_LIFETIME, buckets, throttle, refusals }
     }
 
-    /// Adopts the seal key that the state names. Forgets the previous one when nothing is sealed with it any more.
-    /// Returns the keys to store, if they have changed.
+    /// Adopts the seal key that the state names. Forgets the previous one when nothing is sealed
+    /// with it any more. Returns the keys to store, if they have changed.
     ///
     /// # Errors
     /// This manager lacks the previous key, because it was offline for two rotations.
@@ -183,8 +186,8 @@ impl NodeCa {
         Arc::clone(&self.raft.state().borrow())
     }
 
-    /// Checks that the join token with this hash is currently valid. Nothing is written for an invalid one, so
-    /// unauthenticated callers can't fill the Raft log or the audit log.
+    /// Checks that the join token with this hash is currently valid. Nothing is written for an
+    /// invalid one, so unauthenticated callers can't fill the Raft log or the audit log.
     async fn check_token(&self, hash: &[u8; 32], from: Option<IpAddr>) -> Result<(), Status> {
         if self.state().role_of_token(hash, wall_now()).is_ok() {
             return Ok(());
@@ -248,8 +251,8 @@ impl NodeCa {
         }
     }
 
-    /// Refuses a manager that joins again while it is still a voter. It would start with an empty log, but the other
-    /// managers rely on the old one.
+    /// Refuses a manager that joins again while it is still a voter. It would start with an empty
+    /// log, but the other managers rely on the old one.
     fn check_lost_log(&self, key: &str) -> Result<(), ApiError> {
         let Some(id) = self.state().node_with_key(key).map(|node| node.id) else { return Ok(()) };
         if !self.raft.status().voters.contains_key(&id) {
@@ -470,7 +473,8 @@ fn node_key<T>(request: &Request<T>) -> Result<Fingerprint, Status> {
     }
 }
 
-/// The address from which a machine calls, as seen by this manager or by the one that forwarded the call.
+/// The address from which a machine calls, as seen by this manager or by the one that forwarded the
+/// call.
 fn address<T>(request: &Request<T>) -> Option<IpAddr> {
     match request.extensions().get::<Principal>() {
         Some(Principal::Anonymous { address }) => *address,

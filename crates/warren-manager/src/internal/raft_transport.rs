@@ -1,5 +1,5 @@
-//! The transport between managers: Raft messages over gRPC with mTLS. Snapshots get a separate connection to avoid
-//! head-of-line blocking of heartbeats.
+//! The transport between managers: Raft messages over gRPC with mTLS. Snapshots get a separate
+//! connection to avoid head-of-line blocking of heartbeats.
 
 use async_trait::async_trait;
 use std::collections::BTreeMap;
@@ -20,8 +20,8 @@ use warren_wire::internal::raft_client::RaftClient;
 use warren_wire::internal::raft_server::RaftServer;
 use warren_wire::status::EPOCH;
 
-/// Maximum message size. A message carries up to 256 log entries of at most 1 MiB each, but is truncated to less than
-/// half this limit. A snapshot chunk is 1 MiB.
+/// Maximum message size. A message carries up to 256 log entries of at most 1 MiB each, but is
+/// truncated to less than half this limit. A snapshot chunk is 1 MiB.
 const RAFT_BYTES_MAX: usize = 64 << 20;
 
 /// The connection that a message uses.
@@ -47,7 +47,8 @@ impl RaftTransport {
         Arc::new(Self { dialer, channels: Mutex::default(), left_behind })
     }
 
-    /// The newest cluster epoch in which another manager continues without this one. 0 if none has said so.
+    /// The newest cluster epoch in which another manager continues without this one. 0 if none has
+    /// said so.
     pub fn left_behind(&self) -> watch::Receiver<u32> {
         self.left_behind.subscribe()
     }
@@ -135,7 +136,8 @@ impl Transport for RaftTransport {
     }
 }
 
-/// The server side, which passes other managers' messages to Raft. The sender has already been authorized.
+/// The server side, which passes other managers' messages to Raft. The sender has already been
+/// authorized.
 #[derive(Clone)]
 pub struct RaftService {
     raft: Raft,

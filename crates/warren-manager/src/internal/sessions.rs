@@ -1,5 +1,5 @@
-//! The gRPC service that agents connect to. It reads a session's `Hello` and passes the stream to the dispatcher,
-//! routes relay responses to their callers, and serves secrets and configs.
+//! The gRPC service that agents connect to. It reads a session's `Hello` and passes the stream to
+//! the dispatcher, routes relay responses to their callers, and serves secrets and configs.
 
 use crate::access::token_bucket::{NodeBuckets, TokenBucket};
 use crate::access::{Principal, Remote};
@@ -28,7 +28,8 @@ use warren_wire::internal::sessions_server::SessionsServer;
 use warren_wire::internal::{AgentMessage, ManagerMessage};
 use warren_wire::status::{ApiError, LEADER};
 
-/// How long an agent may take to send the first message of a stream. Then the manager closes the stream.
+/// How long an agent may take to send the first message of a stream. Then the manager closes the
+/// stream.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a registration may take: a little longer than the timeout of a Raft proposal.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,7 +37,8 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(15);
 const FILES_AT_ONCE: u32 = 4_000;
 /// The sustained rate, per second.
 const FILES_PER_SECOND: u32 = 100;
-/// The cost of a traffic change report, in file fetches. It's high because the report is written to the log.
+/// The cost of a traffic change report, in file fetches. It's high because the report is written to
+/// the log.
 const CHANGE_COST: u32 = 100;
 
 /// The `Sessions` service of this manager, whether it leads or not.
@@ -66,7 +68,8 @@ impl Sessions {
         self.buckets.take(node, cost)
     }
 
-    /// The error returned by a manager that isn't the leader. Its metadata carries the leader's address, if known.
+    /// The error returned by a manager that isn't the leader. Its metadata carries the leader's
+    /// address, if known.
     fn not_leading(&self) -> Status {
         metrics::warren_sessions_refused_total("not_leading").increment(1);
         let status = self.manager.raft.status();
@@ -180,7 +183,8 @@ impl internal::sessions_server::Sessions for Sessions {
         &self,
         request: Request<internal::SyncBlobsRequest>,
     ) -> Result<Response<internal::SyncBlobsResponse>, Status> {
-        // Making room for one blob can delete an earlier one that only a removed image had, so this takes two passes.
+        // Making room for one blob can delete an earlier one that only a removed image had, so this
+        // takes two passes.
         let digests = request.into_inner().digests;
         for digest in digests.iter().chain(&digests) {
             let digest = text("digests", digest).map_err(ApiError::from)?;

@@ -12,14 +12,14 @@ use warren_wire::internal;
 use warren_wire::request::RequestId;
 use warren_wire::status::ApiError;
 
-/// Maximum versions per change. A service only splits traffic between a few, and a compromised node mustn't be able to
-/// fill the log.
+/// Maximum versions per change. A service only splits traffic between a few, and a compromised node
+/// mustn't be able to fill the log.
 const SHARES_MAX: usize = 64;
 /// Maximum length of a recorded username. Linux allows 32 bytes.
 const USER_BYTES_MAX: usize = 64;
 
-/// Records a change made on the node `principal`, at most once per ID. Without a principal, it's this manager's own
-/// node.
+/// Records a change made on the node `principal`, at most once per ID. Without a principal, it's
+/// this manager's own node.
 ///
 /// # Errors
 /// The report is invalid, or it could not be written. The node then repeats it.

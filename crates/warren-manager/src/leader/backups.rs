@@ -43,7 +43,8 @@ pub(super) async fn schedule(relay: Relay) {
     }
 }
 
-/// Runs for one term of leadership. The leader's own agent uploads, since the data is on its machine.
+/// Runs for one term of leadership. The leader's own agent uploads, since the data is on its
+/// machine.
 pub(super) async fn upload_states(relay: Relay, blobs: Blobs) {
     let node = relay.raft.status().node;
     let staging = blobs.directory().with_file_name(STAGING_DIRECTORY);
@@ -57,8 +58,8 @@ pub(super) async fn upload_states(relay: Relay, blobs: Blobs) {
             continue;
         }
 
-        // Remove what earlier attempts left. The thread of an earlier term may still be writing, so use a new
-        // subdirectory that its files can't end up in.
+        // Remove what earlier attempts left. The thread of an earlier term may still be writing, so
+        // use a new subdirectory that its files can't end up in.
         let _ = tokio::fs::remove_dir_all(&staging).await;
         let result = match stage(&relay, &state, &blobs, staging.join(now.0.to_string())).await {
             Ok(directory) => upload(&relay, node, &directory).await,

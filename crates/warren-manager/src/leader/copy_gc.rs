@@ -1,4 +1,5 @@
-//! Expires copies, and has nodes delete those that were removed, have expired or were never completed.
+//! Expires copies, and has nodes delete those that were removed, have expired or were never
+//! completed.
 
 use crate::relay::{NodeAccess as _, Relay};
 use crate::wall_clock::wall_now;
@@ -80,7 +81,8 @@ async fn delete_all(relay: &Relay, node: NodeId, copies: Vec<VolumeCopy>) -> Nod
 async fn delete(relay: &Relay, copy: &VolumeCopy) -> Result<(), String> {
     let volume = copy.location.volume.clone();
 
-    // Once the record is gone, a new volume may use the name, so a stale state isn't enough to delete by.
+    // Once the record is gone, a new volume may use the name, so a stale state isn't enough to
+    // delete by.
     relay.raft.barrier().await.map_err(|error| error.to_string())?;
     let state = Arc::clone(&relay.raft.state().borrow());
     if !state.copies_of(&volume).contains(copy) {

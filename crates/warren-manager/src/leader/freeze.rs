@@ -1,8 +1,9 @@
-//! Freeze windows: calendar times at which rollouts are held. The leader uses the windows in its own configuration, in
-//! UTC and by its own wall clock.
+//! Freeze windows: calendar times at which rollouts are held. The leader uses the windows in its
+//! own configuration, in UTC and by its own wall clock.
 //!
-//! While a window is open, the leader freezes all rollouts, unless a person has frozen them already. When the window
-//! closes, the leader ends its freeze. It never changes a freeze that a person made.
+//! While a window is open, the leader freezes all rollouts, unless a person has frozen them
+//! already. When the window closes, the leader ends its freeze. It never changes a freeze that a
+//! person made.
 
 use crate::wall_clock::wall_now;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use warren_core::objects::service::{Actor, Freeze};
 use warren_core::time::{WallTime, millis};
 use warren_raft::Raft;
 
-/// How often the leader checks the windows. They open at whole minutes, and a check costs microseconds.
+/// How often the leader checks the windows. They open at whole minutes, and a check costs
+/// microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum window, since cron's resolution is one minute.
 const LENGTH_MIN: Duration = Duration::from_secs(60);
@@ -60,8 +62,8 @@ pub enum FreezeWindowError {
 }
 
 impl FreezeWindow {
-    /// Parses `MINUTE HOUR DAY MONTH WEEKDAY DURATION REASON`. The first five are cron fields in UTC. The duration says
-    /// how long the window stays open, and the reason has one or more words.
+    /// Parses `MINUTE HOUR DAY MONTH WEEKDAY DURATION REASON`. The first five are cron fields in
+    /// UTC. The duration says how long the window stays open, and the reason has one or more words.
     ///
     /// # Errors
     /// The text is incomplete, or a field is invalid. The error names the field and the reason.
@@ -144,7 +146,8 @@ pub(crate) struct Calendar {
 }
 
 impl Calendar {
-    /// Runs until it is dropped. Each round checks the windows again, so a failed proposal is repeated.
+    /// Runs until it is dropped. Each round checks the windows again, so a failed proposal is
+    /// repeated.
     pub(crate) async fn run(self) {
         loop {
             let due = due(&self.windows, self.raft.state().borrow().freeze(), wall_now());

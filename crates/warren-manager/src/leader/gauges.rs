@@ -13,8 +13,8 @@ use warren_core::objects::task::TaskPhase;
 use warren_core::spec::Mode;
 use warren_core::{BackupStatus, State};
 
-/// Sets the cluster-wide gauges in the current recorder. Only the leader knows them, and a long-lived recorder would
-/// keep exporting a former leader's values.
+/// Sets the cluster-wide gauges in the current recorder. Only the leader knows them, and a
+/// long-lived recorder would keep exporting a former leader's values.
 pub(crate) fn set_gauges(published: &Published) {
     let Published { state, report, observed, suspects, held, .. } = published;
     for phase in TaskPhase::iter() {

@@ -31,7 +31,8 @@ impl Attached {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The commands that stop the runs of silent clients. A run counts from the first call that sees it.
+    /// The commands that stop the runs of silent clients. A run counts from the first call that
+    /// sees it.
     fn abandoned(&self, state: &State, now: Instant) -> Vec<Command> {
         let mut last_seen = self.last_seen();
         let before = std::mem::take(&mut *last_seen);
@@ -53,7 +54,8 @@ impl Attached {
     }
 }
 
-/// Runs for one term of leadership. Each round starts from the state, so a failed proposal is repeated.
+/// Runs for one term of leadership. Each round starts from the state, so a failed proposal is
+/// repeated.
 pub(crate) async fn run(raft: Raft, attached: Attached) {
     attached.last_seen().clear();
     loop {

@@ -1,8 +1,9 @@
-//! Runs the leader's loops, such as the dispatcher and the reconciler, while this node is the leader. They start after
-//! a barrier in the new term, once this node has applied everything ever acknowledged, and stop when the term ends.
+//! Runs the leader's loops, such as the dispatcher and the reconciler, while this node is the
+//! leader. They start after a barrier in the new term, once this node has applied everything ever
+//! acknowledged, and stop when the term ends.
 //!
-//! A watchdog checks the dispatcher and the reconciler. If one of them is stuck, the manager becomes unhealthy and
-//! restarts its loops.
+//! A watchdog checks the dispatcher and the reconciler. If one of them is stuck, the manager
+//! becomes unhealthy and restarts its loops.
 
 mod backups;
 mod copy_gc;
@@ -54,10 +55,11 @@ use warren_raft::{Leadership, Raft};
 
 /// How often the watchdog checks the loops.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a reconciler round may take before it counts as stuck. Planning the largest cluster takes 2s, and a
-/// proposal times out after 10s.
+/// How long a reconciler round may take before it counts as stuck. Planning the largest cluster
+/// takes 2s, and a proposal times out after 10s.
 const ROUND_MAX: Duration = Duration::from_secs(60);
-/// How long a dispatcher round may take before it counts as stuck. It never waits for more than a second.
+/// How long a dispatcher round may take before it counts as stuck. It never waits for more than a
+/// second.
 const DISPATCHER_ROUND_MAX: Duration = Duration::from_secs(15);
 /// How long the loops may take to end before they are aborted.
 const STOP_MAX: Duration = Duration::from_secs(2);
@@ -121,7 +123,8 @@ impl Ended {
 }
 
 impl Manager {
-    /// Creates a manager on top of `raft` that calls webhooks through `hooks` and queries metrics through `servers`.
+    /// Creates a manager on top of `raft` that calls webhooks through `hooks` and queries metrics
+    /// through `servers`.
     #[must_use]
     pub fn new(
         options: Options,
@@ -178,8 +181,8 @@ impl Manager {
         Self { acme: Some(acme), ..self }
     }
 
-    /// Runs until `shutdown`. All loops have ended when it returns. Run it once, beside the Raft runner, and stop it
-    /// before that one.
+    /// Runs until `shutdown`. All loops have ended when it returns. Run it once, beside the Raft
+    /// runner, and stop it before that one.
     pub async fn run(self, shutdown: CancellationToken) {
         let ManagerHandle { blobs, raft, .. } = self.handle.clone();
         tokio::select! {
@@ -214,7 +217,8 @@ impl Manager {
         }
     }
 
-    /// Waits until this manager leads, and returns the term. `None` means that the manager must stop.
+    /// Waits until this manager leads, and returns the term. `None` means that the manager must
+    /// stop.
     async fn next(&mut self, shutdown: &CancellationToken) -> Option<u64> {
         loop {
             if let Leadership::Leader { term } = *self.leadership.borrow_and_update() {
@@ -399,8 +403,8 @@ async fn until(stop: CancellationToken, work: impl Future<Output = ()>) {
 }
 
 impl ManagerHandle {
-    /// Sets the cluster, rollout and certificate gauges in the current metrics recorder, if this manager is the leader.
-    /// A recorder never forgets a series, so use a fresh one each time.
+    /// Sets the cluster, rollout and certificate gauges in the current metrics recorder, if this
+    /// manager is the leader. A recorder never forgets a series, so use a fresh one each time.
     pub fn set_gauges(&self) {
         let published = self.published.borrow().clone();
         if let Some(published) = published {

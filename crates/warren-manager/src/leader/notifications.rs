@@ -1,5 +1,5 @@
-//! Delivers the notifications that are queued in the state, and sends heartbeats. A message leaves its queue once its
-//! delivery is committed, so a new leader may repeat one, but loses none.
+//! Delivers the notifications that are queued in the state, and sends heartbeats. A message leaves
+//! its queue once its delivery is committed, so a new leader may repeat one, but loses none.
 
 use crate::secrets::Secrets;
 use crate::wall_clock::wall_now;
@@ -23,12 +23,14 @@ use warren_raft::Raft;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait between two attempts, which doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
-/// A channel gets this many events at once, and then one per [`EVENT_INTERVAL`]. Otherwise a deployer could use up the
-/// quota of an ntfy topic or a mail account, and the message of a dead node would be refused.
+/// A channel gets this many events at once, and then one per [`EVENT_INTERVAL`]. Otherwise a
+/// deployer could use up the quota of an ntfy topic or a mail account, and the message of a dead
+/// node would be refused.
 const EVENT_BURST: u32 = 10;
 const EVENT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs a courier for each channel, for one term of leadership. A channel that hangs delays no other.
+/// Runs a courier for each channel, for one term of leadership. A channel that hangs delays no
+/// other.
 pub(super) async fn deliver(raft: Raft, secrets: Secrets) {
     let mut couriers = JoinSet::new();
     let mut running: BTreeMap<ChannelName, AbortHandle> = BTreeMap::new();
@@ -118,8 +120,8 @@ impl Courier {
         }
     }
 
-    /// Sends a heartbeat, but only if the cluster can commit. Without a quorum or with a full disk it couldn't queue a
-    /// message either, and then a missing heartbeat is the only alarm.
+    /// Sends a heartbeat, but only if the cluster can commit. Without a quorum or with a full disk
+    /// it couldn't queue a message either, and then a missing heartbeat is the only alarm.
     async fn beat(&self) {
         if !matches!(self.raft.write(Command::Checkpoint).await, Ok(Ok(_))) {
             return;
@@ -188,7 +190,8 @@ pub(crate) fn test_message(state: &State) -> Message {
     let at = wall_now();
     let text = "You'll get a message here when there is a problem, and another when it clears.";
     Message {
-        // It isn't stored, so it can't get an ID from the state. The time is far above all of those.
+        // It isn't stored, so it can't get an ID from the state. The time is far above all of
+        // those.
         id: NotificationId(at.0),
         kind: MessageKind::Test,
         cluster: state.display_name(),

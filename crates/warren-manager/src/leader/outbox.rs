@@ -1,8 +1,9 @@
-//! The outbox: delivers the pending webhook calls in the state, and writes their results back. It lives for one
-//! leadership term. A new leader repeats any call without a committed result, so delivery is at least once.
+//! The outbox: delivers the pending webhook calls in the state, and writes their results back. It
+//! lives for one leadership term. A new leader repeats any call without a committed result, so
+//! delivery is at least once.
 //!
-//! A rollout's calls to one URL are made in order, one at a time. Each service has its own concurrency limit, so a hung
-//! hook doesn't delay other services.
+//! A rollout's calls to one URL are made in order, one at a time. Each service has its own
+//! concurrency limit, so a hung hook doesn't delay other services.
 
 use crate::metrics;
 use crate::options::Options;
@@ -23,7 +24,8 @@ use warren_raft::{ProposeError, Raft};
 
 /// Maximum concurrent calls per service: half the hooks it may have. No two go to the same URL.
 const CALLS_PER_SERVICE: usize = 8;
-/// Maximum concurrent calls overall. Each costs a socket and a few kilobytes, for at most ten minutes.
+/// Maximum concurrent calls overall. Each costs a socket and a few kilobytes, for at most ten
+/// minutes.
 const CALLS_MAX: usize = 512;
 /// Maximum results per write. A reason is a quarter of a kilobyte, so they fit in one log entry.
 const RESULTS_AT_ONCE: usize = 256;
@@ -123,8 +125,8 @@ impl Outbox {
         }
     }
 
-    /// Handles a child task that has panicked. If it was a call, the call counts as failed. Otherwise it would be
-    /// repeated and panic forever.
+    /// Handles a child task that has panicked. If it was a call, the call counts as failed.
+    /// Otherwise it would be repeated and panic forever.
     fn handle_panic(&mut self, error: &JoinError) {
         tracing::error!(%error, "a hook call has crashed");
         match self.calls.remove(&error.id()) {

@@ -1,5 +1,6 @@
-//! Tells nodes which of their copies a restore or a move has replaced. If the cluster is later restored from a state in
-//! which those were current, its tasks then wait instead of serving stale data.
+//! Tells nodes which of their copies a restore or a move has replaced. If the cluster is later
+//! restored from a state in which those were current, its tasks then wait instead of serving stale
+//! data.
 
 use crate::relay::Relay;
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Reconciles Raft membership with the nodes that have the manager role. Each round, core picks one change and this
-//! loop applies it. Runs on the leader.
+//! Reconciles Raft membership with the nodes that have the manager role. Each round, core picks one
+//! change and this loop applies it. Runs on the leader.
 
 use crate::{managers, metrics};
 use std::net::SocketAddr;
@@ -15,7 +15,8 @@ use warren_core::objects::node::Role;
 use warren_raft::{Leadership, Raft, Status};
 use warren_wire::status::ApiError;
 
-/// How often the leader checks the members. Changes follow when a node joins or dies, which is rare and not urgent.
+/// How often the leader checks the members. Changes follow when a node joins or dies, which is rare
+/// and not urgent.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct RaftMembership {
@@ -77,11 +78,12 @@ impl RaftMembership {
     }
 }
 
-/// Transfers leadership before this manager is demoted. After the demotion the others would reject its messages,
-/// blocking all writes until they elect a new leader.
+/// Transfers leadership before this manager is demoted. After the demotion the others would reject
+/// its messages, blocking all writes until they elect a new leader.
 ///
 /// # Errors
-/// Another manager is now the leader, so the caller must retry. If none takes over, this one can be demoted anyway.
+/// Another manager is now the leader, so the caller must retry. If none takes over, this one can be
+/// demoted anyway.
 pub(crate) async fn transfer_leadership_first(
     raft: &Raft,
     demoted: NodeId,
@@ -106,8 +108,8 @@ pub(crate) async fn transfer_leadership_first(
     }
 }
 
-/// The warnings for a user who has just demoted the manager `former`, one per line: that the cluster can no longer
-/// tolerate a failure, and which nodes are stranded.
+/// The warnings for a user who has just demoted the manager `former`, one per line: that the
+/// cluster can no longer tolerate a failure, and which nodes are stranded.
 pub(crate) fn warning(raft: &Raft, former: NodeId) -> String {
     let state = raft.state().borrow().clone();
     let mut warnings = Vec::from_iter(quorum_ahead(&state, &raft.status()).warning());
@@ -146,8 +148,8 @@ fn candidates(state: &State, status: &Status) -> Vec<VoterCandidate> {
     nodes.collect()
 }
 
-/// Whether the node is a demoted manager that's unresponsive but still marked up. It keeps its vote as if it were down,
-/// because the leader takes a few seconds to notice a dead node.
+/// Whether the node is a demoted manager that's unresponsive but still marked up. It keeps its vote
+/// as if it were down, because the leader takes a few seconds to notice a dead node.
 fn is_in_doubt(state: &State, status: &Status, node: NodeId) -> bool {
     let has_address = status.voters.get(&node).is_some_and(|address| !address.is_empty());
     let found = state.node(node).filter(|found| found.up && found.role == Role::Worker);
@@ -157,8 +159,8 @@ fn is_in_doubt(state: &State, status: &Status, node: NodeId) -> bool {
 fn raft_members(state: &State, status: &Status) -> RaftMembers {
     let mut voters = status.voters.clone();
     for (node, address) in &mut voters {
-        // Core would delete a lost voter's address. Hide it from core, so that Raft keeps it in case the node comes
-        // back.
+        // Core would delete a lost voter's address. Hide it from core, so that Raft keeps it in
+        // case the node comes back.
         if is_in_doubt(state, status, *node) {
             address.clear();
         }

@@ -1,10 +1,10 @@
-//! The reconciler: gives core the committed state and the reports of agents, and proposes the commands that core plans.
-//! It keeps no state that matters: a new reconciler makes the same plan.
+//! The reconciler: gives core the committed state and the reports of agents, and proposes the
+//! commands that core plans. It keeps no state that matters: a new reconciler makes the same plan.
 //!
-//! It wakes up when the state or a report changes, when the plan or a lease asked for it, and after [`Options::slow`]
-//! at the latest. The reason does not matter. While a plan waits for a time, the reconciler commits a checkpoint of
-//! cluster time every [`CHECKPOINT`](reconcile::CHECKPOINT), so that a new leader continues from there. Otherwise it
-//! writes nothing.
+//! It wakes up when the state or a report changes, when the plan or a lease asked for it, and after
+//! [`Options::slow`] at the latest. The reason does not matter. While a plan waits for a time, the
+//! reconciler commits a checkpoint of cluster time every [`CHECKPOINT`](reconcile::CHECKPOINT), so
+//! that a new leader continues from there. Otherwise it writes nothing.
 
 use crate::leader::term::Published;
 use crate::metrics;
@@ -24,13 +24,15 @@ use warren_raft::{ProposeError, Raft};
 
 /// Minimum gap between rounds, so that changes arriving together are planned together.
 const GAP: Duration = Duration::from_millis(10);
-/// Maximum pause after a long round. In the largest cluster, planning mustn't take a whole CPU away from the loops that
-/// talk to nodes.
+/// Maximum pause after a long round. In the largest cluster, planning mustn't take a whole CPU away
+/// from the loops that talk to nodes.
 const REST_MAX: Duration = Duration::from_millis(500);
-/// Initial and maximum backoff after a round whose commands were all rejected. The next round will see why.
+/// Initial and maximum backoff after a round whose commands were all rejected. The next round will
+/// see why.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(5);
-/// Maximum commands per proposal. A command holds up to 1,000 placements, and a log entry at most 1 MiB.
+/// Maximum commands per proposal. A command holds up to 1,000 placements, and a log entry at most 1
+/// MiB.
 const COMMANDS_AT_ONCE: usize = 64;
 
 /// See the module's documentation.
@@ -121,7 +123,8 @@ impl Reconciler {
         Instant::now() + wake_at.map_or(slow, |at| at.since(now).min(slow))
     }
 
-    /// Plans from the current state and reports, on a blocking thread because it's slow in a large cluster.
+    /// Plans from the current state and reports, on a blocking thread because it's slow in a large
+    /// cluster.
     async fn plan_round(&mut self) -> Option<Round> {
         let state = Arc::clone(&self.states.borrow_and_update());
         let observed = self.observed.borrow_and_update().clone();
@@ -184,7 +187,8 @@ impl Reconciler {
 
     async fn propose_in_batches(&self, commands: Vec<Command>) -> ProposalResults {
         let mut outcome = ProposalResults::default();
-        // A stack of batches. When one is split, its tail is pushed first, so the commands stay in order.
+        // A stack of batches. When one is split, its tail is pushed first, so the commands stay in
+        // order.
         let mut stack = vec![commands];
         while let Some(mut batch) = stack.pop() {
             if batch.is_empty() {

@@ -1,5 +1,5 @@
-//! Re-encrypts the cluster's secrets and certificate private keys after a seal key rotation. Runs on the leader; a new
-//! leader picks up where the last one stopped.
+//! Re-encrypts the cluster's secrets and certificate private keys after a seal key rotation. Runs
+//! on the leader; a new leader picks up where the last one stopped.
 
 use crate::secrets::Secrets;
 use std::time::Duration;
@@ -35,7 +35,8 @@ impl Reseal {
     pub(crate) async fn run(self) {
         loop {
             let state = self.raft.state().borrow().clone();
-            // Without the newest key, every round would write the same secrets to the log, and change nothing.
+            // Without the newest key, every round would write the same secrets to the log, and
+            // change nothing.
             if self.secrets.can_unseal(&state) {
                 self.reseal(&state).await;
             }

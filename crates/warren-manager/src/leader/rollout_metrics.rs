@@ -1,5 +1,5 @@
-//! Metrics and log lines about rollouts. While this manager leads, it counts and logs each event once. Gauges are
-//! computed from the state when somebody requests them.
+//! Metrics and log lines about rollouts. While this manager leads, it counts and logs each event
+//! once. Gauges are computed from the state when somebody requests them.
 
 use crate::metrics::warren_hooks_total;
 use std::sync::Arc;
@@ -19,13 +19,15 @@ use warren_core::spec::{HookPoint, Mode, Strategy};
 use warren_core::units::Weight;
 
 warren_core::metrics! {
-    /// Rollouts that ended, by strategy and status (success, failed, superseded, cancelled). A rollout that was rolled
-    /// back has failed.
+    /// Rollouts that ended, by strategy and status (success, failed, superseded, cancelled). A
+    /// rollout that was rolled back has failed.
     counter warren_deployments_total(strategy, status);
-    /// Seconds from the start of a rollout until it was accepted, or until it ended without that, by strategy.
+    /// Seconds from the start of a rollout until it was accepted, or until it ended without that,
+    /// by strategy.
     histogram warren_deployment_duration_seconds(strategy);
-    /// Rollbacks that started, by reason (start_failed, crashed, out_of_memory, closed_port, health_check, deadline,
-    /// pre_start, smoke_test, hook, error_rate, latency, analysis, manual, reverted).
+    /// Rollbacks that started, by reason (start_failed, crashed, out_of_memory, closed_port,
+    /// health_check, deadline, pre_start, smoke_test, hook, error_rate, latency, analysis, manual,
+    /// reverted).
     counter warren_rollbacks_total(reason);
     /// Rollbacks that started, for any reason.
     counter warren_deployments_rolled_back_total();
@@ -33,28 +35,32 @@ warren_core::metrics! {
     gauge warren_rollout_phase(service, phase);
     /// 1 for the version that is being rolled out, by service and version.
     gauge warren_rollout_incoming(service, version);
-    /// The evidence that a new version is worse than the stable one, by service. From 200 on, the rollout fails.
+    /// The evidence that a new version is worse than the stable one, by service. From 200 on, the
+    /// rollout fails.
     gauge warren_rollout_evidence(service);
-    /// 1 while a rollout has stopped instead of rolling back, because that could harm its data, by service.
+    /// 1 while a rollout has stopped instead of rolling back, because that could harm its data, by
+    /// service.
     gauge warren_rollout_held_for_data(service);
-    /// 1 if the latest release of a service has gone wrong during its probation and still runs, by service and
-    /// version. It stays until the next rollout.
+    /// 1 if the latest release of a service has gone wrong during its probation and still runs, by
+    /// service and version. It stays until the next rollout.
     gauge warren_release_degraded(service, version);
-    /// Analyses of new versions: one every 2 seconds while a version gets requests, and one for each measurement.
+    /// Analyses of new versions: one every 2 seconds while a version gets requests, and one for
+    /// each measurement.
     counter warren_canary_analysis_total();
     /// Analyses that found a new version worse than the stable one, or beyond a threshold.
     counter warren_canary_analysis_failed();
-    /// The share of failed requests of each version in percent, by service and version, since the new version got its
-    /// first request.
+    /// The share of failed requests of each version in percent, by service and version, since the
+    /// new version got its first request.
     gauge warren_canary_error_rate(service, version);
-    /// The last measurement of each metric in the current step of a rollout, by service, metric and version. Shares are
-    /// from 0 to 1, and times in seconds.
+    /// The last measurement of each metric in the current step of a rollout, by service, metric and
+    /// version. Shares are from 0 to 1, and times in seconds.
     gauge warren_canary_metric(service, metric, version);
     /// Measurements of metrics, by result (pass, warn, fail, no_data, error).
     counter warren_canary_measurements_total(result);
     /// Steps that canary rollouts started, including the last one.
     counter warren_canary_promotion_steps_total();
-    /// The traffic share of each version in percent, by service and version. Without a rollout, it is 100.
+    /// The traffic share of each version in percent, by service and version. Without a rollout, it
+    /// is 100.
     gauge warren_canary_traffic_weight(service, version);
     /// The progress of each canary rollout in percent, by service.
     gauge warren_canary_progress(service);
@@ -62,14 +68,15 @@ warren_core::metrics! {
     counter warren_canary_rollback_total();
     /// Times that a blue-green rollout switched all traffic to the new version.
     counter warren_bluegreen_switch_total();
-    /// Seconds from the traffic switch of a blue-green rollout until every DNS server answered with the new version.
+    /// Seconds from the traffic switch of a blue-green rollout until every DNS server answered with
+    /// the new version.
     histogram warren_bluegreen_switch_duration_seconds();
     /// Rollbacks of blue-green rollouts.
     counter warren_bluegreen_rollback_total();
 }
 
-/// Counts and logs the events of rollouts while this manager leads. At most one leader counts an event. Events during a
-/// change of the leader may not be counted at all.
+/// Counts and logs the events of rollouts while this manager leads. At most one leader counts an
+/// event. Events during a change of the leader may not be counted at all.
 pub(crate) struct RolloutCounter {
     states: watch::Receiver<Arc<State>>,
     seen: LogIndex,
@@ -224,8 +231,8 @@ fn status(outcome: Outcome) -> &'static str {
 /// The counter changes for `events`, which must cover whole log entries.
 pub(crate) fn counts(state: &State, events: &[Arc<Event>]) -> Vec<Count> {
     let mut counts = Vec::new();
-    // Count an abort only if `RollingBack` follows, which comes from the same log entry. If it doesn't, the rollout
-    // hadn't changed anything yet.
+    // Count an abort only if `RollingBack` follows, which comes from the same log entry. If it
+    // doesn't, the rollout hadn't changed anything yet.
     let mut aborted: Option<(RolloutId, Trigger)> = None;
     for event in events {
         let EventKind::Rollout { id, service, strategy, what, .. } = &event.kind else { continue };
@@ -351,8 +358,8 @@ fn log(state: &State, event: &Event) {
     );
 }
 
-/// Sets all rollout gauges in the current recorder. Each service has at most a phase, a progress value, three versions
-/// and a few metrics, so cardinality is bounded by the number of services.
+/// Sets all rollout gauges in the current recorder. Each service has at most a phase, a progress
+/// value, three versions and a few metrics, so cardinality is bounded by the number of services.
 pub(crate) fn set_gauges(state: &State) {
     for service in state.services() {
         let name = || service.spec.name.to_string();
@@ -407,7 +414,8 @@ pub(crate) fn set_gauges(state: &State) {
 fn set_metrics(service: &Service, live: &Rollout) {
     let tallies = live.tallies().map(|tallies| &tallies.metrics[..]).unwrap_or_default();
     let rules = live.rules();
-    // Triggers come last. If one has the same metric with another window, the metric itself is shown.
+    // Triggers come last. If one has the same metric with another window, the metric itself is
+    // shown.
     for (rule, tally) in rules.iter().zip(tallies).rev() {
         let Some(last) = &tally.last else { continue };
         for (version, value) in [(Some(live.to), last.canary), (live.from, last.stable)] {

@@ -1,4 +1,5 @@
-//! Asks nodes whether they still have their copies. No container uses a snapshot, so Docker prunes it as garbage.
+//! Asks nodes whether they still have their copies. No container uses a snapshot, so Docker prunes
+//! it as garbage.
 
 use crate::relay::Relay;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! Polls nodes for their volumes' sizes and records them, so that a size is known even while its node is down. Runs on
-//! the leader.
+//! Polls nodes for their volumes' sizes and records them, so that a size is known even while its
+//! node is down. Runs on the leader.
 //!
-//! Sizes are only informational, so they must be cheap. A node measures one volume at a time, and each about once an
-//! hour. A size is only written to the log if it changed by more than 10%, or if the recorded one is a day old.
+//! Sizes are only informational, so they must be cheap. A node measures one volume at a time, and
+//! each about once an hour. A size is only written to the log if it changed by more than 10%, or if
+//! the recorded one is a day old.
 //!
 //! The same rounds notice when a symlink in a bind-mounted path has changed.
 
@@ -20,8 +21,8 @@ use warren_core::objects::volume::{VolumeChange, VolumeSize};
 use warren_core::spec::VolumeName;
 use warren_raft::Raft;
 
-/// The initial interval between measurements of a volume. It starts short because new volumes fill quickly, and doubles
-/// each time.
+/// The initial interval between measurements of a volume. It starts short because new volumes fill
+/// quickly, and doubles each time.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 /// The maximum interval between measurements of a volume.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
@@ -71,7 +72,8 @@ impl VolumeSizes {
         }
     }
 
-    /// Backups leave out the paths that a symlink makes nested, so they mustn't rely on one that has gone.
+    /// Backups leave out the paths that a symlink makes nested, so they mustn't rely on one that
+    /// has gone.
     async fn find_link_changes(&self, state: &State, node: NodeId) -> Vec<Command> {
         let paths = state.mounted_paths(node);
         if paths.is_empty() {

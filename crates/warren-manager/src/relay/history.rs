@@ -13,10 +13,12 @@ use warren_wire::internal::relay_reply::Reply;
 use warren_wire::status::ApiError;
 
 impl Relay {
-    /// The cells of each subject of the request, for the period that ends `now`. The caller `by` has to limit the time.
+    /// The cells of each subject of the request, for the period that ends `now`. The caller `by`
+    /// has to limit the time.
     ///
     /// # Errors
-    /// The node is unreachable, or the caller has too many open log requests, whose limits this shares.
+    /// The node is unreachable, or the caller has too many open log requests, whose limits this
+    /// shares.
     pub(crate) async fn read_usage(
         &self,
         node: NodeId,

@@ -25,7 +25,8 @@ const PLATFORM_BYTES_MAX: usize = 32;
 impl Relay {
     /// The `Volumes` and `Healthcheck` of an image that `app` is about to use, as a JSON object.
     ///
-    /// An engine has to pull an image to tell. That's welcome on a node that will run it, and a last resort elsewhere.
+    /// An engine has to pull an image to tell. That's welcome on a node that will run it, and a
+    /// last resort elsewhere.
     pub(crate) async fn inspect_image(
         &self,
         app: &str,
@@ -35,7 +36,8 @@ impl Relay {
         let state = Arc::clone(&self.raft.state().borrow());
 
         let mut preferred_nodes = nodes_with_image(&state, pinned);
-        // A job or a stopped app serves nothing, but deploying it again shouldn't need the registry either.
+        // A job or a stopped app serves nothing, but deploying it again shouldn't need the registry
+        // either.
         if preferred_nodes.is_empty() {
             preferred_nodes = nodes_that_ran(&state, pinned);
         }
@@ -48,7 +50,8 @@ impl Relay {
             return Ok(config);
         }
 
-        // Ask the registry to avoid a pull, unless there is only one node, which has to pull the image anyway.
+        // Ask the registry to avoid a pull, unless there is only one node, which has to pull the
+        // image anyway.
         if state.nodes().count() > 1
             && let Some(remote) = self.query_registry(image, pinned).await
         {
@@ -66,7 +69,8 @@ impl Relay {
         Err(last_error)
     }
 
-    /// The platforms of an image, such as `linux/amd64`. `None` if neither its registry nor a node can tell.
+    /// The platforms of an image, such as `linux/amd64`. `None` if neither its registry nor a node
+    /// can tell.
     pub(crate) async fn find_platforms(
         &self,
         image: &Image,
@@ -84,7 +88,8 @@ impl Relay {
         Some(found.into_iter().take(PLATFORMS_MAX).collect())
     }
 
-    /// Pulls an image to a node that's about to get tasks with it, and therefore gets its login too.
+    /// Pulls an image to a node that's about to get tasks with it, and therefore gets its login
+    /// too.
     pub(crate) async fn pull_ahead(
         &self,
         node: NodeId,

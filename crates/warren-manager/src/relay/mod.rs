@@ -1,8 +1,9 @@
 //! Requests to a node: to resolve an image, to read logs or metrics, or to run a command in a task.
 //!
-//! The leader sends a request over the node's session. The node responds in a separate stream, and fetches a command's
-//! input in another. HTTP/2 flow control provides backpressure on both, so nothing piles up here. A node can only
-//! respond to a request that it was sent, and only once, because each request has a random, secret ID.
+//! The leader sends a request over the node's session. The node responds in a separate stream, and
+//! fetches a command's input in another. HTTP/2 flow control provides backpressure on both, so
+//! nothing piles up here. A node can only respond to a request that it was sent, and only once,
+//! because each request has a random, secret ID.
 
 mod history;
 mod images;
@@ -43,7 +44,8 @@ pub(crate) use requests::Requests;
 
 /// Timeout for a node to open its response stream, which it does before starting the work.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for resolving an image or deleting a volume. A registry or disk may be slow, and the caller is waiting.
+/// Timeout for resolving an image or deleting a volume. A registry or disk may be slow, and the
+/// caller is waiting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for scraping a task's metrics. The node gives the task five seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,8 +55,8 @@ const TEXTS_MAX: usize = 256;
 
 /// The input of a command, as the caller sends it.
 pub type Input = BoxStream<'static, Result<v1::ExecRequest, Status>>;
-/// The replies to a request. The stream ends after the last one, or after an error. Dropping it ends the request on the
-/// node too.
+/// The replies to a request. The stream ends after the last one, or after an error. Dropping it
+/// ends the request on the node too.
 pub type Replies = BoxStream<'static, Result<Reply, ApiError>>;
 
 /// What a node has under the name of a volume.
@@ -77,7 +79,8 @@ pub trait NodeAccess: Send + Sync + 'static {
     /// No node could be reached, or none could resolve the image.
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, ApiError>;
 
-    /// The image that was built or loaded on a node under the name `image`, since that resolved to `running`.
+    /// The image that was built or loaded on a node under the name `image`, since that resolved to
+    /// `running`.
     ///
     /// # Errors
     /// A node that may have one doesn't respond.
@@ -139,7 +142,8 @@ pub struct Relay {
 
 #[async_trait]
 impl NodeAccess for Relay {
-    /// Tries nodes in turn until one succeeds: first a manager, then nodes that already run the image, then others.
+    /// Tries nodes in turn until one succeeds: first a manager, then nodes that already run the
+    /// image, then others.
     async fn resolve(&self, image: &Image, pull: PullPolicy) -> Result<PinnedImage, ApiError> {
         let nodes = self.resolvers(image)?;
         let none = "no node is up, active and connected: look at `warren node ls`";
@@ -389,7 +393,8 @@ impl Relay {
         self.raft.state().borrow().node(node).is_some_and(|node| node.role == Role::Manager)
     }
 
-    /// Sends a lookup to a node, and waits up to `limit` for its first reply. `None` if it finishes without one.
+    /// Sends a lookup to a node, and waits up to `limit` for its first reply. `None` if it finishes
+    /// without one.
     async fn first_reply(
         &self,
         node: NodeId,

@@ -34,7 +34,8 @@ impl Relay {
         let mut resolved: BTreeMap<String, String> =
             self.ask_about_paths(node, &PathRequest::Resolve(paths)).await?;
 
-        // These end up in the log, and in the orders of other nodes, where `..` would be a path traversal.
+        // These end up in the log, and in the orders of other nodes, where `..` would be a path
+        // traversal.
         resolved.retain(|_, target| target.len() <= PATH_MAX && *target == normalize_path(target));
         Ok(resolved)
     }

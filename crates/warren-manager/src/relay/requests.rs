@@ -14,7 +14,8 @@ use warren_wire::internal;
 use warren_wire::pki::random;
 use warren_wire::status::ApiError;
 
-/// Maximum open log requests per caller across all nodes, enough to follow a service on that many nodes.
+/// Maximum open log requests per caller across all nodes, enough to follow a service on that many
+/// nodes.
 const LOGS_OF_CALLER_MAX: usize = 512;
 /// Maximum open log requests per caller on one node: a quarter of the node's capacity.
 const LOGS_OF_CALLER_ON_NODE_MAX: usize = 32;
@@ -112,8 +113,8 @@ impl Requests {
         Ok((OpenRequest { id, requests: self.clone() }, receiver))
     }
 
-    /// Hands a node's response stream to the waiting caller. The returned stream carries no messages, and ends when the
-    /// caller is done.
+    /// Hands a node's response stream to the waiting caller. The returned stream carries no
+    /// messages, and ends when the caller is done.
     ///
     /// # Errors
     /// No caller is waiting for this response.

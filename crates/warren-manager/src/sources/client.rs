@@ -9,7 +9,8 @@ use warren_wire::v1;
 
 /// The commit that a source is releasing.
 pub struct SourceCommit {
-    /// The source's `seq` when the poll began. The release is refused if the source has changed since.
+    /// The source's `seq` when the poll began. The release is refused if the source has changed
+    /// since.
     pub seq: u64,
     /// What the commit declares.
     pub declaration: Declaration,

@@ -85,7 +85,8 @@ impl SourcePoller {
         Self { raft, secrets, published, polls: Polls::default() }
     }
 
-    /// Polls the sources whenever this manager leads, and releases their commits through `client`, until `stop`.
+    /// Polls the sources whenever this manager leads, and releases their commits through `client`,
+    /// until `stop`.
     pub async fn run(self, client: impl ReleaseClient, stop: CancellationToken) {
         let poller = &self;
         let client: &dyn ReleaseClient = &client;
@@ -120,8 +121,8 @@ impl SourcePoller {
         }
     }
 
-    /// Polls a source now, even if its head was skipped before. The outcome is in [`Self::last_poll`], but a
-    /// hazard is also returned, so that the caller can accept it.
+    /// Polls a source now, even if its head was skipped before. The outcome is in
+    /// [`Self::last_poll`], but a hazard is also returned, so that the caller can accept it.
     pub(crate) async fn sync(
         &self,
         client: &dyn ReleaseClient,
@@ -272,7 +273,8 @@ impl SourcePoller {
             let message = format!("the head of the branch is {:.12}, not {confirm:.40}", poll.head);
             return Err(failed_precondition(message));
         }
-        // The caller sees the new head in the response, and the next poll deals with it without this consent.
+        // The caller sees the new head in the response, and the next poll deals with it without
+        // this consent.
         if !poll.head.starts_with(commit) {
             return Ok(());
         }
@@ -304,7 +306,8 @@ impl SourcePoller {
         let repository = Arc::new(repository);
         let app = source.name.to_string();
 
-        // The cluster's default network has other people's services, so use one of the app's, as Compose does.
+        // The cluster's default network has other people's services, so use one of the app's, as
+        // Compose does.
         let has_networks = self.state().has_networks();
         let mut network = None;
         if has_networks && !source.settings.allow_host {
@@ -326,7 +329,8 @@ impl SourcePoller {
             with_tree(&repository, move |tree| tree.release(&project, &images, &deployed))
         };
 
-        // The conversion needs the images' configs, so a first pass without them finds out which images there are.
+        // The conversion needs the images' configs, so a first pass without them finds out which
+        // images there are.
         let draft = convert(ImageConfigs::new()).await?.plan;
         let mut images = ImageConfigs::new();
         for member in &draft.members {
@@ -344,14 +348,15 @@ impl SourcePoller {
             );
         }
 
-        // Reset the repository's deadline, so that the time spent on pulls doesn't count against it.
+        // Reset the repository's deadline, so that the time spent on pulls doesn't count against
+        // it.
         repository.reset_deadline();
         let release = convert(images).await?;
         Ok(v1::ReleaseRequest { app, ..release.request })
     }
 
-    /// The config of an image. One that the app has kept is taken as it was pinned, so a tag that has moved
-    /// changes nothing, unless its pull policy is `always`.
+    /// The config of an image. One that the app has kept is taken as it was pinned, so a tag that
+    /// has moved changes nothing, unless its pull policy is `always`.
     async fn image_config(
         &self,
         client: &dyn ReleaseClient,

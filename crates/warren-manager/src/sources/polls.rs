@@ -46,7 +46,8 @@ impl Poll {
 
 struct Entry {
     last: Poll,
-    /// Held during a poll or a preview, so that a source has at most one copy of its repository on disk.
+    /// Held during a poll or a preview, so that a source has at most one copy of its repository on
+    /// disk.
     lock: Arc<tokio::sync::Mutex<()>>,
     /// When this leader first saw the source.
     first_seen: Instant,

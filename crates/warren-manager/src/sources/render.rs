@@ -1,5 +1,6 @@
-//! Turns the files of a commit into a request for a release. Compose files see the commit and the source's variables,
-//! never the manager's files or environment. This blocks on `git`, so it runs on a thread of its own.
+//! Turns the files of a commit into a request for a release. Compose files see the commit and the
+//! source's variables, never the manager's files or environment. This blocks on `git`, so it runs
+//! on a thread of its own.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -54,8 +55,8 @@ impl<'r> Tree<'r> {
         }
     }
 
-    /// Loads what the source's path points to: a compose file, a directory with one, or a directory of manifests.
-    /// Manifests that name no network join `network`.
+    /// Loads what the source's path points to: a compose file, a directory with one, or a directory
+    /// of manifests. Manifests that name no network join `network`.
     pub(super) fn load(
         &self,
         source: &Source,
@@ -182,7 +183,8 @@ impl<'r> Tree<'r> {
         Ok(content)
     }
 
-    /// Call this before running `git`, so that a commit that's over its budget starts no more processes.
+    /// Call this before running `git`, so that a commit that's over its budget starts no more
+    /// processes.
     fn spend_read(&self) -> io::Result<()> {
         self.reads.update(|reads| reads + 1);
         self.spend_bytes(0)
@@ -241,7 +243,8 @@ impl FileTree for Tree<'_> {
         let mut files = Vec::new();
         let mut unvisited = vec![directory.to_owned()];
         while let Some(inner) = unvisited.pop() {
-            // A cached listing counts too, or a project could make Warren walk a large tree again and again.
+            // A cached listing counts too, or a project could make Warren walk a large tree again
+            // and again.
             let entries = self.children(&inner)?;
             self.spend_on_names(&entries)?;
 

@@ -1,4 +1,5 @@
-//! A fake agent without containers. It speaks the real session protocol, and reports whatever the test tells it to.
+//! A fake agent without containers. It speaks the real session protocol, and reports whatever the
+//! test tells it to.
 
 use super::site::Site;
 use super::{POLL_INTERVAL, soon};
@@ -52,7 +53,8 @@ pub(super) struct Agent {
     pub(super) relayed: Vec<internal::Relay>,
     /// What it has to serve as an entry point.
     pub(super) certificates: internal::Certificates,
-    /// Whether it starts and stops tasks immediately as assigned. Otherwise the test reports their status.
+    /// Whether it starts and stops tasks immediately as assigned. Otherwise the test reports their
+    /// status.
     pub(super) obeys: bool,
 }
 
@@ -116,7 +118,8 @@ impl Agent {
         let begun = Instant::now();
         let (outbound, leader, attached) = loop {
             let (outbound, leader, attached) = self.hello(site).await;
-            // Retry like the real agent: the leader takes a moment to notice that the last session ended.
+            // Retry like the real agent: the leader takes a moment to notice that the last session
+            // ended.
             let early = attached.as_ref().is_err_and(|refusal| {
                 refusal.message().contains("already has a session")
                     && begun.elapsed() < super::DEADLINE

@@ -1,6 +1,7 @@
 //! Webhooks that accept, reject, hang or flood, and leader changes during a call.
 //!
-//! These use the real clock, because a paused one would jump to a timeout while a TCP segment is in flight.
+//! These use the real clock, because a paused one would jump to a timeout while a TCP segment is in
+//! flight.
 
 use super::agent::Attached;
 use super::site::{Home, OPTIONS, Site, with_node};

@@ -1,7 +1,9 @@
-//! Tests of a manager on a single-node Raft, with agents that speak the real session protocol over a Unix socket.
+//! Tests of a manager on a single-node Raft, with agents that speak the real session protocol over
+//! a Unix socket.
 //!
-//! Most run on tokio's paused clock, so a slow machine can't make a lease expire. That clock only advances while no
-//! task can run and no disk is busy: a loop that waits for a timer has to sleep, not yield.
+//! Most run on tokio's paused clock, so a slow machine can't make a lease expire. That clock only
+//! advances while no task can run and no disk is busy: a loop that waits for a timer has to sleep,
+//! not yield.
 
 pub(crate) mod agent;
 mod certificates;
@@ -32,7 +34,8 @@ use warren_core::{ClusterId, State};
 use warren_wire::convert;
 use warren_wire::internal;
 
-/// The deadline for anything that must happen. It's generous for busy machines, and no passing test waits it out.
+/// The deadline for anything that must happen. It's generous for busy machines, and no passing test
+/// waits it out.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The poll interval for conditions that have no change notification.

@@ -31,7 +31,8 @@ fn sealer(keys: &SealKeys) -> Secrets {
     secrets
 }
 
-/// Rotates the seal key in the state, and unlocks the manager with only the old keys. Returns the new key.
+/// Rotates the seal key in the state, and unlocks the manager with only the old keys. Returns the
+/// new key.
 async fn replace_key(site: &Site, keys: &SealKeys) -> SealKey {
     let (trust, newest) = new_trust("7", Some(keys), SystemTime::now()).unwrap();
     let (trust, by) = (Box::new(trust), Actor::named("root"));

@@ -92,7 +92,8 @@ async fn diverged_node_gets_a_full_snapshot() {
     site.stop().await;
 }
 
-/// Sends a heartbeat, and returns whether a snapshot came before its acknowledgment. Applies no message.
+/// Sends a heartbeat, and returns whether a snapshot came before its acknowledgment. Applies no
+/// message.
 async fn heartbeat_brings_snapshot(node: &mut Attached) -> bool {
     node.beat().await;
     loop {
@@ -203,12 +204,14 @@ async fn a_second_hello_ends_the_session() {
     site.stop().await;
 }
 
-// On the real clock, because the rate limiter can round its wait down to zero, and would then spin on a paused one.
+// On the real clock, because the rate limiter can round its wait down to zero, and would then spin
+// on a paused one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_that_stops_reading_loses_only_its_own_session() {
     let (_home, site, mut good) = with_node("good").await;
     let mut agent = Agent::new("stuck");
-    // Heartbeats are rate-limited, so their acknowledgements would take over 30s to fill the usual window.
+    // Heartbeats are rate-limited, so their acknowledgements would take over 30s to fill the usual
+    // window.
     agent.window_bytes = Some(1024);
     agent.obeys = false;
     let stuck = agent.attach_silently(&site).await.unwrap();
@@ -222,7 +225,8 @@ async fn agent_that_stops_reading_loses_only_its_own_session() {
             for _ in 0..1_000 {
                 stuck.send(FromAgent::Heartbeat(internal::Heartbeat::default())).await;
             }
-            // Once the session has ended, sending never waits, and would keep this thread from its other tasks.
+            // Once the session has ended, sending never waits, and would keep this thread from its
+            // other tasks.
             tokio::task::yield_now().await;
         }
     };

@@ -1,4 +1,5 @@
-//! Checks the manifests that people copy: those in `docs/examples`, and the YAML blocks of the guides.
+//! Checks the manifests that people copy: those in `docs/examples`, and the YAML blocks of the
+//! guides.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

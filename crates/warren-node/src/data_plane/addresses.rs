@@ -21,8 +21,8 @@ pub(super) async fn of_machine(pool: Ipv4Net) -> io::Result<BTreeSet<IpAddr>> {
     Ok(all.filter(|ip| serves(*ip, pool)).collect())
 }
 
-/// Whether published ports are bound on `ip`. Link-local IPv6 addresses need a scope ID, which clients of a published
-/// port don't supply.
+/// Whether published ports are bound on `ip`. Link-local IPv6 addresses need a scope ID, which
+/// clients of a published port don't supply.
 fn serves(ip: IpAddr, pool: Ipv4Net) -> bool {
     match ip {
         IpAddr::V4(ip) => !pool.contains(&ip),

@@ -1,4 +1,5 @@
-//! The connection to one data plane. The node sends its updates, and gets acknowledgements, counts and metrics.
+//! The connection to one data plane. The node sends its updates, and gets acknowledgements, counts
+//! and metrics.
 
 use super::instances::Instances;
 use super::process::{self, Running};
@@ -25,15 +26,18 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a data plane may be silent. It reports every two seconds, unless it hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
-/// After this much silence, the node starts checking whether the process runs at all. One that's merely short of CPU
-/// has a runnable thread, and killing it would drop its connections for nothing.
+/// After this much silence, the node starts checking whether the process runs at all. One that's
+/// merely short of CPU has a runnable thread, and killing it would drop its connections for
+/// nothing.
 const SILENCE_SUSPECT: Duration = Duration::from_secs(3);
 
-/// It's frozen or deadlocked if it has no runnable thread this many times in a row, at this interval.
+/// It's frozen or deadlocked if it has no runnable thread this many times in a row, at this
+/// interval.
 const IDLE_CHECKS: u32 = 5;
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 
-/// The problems that a data plane may report. It's unprivileged, and a kind such as a full disk excuses a release.
+/// The problems that a data plane may report. It's unprivileged, and a kind such as a full disk
+/// excuses a release.
 const TRAFFIC_PROBLEMS: [NodeProblemKind; 5] = [
     NodeProblemKind::ProxyOverloaded,
     NodeProblemKind::FailingRequests,
@@ -211,8 +215,8 @@ impl Connection<'_> {
             }
             from_data_plane::Message::Counts(counts) => {
                 if request_counts::check(&counts).is_ok() {
-                    // Drop the counts if the queue is full or closed. The agent drains it at once, except while it's
-                    // starting or stopping, when nobody needs them.
+                    // Drop the counts if the queue is full or closed. The agent drains it at once,
+                    // except while it's starting or stopping, when nobody needs them.
                     let _ = self.reports.counts.try_send(counts);
                 }
             }

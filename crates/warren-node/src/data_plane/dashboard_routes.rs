@@ -11,8 +11,8 @@ const TASK: TaskId = TaskId(0);
 /// The revision of that task.
 const REVISION: RevisionNumber = RevisionNumber(1);
 
-/// Returns `view` with the dashboard's routes pointing to this port on the node `own`. Plain HTTP routes get no
-/// backend, because visitors would send their access tokens in cleartext.
+/// Returns `view` with the dashboard's routes pointing to this port on the node `own`. Plain HTTP
+/// routes get no backend, because visitors would send their access tokens in cleartext.
 pub(super) fn apply(
     view: Arc<TrafficView>,
     own: NodeId,

@@ -1,6 +1,7 @@
 //! Reports published ports and routes that the machine's firewall keeps closed.
 //!
-//! Docker's own published ports bypass ufw, so people who come from Compose have never had to open one.
+//! Docker's own published ports bypass ufw, so people who come from Compose have never had to open
+//! one.
 
 use super::sockets::is_virtual;
 use super::wanted::{Wanted, expected};
@@ -19,14 +20,15 @@ use warren_core::traffic::TrafficView;
 use warren_drivers::network::kernel::HostFirewall;
 use warren_proxy::control::SocketName;
 
-/// How often the firewall is read, and how often while somebody may be about to open a port and try again.
+/// How often the firewall is read, and how often while somebody may be about to open a port and try
+/// again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports the published and route ports that the host's firewall blocks. Never returns.
 ///
-/// That includes the ports of services without a task. Reading the firewall can take longer than a task needs to become
-/// ready, and the command that started it would report success meanwhile.
+/// That includes the ports of services without a task. Reading the firewall can take longer than a
+/// task needs to become ready, and the command that started it would report success meanwhile.
 pub(super) async fn follow(
     own: NodeId,
     mut traffic: watch::Receiver<Arc<TrafficView>>,
@@ -68,8 +70,8 @@ fn external_addresses(all: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
     addresses.filter(|ip| ip.is_ipv4() && !ip.is_loopback() && !is_virtual(*ip)).collect()
 }
 
-/// Whether a hostname route has the same targets as this published port. Compose files usually keep their `ports:`
-/// after HTTPS is added, and opening those would let visitors bypass TLS.
+/// Whether a hostname route has the same targets as this published port. Compose files usually keep
+/// their `ports:` after HTTPS is added, and opening those would let visitors bypass TLS.
 fn is_also_routed(view: &TrafficView, socket: &SocketName, port_use: &PortUse) -> bool {
     let PortUse::Published(name) = port_use else { return false };
     let Some(service) = view.services.get(name) else { return false };

@@ -1,5 +1,5 @@
-//! Keeps the kernel's rules for virtual addresses in step with the traffic view (ADR-027). It runs on nodes whose tasks
-//! are containers.
+//! Keeps the kernel's rules for virtual addresses in step with the traffic view (ADR-027). It runs
+//! on nodes whose tasks are containers.
 
 use super::OpenSockets;
 use super::connection::Reports;
@@ -38,15 +38,16 @@ const FLOW_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The first wait after a failure. It doubles each time.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
-/// After this many failures in a row, which take about 3s, short names fall back to task addresses. A few are normal at
-/// startup, until the route to the virtual addresses exists.
+/// After this many failures in a row, which take about 3s, short names fall back to task addresses.
+/// A few are normal at startup, until the route to the virtual addresses exists.
 const FAILURES_MAX: u32 = 7;
 
-/// How much longer than its drain time a task's connections are watched. The leader has stopped it by then.
+/// How much longer than its drain time a task's connections are watched. The leader has stopped it
+/// by then.
 const WATCH_MARGIN: Duration = Duration::from_secs(60);
 
-/// How long the connections to the last task of a held service delay its stop. That's enough for a short request, and a
-/// pooled connection would never close.
+/// How long the connections to the last task of a held service delay its stop. That's enough for a
+/// short request, and a pooled connection would never close.
 const HELD_DRAIN: Duration = Duration::from_secs(1);
 
 /// The inputs and outputs of the loop.
@@ -57,7 +58,8 @@ pub(super) struct Forwarder {
     /// The traffic view, adapted to this node.
     pub(super) traffic: watch::Receiver<Arc<TrafficView>>,
     pub(super) sockets: watch::Receiver<Arc<OpenSockets>>,
-    /// The epoch of the data plane that an earlier node process left running, or 0. The kernel's rules are that new.
+    /// The epoch of the data plane that an earlier node process left running, or 0. The kernel's
+    /// rules are that new.
     pub(super) adopted_epoch: u64,
     pub(super) reports: Reports,
     /// Whether the kernel forwards virtual addresses.
@@ -98,7 +100,8 @@ impl Forwarder {
             isolation_problem: None,
         };
 
-        // The previous node process had a lease, so don't reset a split while this one fetches its first.
+        // The previous node process had a lease, so don't reset a split while this one fetches its
+        // first.
         let grace = if self.adopted_epoch > 0 { TRAFFIC_LEASE } else { Duration::ZERO };
         let grace_end = Instant::now() + grace;
 
@@ -116,8 +119,9 @@ impl Forwarder {
             let write_result = self.write_rules(&me, has_lease, &mut kernel).await;
             failures = if write_result.is_ok() { 0 } else { failures + 1 };
             if failures == FAILURES_MAX && self.agent.scoped.borrow().is_empty() {
-                // Remove the stale rules, which would send clients to tasks that are gone, unless scoped tasks need
-                // them for isolation. Ignore a failure, since the write's error is reported below.
+                // Remove the stale rules, which would send clients to tasks that are gone, unless
+                // scoped tasks need them for isolation. Ignore a failure, since the write's error
+                // is reported below.
                 let _ = kernel.nat.remove().await;
             }
 
@@ -126,14 +130,16 @@ impl Forwarder {
                 // Retry with exponential backoff before reporting anything.
                 wake_at = Instant::now() + INITIAL_BACKOFF * (1 << (failures - 1));
             } else {
-                // Checking flows is slow on a busy machine, so acknowledge the epoch first, and let a change cancel it.
+                // Checking flows is slow on a busy machine, so acknowledge the epoch first, and let
+                // a change cancel it.
                 self.acknowledge(write_result.is_ok(), &kernel);
                 let flow_check = tokio::select! {
                     biased;
                     flow_check = kernel.check_flows() => flow_check,
                     () = self.wait_for_change(wake_at, has_lease, grace_end) => continue,
                 };
-                // Acknowledge again, because the check may have found that leaving tasks have drained.
+                // Acknowledge again, because the check may have found that leaving tasks have
+                // drained.
                 self.acknowledge(write_result.is_ok(), &kernel);
 
                 let mut current_problems = Problems::new();
@@ -151,7 +157,8 @@ impl Forwarder {
         }
     }
 
-    /// Waits until the node knows its subnet and a view that's no older than the rules in the kernel.
+    /// Waits until the node knows its subnet and a view that's no older than the rules in the
+    /// kernel.
     async fn wait_for_startup(&mut self) -> Option<Membership> {
         let epoch_min = self.adopted_epoch.max(1);
         self.traffic.wait_for(|view| view.epoch >= epoch_min).await.ok()?;
@@ -162,7 +169,8 @@ impl Forwarder {
         self.agent.traffic_lease.borrow_and_update().unwrap_or(grace_end)
     }
 
-    /// Waits for `wake_at` or for a change that may affect the rules. The mere renewal of a lease doesn't.
+    /// Waits for `wake_at` or for a change that may affect the rules. The mere renewal of a lease
+    /// doesn't.
     async fn wait_for_change(&mut self, wake_at: Instant, has_lease: bool, grace_end: Instant) {
         loop {
             let lease_end = self.lease_end(grace_end);
@@ -181,7 +189,8 @@ impl Forwarder {
         }
     }
 
-    /// Writes the rules. Without a current lease, only stable revisions get connections, as in DNS and the proxy.
+    /// Writes the rules. Without a current lease, only stable revisions get connections, as in DNS
+    /// and the proxy.
     async fn write_rules(
         &mut self,
         me: &Membership,
@@ -196,7 +205,8 @@ impl Forwarder {
             .await
             .map_err(|error| error.to_string())?;
         if !is_local_address(VIRTUAL_POOL.network().into()) {
-            // Write no NAT rules: another network has these addresses, and containers may need to reach it.
+            // Write no NAT rules: another network has these addresses, and containers may need to
+            // reach it.
             return Err(format!("this machine has no local route to {VIRTUAL_POOL}"));
         }
 
@@ -237,7 +247,8 @@ impl Forwarder {
             // The operator routes the pool.
             Ipv4Net::default()
         } else if peers.is_empty() {
-            // A single node has no route that keeps replies to a forged address of the pool from reaching the link.
+            // A single node has no route that keeps replies to a forged address of the pool from
+            // reaching the link.
             me.subnet
         } else {
             self.owner.pool.trunc()
@@ -304,8 +315,8 @@ impl KernelState {
         self.leaving.retain(|_, task| task.until > now);
     }
 
-    /// Moves UDP flows off tasks that no longer get traffic, and forgets leaving tasks without an open connection.
-    /// Safe to cancel.
+    /// Moves UDP flows off tasks that no longer get traffic, and forgets leaving tasks without an
+    /// open connection. Safe to cancel.
     async fn check_flows(&mut self) -> Result<(), NetworkError> {
         if !self.has_stale_flows && self.leaving.is_empty() {
             return Ok(());
@@ -364,7 +375,8 @@ fn services(
     services.collect()
 }
 
-/// The selected ports that the proxy has a socket for. The kernel forwards any that it couldn't open.
+/// The selected ports that the proxy has a socket for. The kernel forwards any that it couldn't
+/// open.
 fn proxied(
     service: &ServiceTraffic,
     open: &OpenSockets,

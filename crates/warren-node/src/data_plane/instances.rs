@@ -1,5 +1,6 @@
-//! This node's running data planes and what they've acknowledged. After an upgrade there are two, until the old one has
-//! drained its connections. The node only acknowledges to the leader what all of them have.
+//! This node's running data planes and what they've acknowledged. After an upgrade there are two,
+//! until the old one has drained its connections. The node only acknowledges to the leader what all
+//! of them have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use warren_agent::Acked;
@@ -33,13 +34,14 @@ struct Instance {
     drained: BTreeSet<TaskId>,
     /// The digest of the certificates that it uses. Empty before the first ones.
     certificates: Vec<u8>,
-    /// Whether it may be given sockets. To replace another data plane, it must have caught up with everything that the
-    /// node has acknowledged.
+    /// Whether it may be given sockets. To replace another data plane, it must have caught up with
+    /// everything that the node has acknowledged.
     serves: bool,
 }
 
 impl Instances {
-    /// Adds a data plane that uses `epoch`. `serves` is whether it already has clients. Returns its number.
+    /// Adds a data plane that uses `epoch`. `serves` is whether it already has clients. Returns its
+    /// number.
     pub(super) fn add(&mut self, epoch: u64, serves: bool) -> u32 {
         let number = self.all.keys().next_back().map_or(0, |last| last + 1);
         self.all.insert(number, Instance { epoch, serves, ..Instance::default() });
@@ -53,7 +55,8 @@ impl Instances {
         self.update();
     }
 
-    /// Notes that a data plane uses `epoch`, and that no client uses the tasks in `drained` any longer.
+    /// Notes that a data plane uses `epoch`, and that no client uses the tasks in `drained` any
+    /// longer.
     pub(super) fn report(&mut self, number: u32, epoch: u64, drained: BTreeSet<TaskId>) {
         if let Some(instance) = self.all.get_mut(&number) {
             instance.epoch = instance.epoch.max(epoch);
@@ -70,7 +73,8 @@ impl Instances {
         }
     }
 
-    /// Withdraws all acknowledgements because no data plane will start, which makes the node unready.
+    /// Withdraws all acknowledgements because no data plane will start, which makes the node
+    /// unready.
     pub(super) fn withdraw(&mut self) {
         self.acked = Acked::default();
         self.update();
@@ -100,7 +104,8 @@ impl Instances {
         self.kernel = ack;
     }
 
-    /// What all data planes and the kernel have acknowledged. While there is no data plane, its part doesn't change.
+    /// What all data planes and the kernel have acknowledged. While there is no data plane, its
+    /// part doesn't change.
     pub(super) fn acked(&self) -> Acked {
         let mut acked = self.acked.clone();
         if let Some(KernelAck { epoch, busy, isolates }) = &self.kernel {
@@ -122,7 +127,8 @@ impl Instances {
         self.all.range(number + 1..).any(|(_, newer)| newer.serves)
     }
 
-    /// Whether a newer data plane has traffic data, which makes this one redundant whatever it reports.
+    /// Whether a newer data plane has traffic data, which makes this one redundant whatever it
+    /// reports.
     pub(super) fn is_dispensable(&self, number: u32) -> bool {
         self.all.range(number + 1..).any(|(_, newer)| newer.epoch > 0)
     }

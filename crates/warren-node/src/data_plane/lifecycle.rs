@@ -1,5 +1,5 @@
-//! Supervises the data plane: adopts one started by an earlier node process, replaces it after an upgrade, and restarts
-//! it if it exits.
+//! Supervises the data plane: adopts one started by an earlier node process, replaces it after an
+//! upgrade, and restarts it if it exits.
 
 use super::connection::{Connection, Reports};
 use super::instances::Instances;
@@ -23,14 +23,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A data plane that has run this long is considered to have started successfully.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The node reports a problem after this many consecutive failures. A single one is repaired before anyone would
-/// notice.
+/// The node reports a problem after this many consecutive failures. A single one is repaired before
+/// anyone would notice.
 const FAILURES_REPORTED: u32 = 3;
 
 /// The node kills a data plane after this many consecutive broken connections.
 const DISCONNECTS_MAX: u32 = 3;
 
-/// How long an old data plane may keep running once it's been replaced. It should exit by itself within 10 minutes.
+/// How long an old data plane may keep running once it's been replaced. It should exit by itself
+/// within 10 minutes.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(660);
 
 /// Keeps a data plane with these settings running.
@@ -48,7 +49,8 @@ impl Lifecycle {
         let is_current =
             |instance: &Running| instance.program == self.settings.program && !instance.is_retiring;
         let (mut current, mut old): (Vec<_>, Vec<_>) = running.into_iter().partition(is_current);
-        // Adopt one and retire the rest. Several are current if a node process exited during a replacement.
+        // Adopt one and retire the rest. Several are current if a node process exited during a
+        // replacement.
         let mut to_adopt = current.pop();
         old.append(&mut current);
 
@@ -99,7 +101,8 @@ impl Lifecycle {
         let mut disconnect_count = 0;
         loop {
             let started = Instant::now();
-            // Prefer the child's PID: a connection made before the child listens has this process as its peer.
+            // Prefer the child's PID: a connection made before the child listens has this process
+            // as its peer.
             let child_pid =
                 child.as_ref().and_then(|child| Pid::from_raw(child.id()?.try_into().ok()?));
             let pid = child_pid.or_else(|| running.channel.peer());
@@ -110,7 +113,8 @@ impl Lifecycle {
 
             disconnect_count =
                 if started.elapsed() < STABLE_AFTER { disconnect_count + 1 } else { 1 };
-            // Try to reconnect first, because the process may still be running, for example after a long suspension.
+            // Try to reconnect first, because the process may still be running, for example after a
+            // long suspension.
             let reconnected = if disconnect_count < DISCONNECTS_MAX {
                 process::connect_or_kill(&running.path, child).await
             } else {

@@ -1,5 +1,6 @@
-//! The leader's traffic view, adapted to this node. Where a virtual address wouldn't work, the service's names resolve
-//! to its tasks instead. The splits that root has set replace those of the leader.
+//! The leader's traffic view, adapted to this node. Where a virtual address wouldn't work, the
+//! service's names resolve to its tasks instead. The splits that root has set replace those of the
+//! leader.
 
 use super::{OpenSockets, dashboard_routes};
 use std::collections::BTreeMap;
@@ -83,7 +84,8 @@ fn adapt(
         }
 
         let mut service = ServiceTraffic::clone(service);
-        // Without the kernel's rules, fall back to a loopback address, or else to the tasks' own addresses.
+        // Without the kernel's rules, fall back to a loopback address, or else to the tasks' own
+        // addresses.
         if needs_fallback {
             if let Some(me) = me
                 && let Some(address) = serve_on_loopback(&mut service, me, open_sockets)
@@ -117,8 +119,8 @@ fn adapt(
     Arc::new(adapted)
 }
 
-/// On a node whose tasks are processes, moves the virtual address's ports to its loopback equivalent. Returns that
-/// address if all its ports are open.
+/// On a node whose tasks are processes, moves the virtual address's ports to its loopback
+/// equivalent. Returns that address if all its ports are open.
 fn serve_on_loopback(
     service: &mut ServiceTraffic,
     me: &Host,
@@ -156,8 +158,8 @@ mod tests {
         ServiceName::parse(text).unwrap()
     }
 
-    /// A view with a node that has this virtual loopback subnet, and `web` with port 80 on its virtual address. One
-    /// task of its stable revision is ready.
+    /// A view with a node that has this virtual loopback subnet, and `web` with port 80 on its
+    /// virtual address. One task of its stable revision is ready.
     fn view(virtual_share: Option<&str>) -> Arc<TrafficView> {
         let port = PublishedPort {
             address: Some(SHARED.into()),

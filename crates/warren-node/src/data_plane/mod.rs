@@ -1,8 +1,10 @@
-//! The node's side of its data plane: the unprivileged process that answers DNS queries and forwards requests to tasks.
+//! The node's side of its data plane: the unprivileged process that answers DNS queries and
+//! forwards requests to tasks.
 //!
-//! The node process opens the sockets and passes them on, along with the traffic view, the readiness of its own tasks
-//! and the leader's lease. It gets back the acknowledgements for the leader. The data plane keeps running if this
-//! process exits, and the next one adopts it. The messages are in `proto/warren/internal/v1/data_plane.proto`.
+//! The node process opens the sockets and passes them on, along with the traffic view, the
+//! readiness of its own tasks and the leader's lease. It gets back the acknowledgements for the
+//! leader. The data plane keeps running if this process exits, and the next one adopts it. The
+//! messages are in `proto/warren/internal/v1/data_plane.proto`.
 
 mod addresses;
 mod connection;
@@ -61,14 +63,16 @@ use warren_wire::internal;
 /// Maximum DNS worker threads. Four can answer more queries than a machine's services send.
 const WORKERS_MAX: usize = 4;
 
-/// The response rate limit per foreign network, per second: far more than a caching resolver needs, and far less than a
-/// flood.
+/// The response rate limit per foreign network, per second: far more than a caching resolver needs,
+/// and far less than a flood.
 const FOREIGN_ANSWERS_PER_SECOND: u32 = 500;
 
-/// The capacity of the queue of request counts for the agent. The data plane sends one per service every two seconds.
+/// The capacity of the queue of request counts for the agent. The data plane sends one per service
+/// every two seconds.
 const COUNTS_QUEUED: usize = SERVICES_MAX;
 
-/// Timeout for the data plane's metrics. If it expires, the page has only those of the node process.
+/// Timeout for the data plane's metrics. If it expires, the page has only those of the node
+/// process.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Open sockets by their names.
@@ -82,8 +86,8 @@ pub(crate) struct DataPlane {
     running: Vec<Running>,
     sockets: Sockets,
     traffic_changes: TrafficChanges,
-    /// The certificates for routes that a running data plane has. The node continues with them until the leader sends
-    /// others.
+    /// The certificates for routes that a running data plane has. The node continues with them
+    /// until the leader sends others.
     certificates: internal::Certificates,
     reports: Reports,
     /// A counter of metrics requests.
@@ -95,8 +99,9 @@ pub(crate) struct DataPlane {
 }
 
 impl DataPlane {
-    /// Finds the data plane that is already running, and opens the missing ones of the `dns` addresses. `member` is
-    /// absent on a node that is about to create its cluster. The receiver gets the requests that the leader counts.
+    /// Finds the data plane that is already running, and opens the missing ones of the `dns`
+    /// addresses. `member` is absent on a node that is about to create its cluster. The receiver
+    /// gets the requests that the leader counts.
     ///
     /// # Errors
     /// An address cannot be opened.
@@ -182,8 +187,9 @@ impl DataPlane {
         Metrics { requests, responses: self.reports.metrics.subscribe() }
     }
 
-    /// Keeps the data plane running and up to date until `shutdown`, after which it carries on by itself. If the tasks
-    /// are containers, `network` owns their network, whose gateway also gets DNS and the kernel's virtual addresses.
+    /// Keeps the data plane running and up to date until `shutdown`, after which it carries on by
+    /// itself. If the tasks are containers, `network` owns their network, whose gateway also gets
+    /// DNS and the kernel's virtual addresses.
     pub(crate) async fn run(
         self,
         agent: Published,
@@ -251,7 +257,8 @@ impl DataPlane {
         loops.spawn(local_view::follow(own, inputs, self.dashboard, local_view_tx));
 
         loops.spawn(traffic_changes.run(agent.clone(), shutdown.clone()));
-        // Open sockets in a separate task, because finding out who holds a port is slow on a large machine.
+        // Open sockets in a separate task, because finding out who holds a port is slow on a large
+        // machine.
         loops.spawn(sockets.follow(agent, has_containers, problems.clone()));
 
         let lifecycle = Lifecycle { data_dir, settings, updates, reports };
@@ -273,7 +280,8 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// The current metrics in the Prometheus text format. Empty if the data plane doesn't respond in time.
+    /// The current metrics in the Prometheus text format. Empty if the data plane doesn't respond
+    /// in time.
     pub(crate) async fn text(&self) -> String {
         let mut number = 0;
         self.requests.send_modify(|count| {
@@ -306,22 +314,23 @@ fn settings(config: &NodeConfig, sockets: &SocketSettings) -> Result<internal::D
         dns: Some(dns),
     };
 
-    // A data plane's settings are immutable, so changing them requires a new one. So does dropping an entry point's
-    // certificates.
+    // A data plane's settings are immutable, so changing them requires a new one. So does dropping
+    // an entry point's certificates.
     let mut hasher = DefaultHasher::new();
     (format!("{settings:?}"), config.ingress).hash(&mut hasher);
     settings.program = format!("{}:{:016x}", process::program()?, hasher.finish());
     Ok(settings)
 }
 
-/// The containers' address pool. Containers may resolve names outside the zone, but other machines may not. Only the
-/// node that creates the cluster chooses the pool, so the setting has no effect on any other.
+/// The containers' address pool. Containers may resolve names outside the zone, but other machines
+/// may not. Only the node that creates the cluster chooses the pool, so the setting has no effect
+/// on any other.
 fn pool(config: &NodeConfig, member: Option<&Member>) -> Ipv4Net {
     member.map_or(config.pool, |member| member.pool)
 }
 
-/// Maximum data plane sockets, given a file descriptor limit of `files`. Connections may use half of it, and the
-/// process holds a second copy of each socket while it connects to a data plane.
+/// Maximum data plane sockets, given a file descriptor limit of `files`. Connections may use half
+/// of it, and the process holds a second copy of each socket while it connects to a data plane.
 fn sockets_max(files: u64) -> usize {
     usize::try_from(files / 4).unwrap_or(usize::MAX)
 }

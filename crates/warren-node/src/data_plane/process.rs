@@ -1,5 +1,5 @@
-//! Finds, starts and stops data plane processes. Each listens on a socket in the data directory's `proxy` subdirectory,
-//! which only the node's user can open.
+//! Finds, starts and stops data plane processes. Each listens on a socket in the data directory's
+//! `proxy` subdirectory, which only the node's user can open.
 
 use super::OpenSockets;
 use crate::DATA_PLANE;
@@ -30,17 +30,20 @@ const SOCKET_DIR: &str = "proxy";
 /// The user of the data plane, if the machine has one with this name.
 const USER: &str = "warren-proxy";
 
-/// The user and group of the data plane on machines without [`USER`]. No task has this ID: theirs begin right after it.
+/// The user and group of the data plane on machines without [`USER`]. No task has this ID: theirs
+/// begin right after it.
 const USER_ID: u32 = 0x7f3f_ffff;
 
-/// Timeout for a data plane's hello. A new process needs a few milliseconds, or longer on a busy machine.
+/// Timeout for a data plane's hello. A new process needs a few milliseconds, or longer on a busy
+/// machine.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a data plane may take to exit immediately, and how often the node polls for that.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum hello messages in which a data plane lists its sockets, enough for more than a process can open by default.
+/// Maximum hello messages in which a data plane lists its sockets, enough for more than a process
+/// can open by default.
 const HELLOS_MAX: usize = 1_000;
 
 /// A running data plane, connected to this process.
@@ -59,8 +62,8 @@ pub(super) struct Running {
     pub(super) sockets: BTreeSet<SocketName>,
 }
 
-/// What data planes hand over to the next node process. A port stays open as long as anyone holds its socket, so only
-/// [`Sockets`](super::sockets::Sockets) may keep these.
+/// What data planes hand over to the next node process. A port stays open as long as anyone holds
+/// its socket, so only [`Sockets`](super::sockets::Sockets) may keep these.
 #[derive(Default)]
 pub(super) struct Handover {
     pub(super) sockets: OpenSockets,
@@ -74,8 +77,8 @@ fn paths(data_dir: &Path) -> Vec<PathBuf> {
     entries.flatten().map(|entry| entry.path()).collect()
 }
 
-/// Opens the socket directory with `O_PATH`. A data plane uses the handle to check that the data directory still
-/// exists, and can do nothing else with it.
+/// Opens the socket directory with `O_PATH`. A data plane uses the handle to check that the data
+/// directory still exists, and can do nothing else with it.
 ///
 /// # Errors
 /// The directory doesn't exist.
@@ -133,8 +136,9 @@ async fn receive_hello(channel: &Channel) -> io::Result<(internal::DataPlaneHell
     Err(io::Error::other("the hello of the data plane does not end"))
 }
 
-/// Finds and connects to the running data planes of the node in `data_dir`. One that doesn't respond, or that belongs
-/// to an earlier data directory at this path, is killed, because it holds ports that this node needs.
+/// Finds and connects to the running data planes of the node in `data_dir`. One that doesn't
+/// respond, or that belongs to an earlier data directory at this path, is killed, because it holds
+/// ports that this node needs.
 pub(super) async fn find(data_dir: &Path) -> (Vec<Running>, Handover) {
     match kill_orphaned_listeners(&data_dir.join(SOCKET_DIR)) {
         Ok(false) => {}
@@ -179,15 +183,16 @@ pub(super) async fn start(data_dir: &Path, child: &mut Option<Child>) -> Result<
     *child = Some(process);
     let running = connect_or_kill(&path, child).await?;
 
-    // It has started a session of its own by now, and lacks the privilege to raise that one's priority.
+    // It has started a session of its own by now, and lacks the privilege to raise that one's
+    // priority.
     if let Some(pid) = pid {
         warren_drivers::priority::extend_to_session(pid);
     }
     Ok(running)
 }
 
-/// Connects to the data plane at `path`, killing it if it doesn't respond. `child` is its process, unless an earlier
-/// node process started it.
+/// Connects to the data plane at `path`, killing it if it doesn't respond. `child` is its process,
+/// unless an earlier node process started it.
 ///
 /// # Errors
 /// It didn't respond. The error is a human-readable reason.
@@ -202,8 +207,8 @@ pub(super) async fn connect_or_kill(
     }
 }
 
-/// Kills the data plane at `path` if it's still running, and deletes its socket file. `child` is as in
-/// [`connect_or_kill`]. Returns the exit status, formatted as a suffix for an error message.
+/// Kills the data plane at `path` if it's still running, and deletes its socket file. `child` is as
+/// in [`connect_or_kill`]. Returns the exit status, formatted as a suffix for an error message.
 pub(super) async fn kill_now(path: &Path, child: &mut Option<Child>) -> String {
     let mut suffix = String::new();
     if let Some(mut child) = child.take() {
@@ -219,8 +224,8 @@ pub(super) async fn kill_now(path: &Path, child: &mut Option<Child>) -> String {
     suffix
 }
 
-/// Kills the data plane listening at `path`, and waits for it to exit. This works even if it hangs, because the kernel
-/// still accepts connections and reports the peer's PID.
+/// Kills the data plane listening at `path`, and waits for it to exit. This works even if it hangs,
+/// because the kernel still accepts connections and reports the peer's PID.
 async fn kill_listener(path: &Path) -> io::Result<()> {
     let killed = async {
         while let Ok(channel) = Channel::connect(path).await {
@@ -249,8 +254,8 @@ pub(super) fn is_idle(process: Option<Pid>) -> bool {
     !stats.flatten().any(|stat| stat.contains(") R "))
 }
 
-/// Whether a process is a data plane. Until it listens, the kernel reports the node process that spawned it as the
-/// peer.
+/// Whether a process is a data plane. Until it listens, the kernel reports the node process that
+/// spawned it as the peer.
 fn is_data_plane(process: Pid) -> bool {
     let line = std::fs::read(format!("/proc/{}/cmdline", process.as_raw_pid()));
     line.is_ok_and(|line| line.split(|byte| *byte == 0).any(|arg| arg == DATA_PLANE.as_bytes()))
@@ -302,8 +307,8 @@ pub(super) fn program() -> io::Result<String> {
     Ok(format!("{}:{}:{}.{}", file.dev(), file.ino(), file.mtime(), file.mtime_nsec()))
 }
 
-/// Stops the data planes of the node with this data directory, which must not be running. That takes down this
-/// machine's DNS and published ports. Returns whether there were any.
+/// Stops the data planes of the node with this data directory, which must not be running. That
+/// takes down this machine's DNS and published ports. Returns whether there were any.
 ///
 /// # Errors
 /// A data plane doesn't exit.

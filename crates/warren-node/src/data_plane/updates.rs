@@ -45,7 +45,8 @@ pub(super) struct PendingUpdates {
     updates: Updates,
     /// The data plane's traffic epoch when the connection started.
     initial_epoch: u64,
-    /// Whether the data plane can compute the digest of a view. Another version may not know all of its fields.
+    /// Whether the data plane can compute the digest of a view. Another version may not know all of
+    /// its fields.
     checks_digests: bool,
     /// The view that the data plane has, once it has received `parts`. Absent before the first one.
     view: Option<Arc<TrafficView>>,
@@ -107,7 +108,8 @@ impl PendingUpdates {
             return Some(Message::Readiness(internal::Readiness { unready, own_dns }));
         }
 
-        // No lease means that this process has just started, and the data plane's last one is still valid.
+        // No lease means that this process has just started, and the data plane's last one is still
+        // valid.
         if let Some(until) = unread(&mut self.updates.lease).flatten() {
             return Some(Message::Lease(internal::TrafficLease { until_ns: monotonic(until) }));
         }
@@ -130,9 +132,11 @@ impl PendingUpdates {
         is_known.then(|| Message::Certificates(internal::Certificates::clone(&certificates)))
     }
 
-    /// The next chunk of the traffic view. A new view waits until the previous one has been sent in full.
+    /// The next chunk of the traffic view. A new view waits until the previous one has been sent in
+    /// full.
     fn traffic(&mut self) -> Option<Message> {
-        // A node that has just started may know an older view than its data plane, or none, which has epoch 0.
+        // A node that has just started may know an older view than its data plane, or none, which
+        // has epoch 0.
         let epoch_min = self.initial_epoch.max(1);
         if self.parts.is_empty()
             && let Some(view) =

@@ -13,8 +13,8 @@ use warren_wire::internal::SocketUse;
 /// The sockets that a node needs.
 pub(super) type Wanted = BTreeMap<SocketName, PortUse>;
 
-/// The sockets that the node `own` needs for `view`. `addresses` are those for published ports and routes. There are
-/// none if the node is not an entry point.
+/// The sockets that the node `own` needs for `view`. `addresses` are those for published ports and
+/// routes. There are none if the node is not an entry point.
 pub(super) fn wanted(view: &TrafficView, own: NodeId, addresses: &BTreeSet<IpAddr>) -> Wanted {
     sockets(view, own, addresses, IdlePorts::Closed)
 }
@@ -54,8 +54,8 @@ fn sockets(
             };
 
             if let Some(shared_address) = published.virtual_address() {
-                // Keep it open even without a task, to respond that there is none. Clients cache the address for a long
-                // time.
+                // Keep it open even without a task, to respond that there is none. Clients cache
+                // the address for a long time.
                 if let Some(local_address) = me.virtual_address(shared_address)
                     && is_proxied(published, service, me)
                 {
@@ -86,9 +86,9 @@ fn is_proxied(port: &PublishedTraffic, service: &ServiceTraffic, me: &Host) -> b
     }
 }
 
-/// Whether a node opens a published port, if it reaches the tasks of the nodes in `reached`. While a service has no
-/// task at all, HTTP clients get status 503 with the reason. Other protocols can only refuse connections, unless
-/// those are to wait.
+/// Whether a node opens a published port, if it reaches the tasks of the nodes in `reached`. While
+/// a service has no task at all, HTTP clients get status 503 with the reason. Other protocols can
+/// only refuse connections, unless those are to wait.
 fn is_served(
     port: &PublishedTraffic,
     service: &ServiceTraffic,
@@ -102,7 +102,8 @@ fn is_served(
     }
 }
 
-/// The sockets that all routes share. They're open on every entry point, because each one serves ACME challenges.
+/// The sockets that all routes share. They're open on every entry point, because each one serves
+/// ACME challenges.
 fn route_sockets(view: &TrafficView, addresses: &BTreeSet<IpAddr>) -> Wanted {
     let routes = || view.services.values().flat_map(|service| &service.routes);
     let mut ports = Vec::new();
@@ -141,8 +142,8 @@ mod tests {
         ServiceName::parse(name).unwrap()
     }
 
-    /// A view with two nodes that run containers, and one service with these published ports and a task on the node
-    /// `at`.
+    /// A view with two nodes that run containers, and one service with these published ports and a
+    /// task on the node `at`.
     fn view(ports: &[&str], at: NodeId) -> TrafficView {
         let published = ports.iter().map(|text| {
             let port: PublishedPort = text.parse().unwrap();

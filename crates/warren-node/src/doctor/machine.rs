@@ -127,7 +127,8 @@ fn other_manager<'a>(config: &'a NodeConfig, member: Option<&'a Member>) -> Opti
 
 /// Checks the ports of a node that isn't running.
 pub(super) fn ports(config: &NodeConfig, member: Option<&Member>) -> Vec<Check> {
-    // A taken --listen port only fails a cluster's first node. Any other may be a worker, which can do without it.
+    // A taken --listen port only fails a cluster's first node. Any other may be a worker, which can
+    // do without it.
     let creates_cluster = config.join.is_none() && member.is_none();
     let mut needed_ports = vec![
         (
@@ -154,7 +155,8 @@ pub(super) fn ports(config: &NodeConfig, member: Option<&Member>) -> Vec<Check> 
     for (address, status, otherwise) in needed_ports {
         let Some(holder) = holder_of(address) else { continue };
 
-        // On a member, ignore Warren itself: the data plane keeps running while the node is stopped.
+        // On a member, ignore Warren itself: the data plane keeps running while the node is
+        // stopped.
         let is_warren = holder.starts_with("warren");
         if !is_warren || member.is_none() {
             let message = format!("{holder} already listens on {address}: stop it, or {otherwise}");

@@ -75,8 +75,9 @@ pub async fn examine(config: &NodeConfig) -> Result<Vec<Check>> {
     Ok(checks)
 }
 
-/// Runs the checks before a machine first becomes a node, and returns the warnings. A member isn't checked: it has to
-/// come back after a reboot whatever state it's in, and then reports its problems itself.
+/// Runs the checks before a machine first becomes a node, and returns the warnings. A member isn't
+/// checked: it has to come back after a reboot whatever state it's in, and then reports its
+/// problems itself.
 ///
 /// # Errors
 /// The checks that failed.

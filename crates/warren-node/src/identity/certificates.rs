@@ -1,5 +1,5 @@
-//! Keeps the node's certificate valid. It's renewed in the second half of its lifetime, or immediately if the node was
-//! offline past that point, and also when the node's role changes.
+//! Keeps the node's certificate valid. It's renewed in the second half of its lifetime, or
+//! immediately if the node was offline past that point, and also when the node's role changes.
 
 use crate::error::{Error, Kind, Result};
 use crate::identity::{Identity, Member};
@@ -21,16 +21,17 @@ use warren_wire::internal;
 use warren_wire::internal::membership_client::MembershipClient;
 use warren_wire::pki::{CertificateRequest, SealKeys, is_signed_by, validity_of};
 
-/// How often the node checks the certificate against the wall clock, which bounds how long a machine takes to notice
-/// after a suspend. A certificate that's only valid for minutes is checked every second.
+/// How often the node checks the certificate against the wall clock, which bounds how long a
+/// machine takes to notice after a suspend. A certificate that's only valid for minutes is checked
+/// every second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL_SHORT: Duration = Duration::from_secs(1);
 
 /// A certificate that is due for renewal within this time is checked more often.
 const SOON: Duration = Duration::from_secs(120);
 
-/// The delay after a failed renewal. Either the certificate is still valid for weeks, or the node can't do anything
-/// else anyway.
+/// The delay after a failed renewal. Either the certificate is still valid for weeks, or the node
+/// can't do anything else anyway.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Timeout for one manager's response. Signing takes a millisecond.
@@ -74,7 +75,8 @@ impl CertificateHolder {
                 },
             };
 
-            // Cut a long wait short if the certificate or the CA changes, but never the delay after a failure.
+            // Cut a long wait short if the certificate or the CA changes, but never the delay after
+            // a failure.
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = sleep(wait) => {}
@@ -83,8 +85,8 @@ impl CertificateHolder {
         }
     }
 
-    /// The time until renewal. `None` means renew now, because the time is unknown or a different CA signed the
-    /// certificate.
+    /// The time until renewal. `None` means renew now, because the time is unknown or a different
+    /// CA signed the certificate.
     fn time_until_renewal(&self) -> Option<Duration> {
         let credentials = self.identity.credentials().borrow().clone()?;
         let certificate = credentials.certificate_der().ok()?;
@@ -122,7 +124,8 @@ impl CertificateHolder {
         self.identity.install_certificate(&self.dir, authority, certificate)
     }
 
-    /// Gets a new certificate from one of the managers and stores it. Returns the node's current role.
+    /// Gets a new certificate from one of the managers and stores it. Returns the node's current
+    /// role.
     ///
     /// # Errors
     /// No manager signed the certificate. The error has the last reason.
@@ -161,7 +164,8 @@ impl CertificateHolder {
         Ok(response?.into_inner())
     }
 
-    /// Waits until the cluster assigns this node a different role, and the node has the certificate and port for it.
+    /// Waits until the cluster assigns this node a different role, and the node has the certificate
+    /// and port for it.
     pub(crate) async fn wait_for_new_role(
         &self,
         mut wanted_role: watch::Receiver<Option<Role>>,
@@ -184,7 +188,8 @@ impl CertificateHolder {
         }
     }
 
-    /// Requests a certificate and, if it's for a new role, stores and returns that role. Failures are logged.
+    /// Requests a certificate and, if it's for a new role, stores and returns that role. Failures
+    /// are logged.
     async fn try_change_role(&self) -> Option<Role> {
         let role = match self.request_certificate().await {
             Ok(role) => role,
@@ -223,8 +228,9 @@ pub(crate) struct ManagerPort {
 }
 
 impl ManagerPort {
-    /// Whether the port can be bound. If the node stopped to change roles and then failed to start, its tasks would be
-    /// left without an agent, so it keeps its role and reports the problem until the port is available.
+    /// Whether the port can be bound. If the node stopped to change roles and then failed to start,
+    /// its tasks would be left without an agent, so it keeps its role and reports the problem until
+    /// the port is available.
     fn can_open(&self) -> bool {
         let kind = NodeProblemKind::RoleChangeBlocked;
         let bind_error = if self.is_open { None } else { server::bind(self.listen).err() };

@@ -18,15 +18,17 @@ use warren_wire::internal;
 use warren_wire::internal::membership_client::MembershipClient;
 use warren_wire::pki::{JoinToken, SealKeys, TokenSecret, hex, pin_authority};
 
-/// The timeout for a join. The cluster commits it within milliseconds, unless it is electing a leader.
+/// The timeout for a join. The cluster commits it within milliseconds, unless it is electing a
+/// leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Joins the cluster that `join` names, sends it `hello`, and stores the response. With `has_pool`, tasks get addresses
-/// from the cluster's pool.
+/// Joins the cluster that `join` names, sends it `hello`, and stores the response. With `has_pool`,
+/// tasks get addresses from the cluster's pool.
 ///
 /// # Errors
-/// The manager is unreachable or doesn't match the token, the token is rejected, or the pool overlaps one of this
-/// machine's networks. In those cases neither this machine nor the cluster stores anything.
+/// The manager is unreachable or doesn't match the token, the token is rejected, or the pool
+/// overlaps one of this machine's networks. In those cases neither this machine nor the cluster
+/// stores anything.
 pub(crate) async fn join(
     join: &Join,
     hello: internal::Hello,
@@ -72,9 +74,9 @@ pub(crate) async fn join(
     Ok(member)
 }
 
-/// Makes an existing member trust the managers at `join`, which an operator confirms with a new token that pins their
-/// CA. A node needs this when it can't recognize its cluster: after a restore onto other machines, or a CA rotation
-/// while the node was offline. Each token works only once.
+/// Makes an existing member trust the managers at `join`, which an operator confirms with a new
+/// token that pins their CA. A node needs this when it can't recognize its cluster: after a restore
+/// onto other machines, or a CA rotation while the node was offline. Each token works only once.
 ///
 /// # Errors
 /// The manager is unreachable, doesn't match the token, or belongs to another cluster.

@@ -1,5 +1,5 @@
-//! The managers that this node trusts. A manager reads the list in its own state. A worker gets it from the leader.
-//! After a while without a leader, either asks all managers that it remembers.
+//! The managers that this node trusts. A manager reads the list in its own state. A worker gets it
+//! from the leader. After a while without a leader, either asks all managers that it remembers.
 
 use crate::error::{Result, failed};
 use crate::identity::Identity;
@@ -20,11 +20,13 @@ use warren_wire::pki::Via;
 use warren_wire::pki::to_pem;
 use warren_wire::v1;
 
-/// How often a manager polls for changes that its state doesn't signal, and a worker checks that it has a leader.
+/// How often a manager polls for changes that its state doesn't signal, and a worker checks that it
+/// has a leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a worker without a leader keeps trusting the managers it knows. It's longer than an election, and bounds
-/// how long a stolen manager that has since been removed could deceive the worker.
+/// How long a worker without a leader keeps trusting the managers it knows. It's longer than an
+/// election, and bounds how long a stolen manager that has since been removed could deceive the
+/// worker.
 const LEADERLESS_TRUST_MAX: Duration = Duration::from_secs(60);
 
 /// The wait before a node asks the managers again.
@@ -33,7 +35,8 @@ const RETRY: Duration = Duration::from_secs(5);
 /// How often a manager without a leader logs what may help.
 const ADVICE_INTERVAL: Duration = Duration::from_secs(20);
 
-/// What to do about a node that finds no leader. It can't tell managers that are down from ones that are gone.
+/// What to do about a node that finds no leader. It can't tell managers that are down from ones
+/// that are gone.
 pub(crate) fn stranded_advice() -> String {
     format!(
         "if the cluster works, and its managers were replaced while this node was down, {RECONNECT_ADVICE}"
@@ -52,8 +55,9 @@ pub(crate) async fn follow_state(
     let mut discover_at = Instant::now() + RETRY;
     let mut advise_at = Instant::now() + ADVICE_INTERVAL;
     loop {
-        // Adopt nothing from a stale state. A replay passes through every former list of managers and every former CA,
-        // and adopting one would lock out the leader that is sending the rest of the log.
+        // Adopt nothing from a stale state. A replay passes through every former list of managers
+        // and every former CA, and adopting one would lock out the leader that is sending the rest
+        // of the log.
         let is_stale = raft.is_stale();
         let state = Arc::clone(&states.borrow_and_update());
         if is_stale && advise_at <= Instant::now() {
@@ -92,8 +96,9 @@ pub(crate) async fn follow_state(
     }
 }
 
-/// Trusts the managers that were added while this one was away, since one of them may lead by now. It drops nobody: an
-/// election may need the vote of a demoted manager, which the others no longer list.
+/// Trusts the managers that were added while this one was away, since one of them may lead by now.
+/// It drops nobody: an election may need the vote of a demoted manager, which the others no longer
+/// list.
 async fn trust_newer(identity: &Identity, dir: &DataDir) -> Result {
     let (mut known, discovery) = query_known(identity, dir, &[]).await?;
     if let Conclusion::Changed { mut managers, .. } = discovery.conclusion {
@@ -128,8 +133,8 @@ fn same_nodes_and_ca(one: &State, other: &State) -> bool {
     one.has_nodes_of(other) && one.trust() == other.trust()
 }
 
-/// Stores the seal keys that the state needs. A manager that was offline for too long can't decrypt them, so it asks
-/// another manager.
+/// Stores the seal keys that the state needs. A manager that was offline for too long can't decrypt
+/// them, so it asks another manager.
 async fn follow_keys(node_ca: &NodeCa, holder: &CertificateHolder) {
     let CertificateHolder { identity, dir, .. } = holder;
     match node_ca.follow() {

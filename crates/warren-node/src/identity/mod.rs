@@ -1,5 +1,6 @@
-//! This node's identity: its key, its certificate, and what it knows about its cluster before connecting to anyone.
-//! It's stored in the data directory's `pki` subdirectory, which only its owner can read.
+//! This node's identity: its key, its certificate, and what it knows about its cluster before
+//! connecting to anyone. It's stored in the data directory's `pki` subdirectory, which only its
+//! owner can read.
 
 pub(crate) mod certificates;
 pub(crate) mod join;
@@ -40,14 +41,16 @@ pub struct Member {
     pub cluster: String,
     /// The address pool that the nodes get their subnets from.
     pub pool: Ipv4Net,
-    /// The cluster's Raft election timeout, which Raft needs before it has the log. Workers store it for a promotion.
+    /// The cluster's Raft election timeout, which Raft needs before it has the log. Workers store
+    /// it for a promotion.
     pub election: std::time::Duration,
     /// The managers that the node trusts.
     pub managers: Vec<KnownManager>,
-    /// Whether this node has had a log since it became a manager. If so, it does not start without one.
+    /// Whether this node has had a log since it became a manager. If so, it does not start without
+    /// one.
     pub had_log: bool,
-    /// The SHA-256 hash of the secret in the last token from an operator, 64 hexadecimal digits. Each token confirms
-    /// the cluster's CA only once, so it may stay in the settings of the node.
+    /// The SHA-256 hash of the secret in the last token from an operator, 64 hexadecimal digits.
+    /// Each token confirms the cluster's CA only once, so it may stay in the settings of the node.
     pub token: String,
 }
 
@@ -121,7 +124,8 @@ impl Identity {
         self.key.request().map_err(failed)
     }
 
-    /// The node's current certificate and key, also after each renewal. `None` before the node has joined.
+    /// The node's current certificate and key, also after each renewal. `None` before the node has
+    /// joined.
     pub(crate) fn credentials(&self) -> watch::Receiver<Option<Credentials>> {
         self.credentials.subscribe()
     }
@@ -131,7 +135,8 @@ impl Identity {
         Dialer::new(self.credentials(), self.managers.subscribe())
     }
 
-    /// Creates a dialer to the same managers without a client certificate, for callers that present their own token.
+    /// Creates a dialer to the same managers without a client certificate, for callers that present
+    /// their own token.
     pub(crate) fn guest_dialer(&self) -> Dialer {
         Dialer::new(watch::channel(None).1, self.managers.subscribe())
     }
@@ -243,7 +248,8 @@ impl Identity {
     }
 }
 
-/// The addresses of the managers that the node with the data directory `path` knows. Empty if its files cannot be read.
+/// The addresses of the managers that the node with the data directory `path` knows. Empty if its
+/// files cannot be read.
 pub fn managers_of(path: &Path) -> Vec<String> {
     let text = std::fs::read(path.join(MEMBER)).unwrap_or_default();
     let member = serde_json::from_slice::<Member>(&text);
@@ -251,7 +257,8 @@ pub fn managers_of(path: &Path) -> Vec<String> {
     managers.into_iter().map(|manager| manager.address).collect()
 }
 
-/// A node according to its files. This does not lock the data directory, so the node may be running.
+/// A node according to its files. This does not lock the data directory, so the node may be
+/// running.
 pub struct NodeFiles {
     /// What the node stores about its cluster.
     pub member: Member,

@@ -1,5 +1,6 @@
-//! A node's long-running background tasks. Each has a [`BackgroundTask`] variant that determines when it's stopped and
-//! what happens if it exits unexpectedly. Nothing else in Warren spawns a detached task.
+//! A node's long-running background tasks. Each has a [`BackgroundTask`] variant that determines
+//! when it's stopped and what happens if it exits unexpectedly. Nothing else in Warren spawns a
+//! detached task.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -7,11 +8,12 @@ use tokio::task::{Id, JoinSet};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-/// A background task of the node. The variants are in shutdown order: leadership first, then the tasks that accept
-/// work, then those that do it, and finally those that store it.
+/// A background task of the node. The variants are in shutdown order: leadership first, then the
+/// tasks that accept work, then those that do it, and finally those that store it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum BackgroundTask {
-    /// Transfers leadership while everything else still runs, so that writes continue on another manager immediately.
+    /// Transfers leadership while everything else still runs, so that writes continue on another
+    /// manager immediately.
     LeaderTransfer,
     /// The shared dashboard.
     Dashboard,
@@ -72,7 +74,8 @@ pub(crate) enum OnEnd {
 struct Properties {
     name: &'static str,
     on_end: OnEnd,
-    /// How long this task may take to stop. The node's `stop_timeout` bounds the shutdown as a whole.
+    /// How long this task may take to stop. The node's `stop_timeout` bounds the shutdown as a
+    /// whole.
     shutdown_timeout: Duration,
 }
 
@@ -203,8 +206,8 @@ impl BackgroundTasks {
         })
     }
 
-    /// Stops the tasks in order, waiting for each but no longer than `timeout` in total. Tasks still running by then
-    /// are aborted and returned.
+    /// Stops the tasks in order, waiting for each but no longer than `timeout` in total. Tasks
+    /// still running by then are aborted and returned.
     pub(crate) async fn stop(mut self, timeout: Duration) -> Vec<BackgroundTask> {
         let deadline = Instant::now() + timeout;
         let mut late = Vec::new();

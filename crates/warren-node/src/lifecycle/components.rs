@@ -51,7 +51,8 @@ pub(crate) struct Components {
     member: Option<Member>,
     /// Absent on a worker.
     manager: Option<ManagerPart>,
-    /// The port on which a worker answers other nodes' liveness probes. `None` if it has no such port.
+    /// The port on which a worker answers other nodes' liveness probes. `None` if it has no such
+    /// port.
     liveness_port: Option<TcpListener>,
     /// The problems of this node.
     problems: watch::Sender<Problems>,
@@ -62,7 +63,8 @@ pub(crate) struct Components {
 }
 
 impl Components {
-    /// Creates all parts. If the settings ask for it and it has not happened yet, the node joins its cluster.
+    /// Creates all parts. If the settings ask for it and it has not happened yet, the node joins
+    /// its cluster.
     ///
     /// # Errors
     /// A part cannot be created. The error says what to do.
@@ -142,7 +144,8 @@ impl Components {
         })
     }
 
-    /// Starts the components in dependency order. [`RunningNode::finish_startup`] waits for the rest.
+    /// Starts the components in dependency order. [`RunningNode::finish_startup`] waits for the
+    /// rest.
     ///
     /// # Errors
     /// A part of the node failed, or the cluster could not be created.
@@ -216,7 +219,8 @@ impl Components {
         })
     }
 
-    /// Starts the metrics, the disk check and the HTTP server. Returns that server's address, unless it's off.
+    /// Starts the metrics, the disk check and the HTTP server. Returns that server's address,
+    /// unless it's off.
     fn start_monitoring(
         &mut self,
         config: &NodeConfig,
@@ -283,7 +287,8 @@ async fn mtu(config: &NodeConfig, runtime: &NodeRuntime, facts: &NodeFacts) -> O
     network::mtu(config.network, facts.address).await
 }
 
-/// The DNS server's initial addresses. Containers query their network's gateway, which is added later.
+/// The DNS server's initial addresses. Containers query their network's gateway, which is added
+/// later.
 fn dns_addresses(config: &NodeConfig, runtime: &NodeRuntime) -> Vec<SocketAddr> {
     let mut addresses = vec![config.dns];
     if let Some(subnet) = runtime.subnet {
@@ -372,7 +377,8 @@ struct Enrollment {
     facts: NodeFacts,
 }
 
-/// Finds the cluster of this node: its previous one, the one that it joins, or a new one that it is about to create.
+/// Finds the cluster of this node: its previous one, the one that it joins, or a new one that it is
+/// about to create.
 async fn enroll(
     config: &NodeConfig,
     dir: &DataDir,

@@ -1,8 +1,9 @@
 //! Dedicated runtimes for work that mustn't wait for other work, or mustn't delay it.
 //!
-//! Raft has its own threads because a leader's heartbeats pass through the task queue several times; queued behind
-//! thousands of connections, they would arrive after its lease had expired. TLS handshakes have their own because every
-//! node reconnects at once when a leader is lost, and each handshake takes a millisecond or two of CPU.
+//! Raft has its own threads because a leader's heartbeats pass through the task queue several
+//! times; queued behind thousands of connections, they would arrive after its lease had expired.
+//! TLS handshakes have their own because every node reconnects at once when a leader is lost, and
+//! each handshake takes a millisecond or two of CPU.
 
 use std::io;
 use std::thread::available_parallelism;
@@ -12,8 +13,9 @@ use tokio::task::JoinSet;
 /// The threads for Raft: one for decisions, and one for the messages and the disk.
 const RAFT_THREADS: usize = 2;
 
-/// How many tasks these threads poll between checks for I/O (tokio's `event_interval`). A connection stays on the
-/// runtime that did its handshake, and its data mustn't wait behind many other handshakes.
+/// How many tasks these threads poll between checks for I/O (tokio's `event_interval`). A
+/// connection stays on the runtime that did its handshake, and its data mustn't wait behind many
+/// other handshakes.
 const EVENT_INTERVAL: u32 = 4;
 
 /// A tokio runtime with its own threads. Its tasks and connections end with it.
@@ -44,7 +46,8 @@ impl DedicatedThreads {
         Ok(Self(Some(threads.enable_all().build()?)))
     }
 
-    /// Runs `work` and everything that it starts on these threads. Cancelling this call cancels `work`.
+    /// Runs `work` and everything that it starts on these threads. Cancelling this call cancels
+    /// `work`.
     ///
     /// # Panics
     /// If `work` panics.

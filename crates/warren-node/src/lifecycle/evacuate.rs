@@ -7,7 +7,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use warren_agent::Shutdown;
 
-/// How long tasks have to move. With the node's own stop timeout, this stays within the unit's `TimeoutStopSec`.
+/// How long tasks have to move. With the node's own stop timeout, this stays within the unit's
+/// `TimeoutStopSec`.
 const EVACUATION_TIMEOUT: Duration = Duration::from_secs(35);
 /// How long systemd has to say whether the machine is shutting down.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,5 @@
-//! A node whose parts have started: how it becomes ready, and how it learns that the cluster gives it another role.
+//! A node whose parts have started: how it becomes ready, and how it learns that the cluster gives
+//! it another role.
 
 use crate::API_SOCKET;
 use crate::config::NodeConfig;
@@ -19,11 +20,13 @@ use warren_agent::{Membership, Published};
 /// How often a starting node checks whether it is ready.
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a starting node waits for its data plane if everything else is ready. Without one, its tasks still run.
+/// How long a starting node waits for its data plane if everything else is ready. Without one, its
+/// tasks still run.
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a starting node waits for its first traffic view. That usually arrives at once, but the leader of a
-/// restored cluster first listens to all nodes, which must hear of it before it declares them lost.
+/// How long a starting node waits for its first traffic view. That usually arrives at once, but the
+/// leader of a restored cluster first listens to all nodes, which must hear of it before it
+/// declares them lost.
 const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node whose parts have started, but which may not be ready yet.

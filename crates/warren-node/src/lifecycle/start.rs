@@ -23,7 +23,8 @@ use tokio::sync::watch;
 use warren_agent::Shutdown;
 use warren_drivers::runtime::Scope;
 
-/// How long a node's tasks may take to exit when it's taken down, on top of their own stop timeouts.
+/// How long a node's tasks may take to exit when it's taken down, on top of their own stop
+/// timeouts.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a running node stops.
@@ -67,8 +68,8 @@ impl Signals {
     }
 }
 
-/// Runs a node until it must stop. If the cluster gives it another role, everything except its tasks stops, and starts
-/// again in the new role.
+/// Runs a node until it must stop. If the cluster gives it another role, everything except its
+/// tasks stops, and starts again in the new role.
 ///
 /// # Errors
 /// The node could not start, or a part of it failed.
@@ -95,7 +96,8 @@ pub async fn run(config: NodeConfig) -> Result {
         }
         stop(tasks, &config, &dir).await;
 
-        // Check again, because a component may just have learned that the cluster continues without this node.
+        // Check again, because a component may just have learned that the cluster continues without
+        // this node.
         let fence_check = check_not_fenced(&dir).await;
         match reason? {
             StopReason::Stopped => return Ok(()),
@@ -154,7 +156,8 @@ async fn serve(
     failure_of(failed, "its tasks keep running; start the node again with the same --data-dir")
 }
 
-/// Reports the state of the node to systemd, if systemd started this process. Otherwise this has no effect.
+/// Reports the state of the node to systemd, if systemd started this process. Otherwise this has no
+/// effect.
 fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot report the state of this node to systemd");
@@ -187,8 +190,8 @@ async fn stop(tasks: BackgroundTasks, config: &NodeConfig, dir: &DataDir) {
     tracing::info!(late = late.len(), "stopped");
 }
 
-/// Removes everything that the stopped node still has on this machine: its tasks, its data plane, and its part in the
-/// network between nodes.
+/// Removes everything that the stopped node still has on this machine: its tasks, its data plane,
+/// and its part in the network between nodes.
 ///
 /// # Errors
 /// Not all tasks were removed, or the data plane doesn't exit.
@@ -210,7 +213,8 @@ async fn take_down(
             dir.write_down_problem(&message);
             Error { message, ..failure }
         });
-    // Stop the data plane even if that failed, but only now: tasks may need DNS until they've exited.
+    // Stop the data plane even if that failed, but only now: tasks may need DNS until they've
+    // exited.
     stop_data_plane(dir.path()).await?;
     removal_result?;
 

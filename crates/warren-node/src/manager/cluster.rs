@@ -1,5 +1,5 @@
-//! Bootstraps this manager's cluster: resumed from its data directory, replicated from other managers, or newly
-//! created.
+//! Bootstraps this manager's cluster: resumed from its data directory, replicated from other
+//! managers, or newly created.
 
 use crate::config::{DEFAULT_POOL, NodeConfig};
 use crate::error::{Error, Kind, Result, failed};
@@ -22,13 +22,15 @@ use warren_manager::{NodeCa, new_trust};
 use warren_raft::{Leadership, Raft};
 use warren_wire::pki::{SealKeys, random};
 
-/// The timeout for the only manager of a cluster to become leader. It reads its log and votes for itself.
+/// The timeout for the only manager of a cluster to become leader. It reads its log and votes for
+/// itself.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The Raft ID of a cluster's first node. A new cluster gives its first ID to this node.
 pub(crate) const FIRST_NODE: NodeId = NodeId(1);
 
-/// Checks the address pool of a cluster before this node creates it. With `has_pool`, tasks get addresses from it.
+/// Checks the address pool of a cluster before this node creates it. With `has_pool`, tasks get
+/// addresses from it.
 ///
 /// # Errors
 /// The pool overlaps a network of this machine.
@@ -45,8 +47,8 @@ pub(crate) async fn check_pool(config: &NodeConfig, has_pool: bool) -> Result {
     Ok(())
 }
 
-/// Creates the cluster with this node as its only manager, or completes an earlier attempt. Returns what the node
-/// stores about the cluster.
+/// Creates the cluster with this node as its only manager, or completes an earlier attempt. Returns
+/// what the node stores about the cluster.
 ///
 /// # Errors
 /// Nothing could be written.

@@ -1,5 +1,6 @@
-//! Fences a manager that was left behind when the cluster was restored or recovered without it into a newer epoch. The
-//! manager stops immediately to avoid split brain, and won't start again from that data directory.
+//! Fences a manager that was left behind when the cluster was restored or recovered without it into
+//! a newer epoch. The manager stops immediately to avoid split brain, and won't start again from
+//! that data directory.
 
 use crate::error::{Error, Kind, Result};
 use crate::storage::data_dir::DataDir;
@@ -47,7 +48,8 @@ pub(crate) fn check(dir: &DataDir) -> Result {
     }
 }
 
-/// Waits until another manager is in a newer epoch than this one. `epochs` has the epochs of other managers.
+/// Waits until another manager is in a newer epoch than this one. `epochs` has the epochs of other
+/// managers.
 ///
 /// # Errors
 /// Another manager is in a newer epoch.

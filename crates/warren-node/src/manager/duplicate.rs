@@ -1,6 +1,6 @@
-//! Fences a manager that another has identified as a duplicate: its data directory is also in use elsewhere, or is
-//! older than what this manager once had. The duplicate stops immediately, since it would vote twice, and won't start
-//! again from that data directory.
+//! Fences a manager that another has identified as a duplicate: its data directory is also in use
+//! elsewhere, or is older than what this manager once had. The duplicate stops immediately, since
+//! it would vote twice, and won't start again from that data directory.
 
 use crate::error::{Error, Kind, Result};
 use crate::storage::data_dir::DataDir;
@@ -38,7 +38,8 @@ pub(crate) fn check(dir: &DataDir) -> Result {
     }
 }
 
-/// Removes the marker. The cluster is restarting from this data directory, so it no longer matters whether it's a copy.
+/// Removes the marker. The cluster is restarting from this data directory, so it no longer matters
+/// whether it's a copy.
 pub(crate) fn forget(dir: &DataDir) {
     let path = dir.path().join(FILE);
     if let Err(error) = std::fs::remove_file(&path)

@@ -1,4 +1,5 @@
-//! The manager-only part of a node: the replicated state, the leader's loops, and the port for other machines.
+//! The manager-only part of a node: the replicated state, the leader's loops, and the port for
+//! other machines.
 
 pub(crate) mod cluster;
 pub(crate) mod cluster_epoch;
@@ -69,8 +70,8 @@ struct LocalApi {
 }
 
 impl ManagerPart {
-    /// Opens the state of this manager, which others reach at `address` through `listener`. `member` is what the node
-    /// knows about its cluster. It is absent if the node creates one.
+    /// Opens the state of this manager, which others reach at `address` through `listener`.
+    /// `member` is what the node knows about its cluster. It is absent if the node creates one.
     ///
     /// # Errors
     /// The state cannot be opened. The error says what to do.
@@ -86,8 +87,8 @@ impl ManagerPart {
         let transport = RaftTransport::new(identity.dialer());
         let epoch = transport.left_behind();
 
-        // Use the cluster's election timeout. If the managers' differed, a leader's lease could outlast its followers'
-        // promise not to vote.
+        // Use the cluster's election timeout. If the managers' differed, a leader's lease could
+        // outlast its followers' promise not to vote.
         let election_min = member.map_or(config.timings.election, |member| member.election);
         let options = warren_raft::Options {
             data_dir: config.data_dir.clone(),
@@ -127,8 +128,8 @@ impl ManagerPart {
         self.handle.clone()
     }
 
-    /// Starts Raft and the leader's loops. `member` is what the node knows about its cluster; without it, the node
-    /// creates one.
+    /// Starts Raft and the leader's loops. `member` is what the node knows about its cluster;
+    /// without it, the node creates one.
     ///
     /// # Errors
     /// A part of the node failed, or the cluster could not be created.
@@ -170,8 +171,8 @@ impl ManagerPart {
                 unless_failed(tasks, creation).await?
             }
         };
-        // Other managers send the log to a manager that has just joined. So the port must be open before the node waits
-        // for the log.
+        // Other managers send the log to a manager that has just joined. So the port must be open
+        // before the node waits for the log.
         manager_server.open_port(listener, node_ca.clone(), identity, tasks)?;
 
         let holder = CertificateHolder {
@@ -222,7 +223,8 @@ fn acme(config: &NodeConfig) -> Result<Acme> {
     }))
 }
 
-/// The gRPC services of a manager. Its port serves all of them, and the socket of this machine only the API.
+/// The gRPC services of a manager. Its port serves all of them, and the socket of this machine only
+/// the API.
 pub(crate) struct ManagerServer {
     handle: ManagerHandle,
     routes: Routes,
@@ -266,13 +268,15 @@ impl ManagerServer {
         let credentials = identity.credentials();
         let raft = self.handle.raft().clone();
         let dialer = identity.dialer();
-        // Also accept the managers that the dialer knows, because a manager that has just joined has no state yet.
+        // Also accept the managers that the dialer knows, because a manager that has just joined
+        // has no state yet.
         let is_node: IsNode = Arc::new(move |key| {
             raft.state().borrow().node_with_key(&key.to_string()).is_some() || dialer.knows(key)
         });
 
         let threads = Arc::new(DedicatedThreads::for_port()?);
-        // Connections die with the threads that accepted them, so keep the threads until the server has stopped.
+        // Connections die with the threads that accepted them, so keep the threads until the server
+        // has stopped.
         let threads_guard = Arc::clone(&threads);
         tasks.spawn(BackgroundTask::Port, |stop| async move {
             threads.run(server::accept(listener, credentials, Some(is_node), accepted, stop)).await
@@ -312,8 +316,8 @@ impl ManagerServer {
     }
 }
 
-/// Transfers leadership when this manager shuts down. Meanwhile, callers are redirected to the next leader. If no
-/// manager takes over, Raft tries again when it stops.
+/// Transfers leadership when this manager shuts down. Meanwhile, callers are redirected to the next
+/// leader. If no manager takes over, Raft tries again when it stops.
 async fn transfer_leadership(raft: Raft, stop: CancellationToken) {
     stop.cancelled().await;
     match raft.transfer_leader().await {
@@ -336,8 +340,8 @@ impl RunningRole {
         Self { member, address: String::new(), node_ca: None, local: None, raft: None }
     }
 
-    /// Waits until a manager has the log of its cluster. The agent must already be running, since the leader sends the
-    /// log to the address that the agent reports.
+    /// Waits until a manager has the log of its cluster. The agent must already be running, since
+    /// the leader sends the log to the address that the agent reports.
     ///
     /// # Errors
     /// The log was closed.
@@ -348,7 +352,8 @@ impl RunningRole {
         }
     }
 
-    /// Serves the command line of this machine if this node is a manager, and tells it the addresses of the DNS server.
+    /// Serves the command line of this machine if this node is a manager, and tells it the
+    /// addresses of the DNS server.
     ///
     /// # Errors
     /// The socket cannot be created.

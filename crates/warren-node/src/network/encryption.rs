@@ -1,5 +1,5 @@
-//! This node's WireGuard key. The private key is generated here and never leaves the data directory. Other nodes get
-//! the public key as soon as this machine can use it.
+//! This node's WireGuard key. The private key is generated here and never leaves the data
+//! directory. Other nodes get the public key as soon as this machine can use it.
 
 use crate::config::NodeConfig;
 use crate::error::{Error, Kind, Result, failed};
@@ -19,7 +19,8 @@ const KEY: &str = "pki/wireguard.key";
 /// The default directory for the sockets of userspace WireGuard implementations.
 pub(crate) const SOCKETS: &str = "/var/run/wireguard";
 
-/// What is needed to delete the WireGuard device of a node that is not running. `None` if it has no key.
+/// What is needed to delete the WireGuard device of a node that is not running. `None` if it has no
+/// key.
 pub(crate) fn stored_access(data_dir: &Path, sockets: &Path) -> Option<WireGuardAccess> {
     let text = std::fs::read_to_string(data_dir.join(KEY)).ok().map(Zeroizing::new)?;
     let secret = Arc::new(WireGuardSecret::parse(&text)?);
@@ -41,9 +42,9 @@ pub(crate) fn wanted(config: &NodeConfig, containers: bool) -> Encryption {
 }
 
 impl NodeWireGuard {
-    /// Like [`Self::load_or_create`], but only on a node with containers. A cluster member also checks for WireGuard
-    /// support right away; otherwise other nodes would assume until its second session that it has none. The receiver
-    /// carries what this node reports.
+    /// Like [`Self::load_or_create`], but only on a node with containers. A cluster member also
+    /// checks for WireGuard support right away; otherwise other nodes would assume until its second
+    /// session that it has none. The receiver carries what this node reports.
     ///
     /// # Errors
     /// As [`Self::load_or_create`].
@@ -65,8 +66,8 @@ impl NodeWireGuard {
         Ok((wireguard, receiver))
     }
 
-    /// Loads the key from the data directory, or generates one if there is none. `None` if the settings say that this
-    /// node never encrypts.
+    /// Loads the key from the data directory, or generates one if there is none. `None` if the
+    /// settings say that this node never encrypts.
     ///
     /// # Errors
     /// The file cannot be read or written, or is damaged.
@@ -112,8 +113,9 @@ impl NodeWireGuard {
         WireGuardAccess { secret: Arc::clone(&self.secret), sockets: self.sockets.clone() }
     }
 
-    /// Publishes the key as soon as this machine can use it, and never withdraws it: if a userspace WireGuard process
-    /// restarts, other nodes mustn't fall back to unencrypted traffic in the meantime.
+    /// Publishes the key as soon as this machine can use it, and never withdraws it: if a userspace
+    /// WireGuard process restarts, other nodes mustn't fall back to unencrypted traffic in the
+    /// meantime.
     pub(crate) async fn announce(&self, owner: &Owner) {
         if self.reported.borrow().wireguard.is_some() {
             return;

@@ -1,6 +1,6 @@
-//! Connects this node's containers to those on other nodes, and to services' virtual addresses. It updates the kernel's
-//! routes and rules whenever the leader sends changes, and also reconciles them periodically, since other software
-//! changes rules too.
+//! Connects this node's containers to those on other nodes, and to services' virtual addresses. It
+//! updates the kernel's routes and rules whenever the leader sends changes, and also reconciles
+//! them periodically, since other software changes rules too.
 
 pub(crate) mod encryption;
 pub(crate) mod probes;
@@ -30,8 +30,8 @@ use warren_drivers::network::{
     reconcile,
 };
 
-/// How often the node checks the kernel's routes and rules if nothing has changed. An engine that restarts rewrites its
-/// rules, and then containers are cut off until the next check.
+/// How often the node checks the kernel's routes and rules if nothing has changed. An engine that
+/// restarts rewrites its rules, and then containers are cut off until the next check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The network between the containers of this node and those of other nodes.
@@ -48,8 +48,8 @@ pub(crate) struct ContainerNetwork {
 }
 
 impl ContainerNetwork {
-    /// Keeps the kernel's routes and rules up to date until `shutdown`, and reports on `problems`. Afterwards the
-    /// routes and rules stay, since containers continue to run without Warren.
+    /// Keeps the kernel's routes and rules up to date until `shutdown`, and reports on `problems`.
+    /// Afterwards the routes and rules stay, since containers continue to run without Warren.
     pub(crate) async fn run(
         self,
         agent: Published,
@@ -93,7 +93,8 @@ impl ContainerNetwork {
                 () = shutdown.cancelled() => return,
                 () = sleep(CHECK_INTERVAL) => {}
                 Ok(()) = membership.changed() => {}
-                // With the bridge, this machine itself gets an address in the pool, by which other nodes know it.
+                // With the bridge, this machine itself gets an address in the pool, by which other
+                // nodes know it.
                 Ok(()) = bridge.changed() => {}
                 () = hosts_changed(&mut traffic, &view) => {}
             }
@@ -104,7 +105,8 @@ impl ContainerNetwork {
         let (own_hosts, peers): (Vec<&Host>, Vec<&Host>) =
             view.hosts.values().partition(|host| host.node == me.node);
 
-        // Use WireGuard only once the view has this node's current key. Until then, the other nodes lack it too.
+        // Use WireGuard only once the view has this node's current key. Until then, the other nodes
+        // lack it too.
         let published = own_hosts.first().and_then(|host| host.encryption.wireguard);
         let wireguard = published.filter(|published| {
             self.wireguard.as_ref().is_some_and(|local| local.public_identity() == *published)
@@ -156,8 +158,8 @@ pub async fn clear_network(data_dir: &Path, member: &Member) -> Result {
     clear(data_dir, member, Path::new(encryption::SOCKETS)).await
 }
 
-/// Deletes what a stopped node has changed in the network of this machine. It does nothing if the tasks of the node are
-/// processes, which have no network of their own.
+/// Deletes what a stopped node has changed in the network of this machine. It does nothing if the
+/// tasks of the node are processes, which have no network of their own.
 ///
 /// # Errors
 /// Something could not be deleted. The rest may be gone.
@@ -211,8 +213,8 @@ fn not_ipv4(address: IpAddr) -> NodeProblem {
     NodeProblem::new(NodeProblemKind::NetworkSetup, text)
 }
 
-/// Refuses a pool that overlaps a network which this machine can already reach. If the machine's networks cannot be
-/// read, the pool is accepted.
+/// Refuses a pool that overlaps a network which this machine can already reach. If the machine's
+/// networks cannot be read, the pool is accepted.
 ///
 /// # Errors
 /// The pool overlaps a network. The error names it.
@@ -228,8 +230,8 @@ pub(crate) async fn check_free(pool: Ipv4Net) -> Result {
     }
 }
 
-/// The MTU for containers on a machine with this address. `None` if it matches the runtime's own networks, or if
-/// nothing is known about the link.
+/// The MTU for containers on a machine with this address. `None` if it matches the runtime's own
+/// networks, or if nothing is known about the link.
 pub(crate) async fn mtu(backend: Backend, address: IpAddr) -> Option<u16> {
     let IpAddr::V4(address) = address else { return None };
     let actual = Kernel::new(nobody(Ipv4Net::default())).read().await.ok()?;

@@ -10,10 +10,12 @@ use warren_wire::pki::random;
 /// The DNS port within a loopback subnet. Whichever process listens there owns the subnet.
 pub(crate) const DNS_PORT: u16 = 7453;
 
-/// Maximum subnets tried. If half of the 4,096 are taken, the probability that every attempt collides is 10⁻¹⁰.
+/// Maximum subnets tried. If half of the 4,096 are taken, the probability that every attempt
+/// collides is 10⁻¹⁰.
 const TRIES: u32 = 32;
 
-/// The loopback subnet for this node's tasks: the previous one, the `configured` one, or a free one.
+/// The loopback subnet for this node's tasks: the previous one, the `configured` one, or a free
+/// one.
 ///
 /// # Errors
 /// No free subnet was found.

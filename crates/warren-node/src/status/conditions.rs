@@ -7,8 +7,8 @@ use warren_core::node_problem::NodeProblem;
 /// Non-fatal problems with the node's network, published ports, disk or pending role change.
 pub(crate) type Problems = BTreeSet<NodeProblem>;
 
-/// Replaces the problems that a task `reported` earlier with those it has now `found`, in the shared set `all`. Returns
-/// the new ones as sentences, for the log.
+/// Replaces the problems that a task `reported` earlier with those it has now `found`, in the
+/// shared set `all`. Returns the new ones as sentences, for the log.
 pub(crate) fn report(
     all: &watch::Sender<Problems>,
     reported: &mut Problems,

@@ -1,4 +1,5 @@
-//! The HTTP server for `/metrics`, `/healthz`, `/readyz`, `/readyz/traffic` and `/prometheus/targets`.
+//! The HTTP server for `/metrics`, `/healthz`, `/readyz`, `/readyz/traffic` and
+//! `/prometheus/targets`.
 
 use crate::error::{Error, Kind, Result};
 use crate::listen;
@@ -30,12 +31,13 @@ use tower::ServiceExt;
 use warren_core::traffic::scrape_targets::{ServingTask, serving_tasks};
 use warren_manager::access::Limits;
 
-/// Maximum open connections, enough for a few scrapers and probes. Beyond that, the client with the most connections
-/// loses its oldest.
+/// Maximum open connections, enough for a few scrapers and probes. Beyond that, the client with the
+/// most connections loses its oldest.
 const CONNECTIONS_MAX: usize = 64;
 /// The timeout for receiving a request, which is one line and some headers.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
-/// Maximum lifetime of a connection. It carries one request, and the largest response is a megabyte.
+/// Maximum lifetime of a connection. It carries one request, and the largest response is a
+/// megabyte.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(30);
 /// Backoff after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -57,7 +59,8 @@ struct AppState {
     ready: Ready,
 }
 
-/// Serves until `shutdown`. Each connection has only one request, so that no client stays connected forever.
+/// Serves until `shutdown`. Each connection has only one request, so that no client stays connected
+/// forever.
 pub(crate) async fn run(
     listener: TcpListener,
     metrics: Page,
@@ -72,7 +75,8 @@ pub(crate) async fn run(
         .route("/prometheus/targets", get(targets_page))
         .with_state(AppState { metrics, ready });
 
-    // Check the Host header on loopback, which a web page could reach through a local browser by DNS rebinding.
+    // Check the Host header on loopback, which a web page could reach through a local browser by
+    // DNS rebinding.
     let is_local = listener.local_addr().is_ok_and(|address| is_loopback(address.ip()));
     let router = if is_local { with_host_check(router) } else { router };
 
@@ -105,8 +109,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Rejects requests with a foreign `Host`. This defends against DNS rebinding, where a site resolves its own name to
-/// 127.0.0.1 so that its scripts can read our responses.
+/// Rejects requests with a foreign `Host`. This defends against DNS rebinding, where a site
+/// resolves its own name to 127.0.0.1 so that its scripts can read our responses.
 fn with_host_check(router: Router) -> Router {
     router.layer(from_fn(check_host))
 }

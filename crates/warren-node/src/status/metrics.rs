@@ -11,11 +11,12 @@ use warren_core::metrics::MetricDescriptor;
 use warren_manager::ManagerHandle;
 use warren_manager::leader::rollout_metrics;
 
-/// How often the recorder compacts its histograms, which bounds their memory if nobody scrapes them.
+/// How often the recorder compacts its histograms, which bounds their memory if nobody scrapes
+/// them.
 const UPKEEP: Duration = Duration::from_secs(5);
 
-/// The histogram buckets in seconds. They start at a quarter of a millisecond, for an fsync on a good disk; a DNS
-/// answer is far below. They end at a minute, for an image pull.
+/// The histogram buckets in seconds. They start at a quarter of a millisecond, for an fsync on a
+/// good disk; a DNS answer is far below. They end at a minute, for an image pull.
 const SECONDS: [f64; 14] =
     [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0];
 
@@ -114,8 +115,8 @@ impl Page {
         let of_data_plane = self.data_plane.text().await;
         let mut text = self.recorder.render();
 
-        // A recorder never forgets a gauge. In a new one, only the current tasks, rollouts and certificates have
-        // gauges.
+        // A recorder never forgets a gauge. In a new one, only the current tasks, rollouts and
+        // certificates have gauges.
         let current = PrometheusBuilder::new().build_recorder();
         metrics::with_local_recorder(&current, || {
             describe(warren_agent::metrics::ALL);
@@ -150,8 +151,8 @@ fn aliases(text: &str, prefix: &str) -> String {
     alias
 }
 
-/// The lines of `text` that belong to the data plane's own metrics. It handles untrusted input, so its output isn't
-/// trusted either.
+/// The lines of `text` that belong to the data plane's own metrics. It handles untrusted input, so
+/// its output isn't trusted either.
 fn sanitize(text: &str) -> String {
     let mut page = String::new();
     for line in text.lines() {
@@ -164,7 +165,8 @@ fn sanitize(text: &str) -> String {
     page
 }
 
-/// Splits a line into the start of a comment, if it is one, and the rest, which begins with the name of a series.
+/// Splits a line into the start of a comment, if it is one, and the rest, which begins with the
+/// name of a series.
 fn split(line: &str) -> (&str, &str) {
     let comment = ["# HELP ", "# TYPE "].into_iter().find(|start| line.starts_with(start));
     line.split_at(comment.unwrap_or_default().len())
@@ -173,8 +175,8 @@ fn split(line: &str) -> (&str, &str) {
 /// The prefix of all metrics of Warren.
 const PREFIX: &str = "warren_";
 
-/// Whether `rest`, which begins with the name of a series, belongs to one of these metrics. A histogram has three
-/// names.
+/// Whether `rest`, which begins with the name of a series, belongs to one of these metrics. A
+/// histogram has three names.
 fn contains_series(metrics: &[MetricDescriptor], rest: &str) -> bool {
     let end = rest.find(|c: char| c != '_' && !c.is_ascii_alphanumeric()).unwrap_or(rest.len());
     metrics.iter().any(|metric| match rest[..end].strip_prefix(metric.name) {

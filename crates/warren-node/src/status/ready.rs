@@ -44,8 +44,9 @@ pub(crate) struct Report {
 }
 
 impl Ready {
-    /// Creates the check. `data_plane` is what the data plane has acknowledged. `warnings` has problems that do not
-    /// prevent the node from working. `ingress` is whether it is an entry point.
+    /// Creates the check. `data_plane` is what the data plane has acknowledged. `warnings` has
+    /// problems that do not prevent the node from working. `ingress` is whether it is an entry
+    /// point.
     pub(crate) fn new(
         manager: Option<ManagerHandle>,
         agent: Published,
@@ -60,7 +61,8 @@ impl Ready {
     /// The current state of the node.
     pub(crate) fn report(&self) -> Report {
         let mut problems = self.unfinished();
-        // Only report the data plane once the leader has sent a traffic view, without which it can't serve.
+        // Only report the data plane once the leader has sent a traffic view, without which it
+        // can't serve.
         if let Some(problem) = self.data_plane_problem()
             && self.has_traffic()
         {
@@ -86,8 +88,8 @@ impl Ready {
         Report { ready: problems.is_empty(), problems, warnings, broken_paths }
     }
 
-    /// Why load balancers should not send clients to this node. `None` if they should. Losing the leader is no reason,
-    /// because the data plane continues with its last traffic data.
+    /// Why load balancers should not send clients to this node. `None` if they should. Losing the
+    /// leader is no reason, because the data plane continues with its last traffic data.
     pub(crate) fn traffic_problem(&self) -> Option<&'static str> {
         if !self.ingress {
             return Some(NO_ENTRY);
@@ -109,8 +111,8 @@ impl Ready {
             && routes.any(|traffic| traffic.route.tls.is_on())
     }
 
-    /// What startup has to wait for, apart from the data plane. That excludes a full disk, because such a manager still
-    /// has work to do.
+    /// What startup has to wait for, apart from the data plane. That excludes a full disk, because
+    /// such a manager still has work to do.
     pub(crate) fn unfinished(&self) -> Vec<String> {
         let health = self.manager.as_ref().map(ManagerHandle::health);
         let mut problems = health.map(|health| health.problems).unwrap_or_default();
@@ -134,7 +136,8 @@ impl Ready {
 
     /// Why the data plane does not serve yet. `None` if it does.
     pub(crate) fn data_plane_problem(&self) -> Option<String> {
-        // Every cluster has a traffic view. A data plane without one is at epoch 0, and does not respond yet.
+        // Every cluster has a traffic view. A data plane without one is at epoch 0, and does not
+        // respond yet.
         let wanted = self.agent.traffic.borrow().epoch.max(1);
         let acked = self.data_plane.borrow().epoch;
         let problem = || format!("dns still uses traffic epoch {acked} instead of {wanted}");

@@ -1,5 +1,5 @@
-//! The data directory. A file lock keeps it exclusive to one process, and the kernel releases the lock however that
-//! process exits.
+//! The data directory. A file lock keeps it exclusive to one process, and the kernel releases the
+//! lock however that process exits.
 
 use crate::error::{Error, Kind, Result};
 use crate::storage::format::{FORMAT_FILE, check_format, has_cluster};
@@ -25,8 +25,8 @@ const DOWN_PROBLEM: &str = "down-problem";
 /// A process id has at most 7 digits on Linux.
 const PID_BYTES_MAX: u64 = 16;
 
-/// Maximum attempts to take the lock, and the delay between them. A process that's only probing the lock holds it for
-/// microseconds.
+/// Maximum attempts to take the lock, and the delay between them. A process that's only probing the
+/// lock holds it for microseconds.
 const LOCK_TRIES: u32 = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -79,8 +79,8 @@ impl DataDir {
     /// Locks the directory, and creates it if it is missing.
     ///
     /// # Errors
-    /// The directory cannot be created or written, it has another format, or another process has locked it. The error
-    /// names that process.
+    /// The directory cannot be created or written, it has another format, or another process has
+    /// locked it. The error names that process.
     pub(crate) async fn claim(path: &Path) -> Result<Self> {
         // This comes first, because even taking the lock writes to the directory.
         check_format(path)?;
@@ -193,9 +193,9 @@ impl DataDir {
         self.write_bytes(name, bytes)
     }
 
-    /// Deletes the log and the seal key of a former manager. The cluster no longer counts it as a manager, and a worker
-    /// must not be able to decrypt the cluster's secrets. If it becomes a manager again, the other managers send it
-    /// both.
+    /// Deletes the log and the seal key of a former manager. The cluster no longer counts it as a
+    /// manager, and a worker must not be able to decrypt the cluster's secrets. If it becomes a
+    /// manager again, the other managers send it both.
     pub(crate) fn delete_manager_state(&self) {
         let log = self.path.join("raft");
         let mark = self.path.join("raft.mark");
@@ -224,7 +224,8 @@ impl DataDir {
     }
 }
 
-/// Creates the data directory if it's missing, and checks that this process can use it. Also sets the process's umask.
+/// Creates the data directory if it's missing, and checks that this process can use it. Also sets
+/// the process's umask.
 fn ensure_writable(path: &Path) -> Result {
     if path.exists() && !path.is_dir() {
         return Err(unusable(path, "cannot use", ErrorKind::NotADirectory.into()));
@@ -304,13 +305,14 @@ fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     }
 }
 
-/// Why the last node in the data directory `path` left tasks behind when it was taken down with them.
+/// Why the last node in the data directory `path` left tasks behind when it was taken down with
+/// them.
 pub fn down_problem(path: &Path) -> Option<String> {
     std::fs::read_to_string(path.join(DOWN_PROBLEM)).ok()
 }
 
-/// The number of tasks that the node with the data directory `path` should run, as far as its files say. It need not be
-/// running.
+/// The number of tasks that the node with the data directory `path` should run, as far as its files
+/// say. It need not be running.
 pub async fn assigned_tasks(path: &Path) -> usize {
     warren_agent::assigned_tasks(&path.join(AGENT)).await
 }

@@ -1,5 +1,5 @@
-//! Warns before the disk of the data directory or that of Docker fills up. Then a manager can't write its log or be the
-//! leader, and tasks can't write to their volumes.
+//! Warns before the disk of the data directory or that of Docker fills up. Then a manager can't
+//! write its log or be the leader, and tasks can't write to their volumes.
 
 use crate::status::conditions::{self, Problems};
 use nix::sys::statvfs::statvfs;
@@ -13,16 +13,19 @@ use tokio_util::sync::CancellationToken;
 use warren_agent::History;
 use warren_core::node_problem::{NodeProblem, NodeProblemKind};
 
-/// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes five minutes before it is full.
+/// How often the node checks the disk. If a disk fills at 10 MB/s, the warning comes five minutes
+/// before it is full.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum free space. Snapshots and pushes stop at 2 GiB, so the warning has to come before that.
 const FREE_BYTES_MIN: u64 = 3 * 1024 * 1024 * 1024;
 /// On a small disk, this fraction (one in N) is enough free space.
 const FREE_PART_MIN: u64 = 10;
-/// With less than this, a disk counts as full. Writes fail before the last block is gone, and free a few as they do.
+/// With less than this, a disk counts as full. Writes fail before the last block is gone, and free
+/// a few as they do.
 const FULL_BELOW_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Reports on `problems` while free space at one of `paths` is low, and records their use, until `shutdown`.
+/// Reports on `problems` while free space at one of `paths` is low, and records their use, until
+/// `shutdown`.
 pub(crate) async fn watch(
     paths: Vec<PathBuf>,
     problems: watch::Sender<Problems>,
@@ -68,7 +71,8 @@ async fn fullest(paths: &[PathBuf]) -> Option<u32> {
     u32::try_from(fullest?).ok()
 }
 
-/// The problems of all disks. The paths are usually on the same one, which mustn't be reported twice.
+/// The problems of all disks. The paths are usually on the same one, which mustn't be reported
+/// twice.
 async fn check(paths: &[PathBuf]) -> Problems {
     let mut devices = BTreeSet::new();
     let mut found = Problems::new();
@@ -83,7 +87,8 @@ async fn check(paths: &[PathBuf]) -> Problems {
     found
 }
 
-/// A full disk is a second problem, so that it gets a notification even if the warning has been open for weeks.
+/// A full disk is a second problem, so that it gets a notification even if the warning has been
+/// open for weeks.
 fn problems(path: &Path, space: &Space) -> Problems {
     let Some(warning) = problem(path, space.free, space.total) else { return Problems::new() };
 

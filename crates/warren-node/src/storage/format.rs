@@ -1,4 +1,5 @@
-//! The format of the data directory. Warren converts no other, so it refuses them before it writes anything.
+//! The format of the data directory. Warren converts no other, so it refuses them before it writes
+//! anything.
 
 use crate::error::{Error, Kind, Result};
 use std::io::ErrorKind;

@@ -1,5 +1,5 @@
-//! The data directory's permissions. Only Warren's user may read it; files needed by tasks that run as other users live
-//! in a sibling directory.
+//! The data directory's permissions. Only Warren's user may read it; files needed by tasks that run
+//! as other users live in a sibling directory.
 
 use crate::error::{Error, Kind, Result};
 use std::io;
@@ -9,8 +9,8 @@ use warren_drivers::private;
 /// The directory that a new file system contains.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Strips other users' permissions from the data directory at `path`, even if someone added them. If other software
-/// shares the directory, the mode of the directory itself is left alone.
+/// Strips other users' permissions from the data directory at `path`, even if someone added them.
+/// If other software shares the directory, the mode of the directory itself is left alone.
 ///
 /// # Errors
 /// Something in it belongs to another user.
@@ -31,7 +31,8 @@ fn restrict_all(path: &Path) -> io::Result<()> {
         let name = entry.file_name();
         match name.to_str().unwrap_or_default() {
             LOST_AND_FOUND => {}
-            // Don't recurse here: containers read these files, with the modes that their services ask for.
+            // Don't recurse here: containers read these files, with the modes that their services
+            // ask for.
             "agent" => {
                 private::directory(&entry.path(), private::OWN)?;
                 private::restrict_to_owner(&entry.path().join("cache"))?;

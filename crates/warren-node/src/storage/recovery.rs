@@ -1,5 +1,5 @@
-//! Changes to a data directory while its node is stopped: restoring a manager from a backup, or letting a manager
-//! continue alone.
+//! Changes to a data directory while its node is stopped: restoring a manager from a backup, or
+//! letting a manager continue alone.
 
 use crate::error::{Error, Kind, Result, failed};
 use crate::identity::{Identity, Member};
@@ -27,8 +27,8 @@ use zeroize::Zeroizing;
 /// The directory that a new file system contains.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Maximum epochs that one restore may advance. Each epoch uses up part of the number space, and nobody needs this many
-/// restores.
+/// Maximum epochs that one restore may advance. Each epoch uses up part of the number space, and
+/// nobody needs this many restores.
 const EPOCHS_AHEAD_MAX: u32 = 100;
 
 /// The options of a restore.
@@ -147,7 +147,8 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     let node = choose_node(&state, &options)?;
     let stored_node =
         state.node(node).ok_or_else(|| refused(format!("the backup has no node {node}")))?;
-    // Process tasks have a loopback subnet that the node picks itself, so it must get the same one again.
+    // Process tasks have a loopback subnet that the node picks itself, so it must get the same one
+    // again.
     let runs_processes = stored_node.facts.runtime.starts_with("process");
     let runtime = runs_processes
         .then(|| StoredRuntime { runtime: "process".to_owned(), subnet: Some(stored_node.subnet) });
@@ -174,8 +175,8 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
 
     let key = identity.fingerprint().to_string();
     let mut state = next_epoch(state, node, Some(key), "restore")?;
-    // Advance to the requested epoch. Each starts a new number range, which keeps this one from colliding with an
-    // earlier epoch that some node may still remember.
+    // Advance to the requested epoch. Each starts a new number range, which keeps this one from
+    // colliding with an earlier epoch that some node may still remember.
     while epoch_of(&state) < options.epoch {
         state = next_epoch(state, node, None, "restore")?;
     }
@@ -208,8 +209,9 @@ pub async fn restore(path: &Path, state: State, options: Restore) -> Result<Rest
     })
 }
 
-/// Removes the empty directories at the paths that have a backup. Tasks wait for a missing path to be restored, but
-/// would take whatever they find there for their data, and a database would start anew.
+/// Removes the empty directories at the paths that have a backup. Tasks wait for a missing path to
+/// be restored, but would take whatever they find there for their data, and a database would start
+/// anew.
 fn clear_paths(state: &State, node: NodeId, is_new_server: bool) -> Result {
     let mut paths = Vec::new();
     for volume in state.volumes().filter(|volume| volume.node == Some(node)) {
@@ -265,7 +267,8 @@ fn cluster_of(state: &State) -> Result<Cluster> {
     cluster.ok_or_else(|| Error::new(Kind::Failed, "the log contains no cluster yet"))
 }
 
-/// What the restored manager stores about its cluster. The list of managers is empty, since they are in its state.
+/// What the restored manager stores about its cluster. The list of managers is empty, since they
+/// are in its state.
 fn member(node: NodeId, cluster: &Cluster) -> Member {
     Member {
         node,
@@ -410,7 +413,8 @@ impl Survivor {
 
         let new_log = NewLog { state, node, address, term: found.term + 1 };
         let old_log = replace_log(dir.path(), &kind, &new_log).map_err(failed)?;
-        // The node's settings may still have its join token, which would otherwise pass for a new one.
+        // The node's settings may still have its join token, which would otherwise pass for a new
+        // one.
         identity.store_member(&dir, &Member { token: before.token, ..member(node, &cluster) })?;
         crate::manager::duplicate::forget(&dir);
         Ok(old_log)
@@ -442,7 +446,8 @@ mod tests {
         drop(held);
     }
 
-    /// Otherwise a cluster restored twice would reuse numbers for different things, and workers couldn't tell.
+    /// Otherwise a cluster restored twice would reuse numbers for different things, and workers
+    /// couldn't tell.
     #[test]
     fn restore_can_skip_past_an_earlier_epoch() {
         let pool = "10.210.0.0/16".parse().unwrap();

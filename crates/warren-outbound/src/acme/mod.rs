@@ -1,4 +1,5 @@
-//! Orders certificates from an ACME server (RFC 8555) such as Let's Encrypt, and self-checks their challenges.
+//! Orders certificates from an ACME server (RFC 8555) such as Let's Encrypt, and self-checks their
+//! challenges.
 
 mod requests;
 mod self_check;
@@ -22,14 +23,15 @@ use std::time::Duration;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-/// How long to wait for the server to validate a hostname, and then to issue the certificate. Let's Encrypt takes a few
-/// seconds for each.
+/// How long to wait for the server to validate a hostname, and then to issue the certificate. Let's
+/// Encrypt takes a few seconds for each.
 const RETRIES: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(60));
 
 /// The pauses before the immediate retries after a [transient](AcmeError::is_transient) error.
 pub const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
 
-/// Resolves a hostname. An empty list means that it has no addresses; an error says why the lookup failed.
+/// Resolves a hostname. An empty list means that it has no addresses; an error says why the lookup
+/// failed.
 pub type Lookup =
     Arc<dyn Fn(String) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> + Send + Sync>;
 
@@ -55,27 +57,30 @@ pub enum AcmeError {
     /// The server does not know the account.
     #[error("the ACME server does not know the account")]
     NoAccount,
-    /// The server rejected the nonce of one request three times in a row, which is as often as `instant-acme` tries.
+    /// The server rejected the nonce of one request three times in a row, which is as often as
+    /// `instant-acme` tries.
     #[error("the ACME server keeps rejecting its own nonces")]
     BadNonce,
     /// The server is unreachable, or its response is invalid.
     #[error("the ACME server cannot be used: {0}")]
     Failed(String),
-    /// The server has issued the certificate, but it couldn't be downloaded. It still counts towards the rate limits.
+    /// The server has issued the certificate, but it couldn't be downloaded. It still counts
+    /// towards the rate limits.
     #[error("the ACME server doesn't deliver the certificate: {0}")]
     Undelivered(String),
 }
 
 impl AcmeError {
-    /// Whether the error says nothing about the hostname, and another order soon would cost nothing.
+    /// Whether the error says nothing about the hostname, and another order soon would cost
+    /// nothing.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
         matches!(self, Self::BadNonce | Self::Failed(_))
     }
 }
 
-/// An HTTP-01 challenge, which proves control of a hostname. Every server that the hostname's clients can reach must
-/// respond to `GET /.well-known/acme-challenge/TOKEN` on port 80.
+/// An HTTP-01 challenge, which proves control of a hostname. Every server that the hostname's
+/// clients can reach must respond to `GET /.well-known/acme-challenge/TOKEN` on port 80.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Challenge {
     /// The last segment of the path.
@@ -114,8 +119,8 @@ impl Acme {
         &self.options.directory
     }
 
-    /// Creates an account, agreeing to the server's terms of service. Returns its credentials, including the private
-    /// key, as JSON.
+    /// Creates an account, agreeing to the server's terms of service. Returns its credentials,
+    /// including the private key, as JSON.
     ///
     /// # Errors
     /// The server does not create the account.
@@ -135,7 +140,8 @@ impl Acme {
         text.map(Zeroizing::new).map_err(|error| AcmeError::Failed(error.to_string()))
     }
 
-    /// Orders a certificate for a hostname, with an account that [`register`](Self::register) returned.
+    /// Orders a certificate for a hostname, with an account that [`register`](Self::register)
+    /// returned.
     ///
     /// # Errors
     /// The server does not accept the order.
@@ -173,8 +179,8 @@ impl Order {
         &self.challenges
     }
 
-    /// Tells the server that all challenges are ready, and waits for the certificate. Returns the certificate chain and
-    /// a new private key (PEM).
+    /// Tells the server that all challenges are ready, and waits for the certificate. Returns the
+    /// certificate chain and a new private key (PEM).
     ///
     /// # Errors
     /// The server does not issue the certificate.
@@ -198,8 +204,8 @@ impl Order {
         Ok(Zeroizing::new(format!("{chain}\n{}", key.as_str())))
     }
 
-    /// Asks for a certificate for a new P-256 key, and returns that (PEM). The library would choose P-384, which makes
-    /// each handshake several times as expensive.
+    /// Asks for a certificate for a new P-256 key, and returns that (PEM). The library would choose
+    /// P-384, which makes each handshake several times as expensive.
     async fn finalize(&mut self) -> Result<Zeroizing<String>, instant_acme::Error> {
         let mut names = Vec::new();
         let mut identifiers = self.order.identifiers();

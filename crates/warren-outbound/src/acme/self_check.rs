@@ -1,5 +1,5 @@
-//! A self-check of HTTP-01 challenges. The ACME server makes the same request from outside, and rate-limits failed
-//! validations.
+//! A self-check of HTTP-01 challenges. The ACME server makes the same request from outside, and
+//! rate-limits failed validations.
 
 use super::{Acme, Challenge};
 use crate::https::exchange;
@@ -30,7 +30,8 @@ pub struct SelfCheck {
     pub right: Vec<IpAddr>,
     /// Those where some other server responded.
     pub wrong: Vec<IpAddr>,
-    /// Those that redirected this machine, but not to the key authorization on their own HTTPS port.
+    /// Those that redirected this machine, but not to the key authorization on their own HTTPS
+    /// port.
     pub redirected: Vec<IpAddr>,
     /// Those that didn't respond to this machine.
     pub silent: Vec<IpAddr>,
@@ -70,8 +71,9 @@ impl Acme {
             return verdict.unwrap_or(Verdict::Silent);
         }
 
-        // A CDN may redirect everything to HTTPS, and ACME servers follow that. So does a site's old server, so the
-        // redirect alone proves nothing. Its location is ignored, which keeps this from reaching any other server.
+        // A CDN may redirect everything to HTTPS, and ACME servers follow that. So does a site's
+        // old server, so the redirect alone proves nothing. Its location is ignored, which keeps
+        // this from reaching any other server.
         let over_https = async {
             let stream = TcpStream::connect((address, HTTPS_PORT)).await.ok()?;
             let name = ServerName::try_from(host.to_owned()).ok()?;

@@ -1,4 +1,5 @@
-//! Test doubles for hooks: an in-memory implementation, and a server that the real implementation can call.
+//! Test doubles for hooks: an in-memory implementation, and a server that the real implementation
+//! can call.
 
 use super::{HookError, Hooks, Message, RESPONSE_BYTES_MAX, Reply};
 use async_trait::async_trait;
@@ -41,8 +42,8 @@ impl ScriptedResponse {
     }
 }
 
-/// The scripted responses for each path, and the calls received. A path's last response repeats, and a path without any
-/// returns 200.
+/// The scripted responses for each path, and the calls received. A path's last response repeats,
+/// and a path without any returns 200.
 #[derive(Clone)]
 pub struct Script {
     responses: Arc<Mutex<BTreeMap<String, VecDeque<ScriptedResponse>>>>,

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 /// The replacement for a redacted secret.
 const MASK: &str = "***";
 
-/// Redacts `secret` in `text`. This also catches the token after `Bearer` or `Basic`, the password inside it, and each
-/// of these in base64 or URL encoding.
+/// Redacts `secret` in `text`. This also catches the token after `Bearer` or `Basic`, the password
+/// inside it, and each of these in base64 or URL encoding.
 pub(super) fn redact(text: &str, secret: &str) -> String {
     let token = secret.split_once(' ').map_or(secret, |(_, token)| token.trim());
     let decoded = STANDARD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());

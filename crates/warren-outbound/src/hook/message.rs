@@ -185,8 +185,8 @@ fn rfc3339(at: WallTime) -> String {
     at.map_or_else(String::new, |at| humantime::format_rfc3339_millis(at).to_string())
 }
 
-/// The message for Slack: one line with the service, the revisions and the event. `&`, `<` and `>` are escaped, as they
-/// have a special meaning in Slack.
+/// The message for Slack: one line with the service, the revisions and the event. `&`, `<` and `>`
+/// are escaped, as they have a special meaning in Slack.
 fn slack_text(call: &HookCall) -> String {
     let from = call.from.map_or_else(String::new, |from| format!("{from} → "));
     let HookCall { name, to, image, rollout, strategy, .. } = call;

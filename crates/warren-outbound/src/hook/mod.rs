@@ -1,4 +1,5 @@
-//! Calls hooks: external services that are notified of a rollout or asked to approve it. Each call is a single attempt.
+//! Calls hooks: external services that are notified of a rollout or asked to approve it. Each call
+//! is a single attempt.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
@@ -18,7 +19,8 @@ use std::time::Duration;
 use warren_core::objects::hook_call::HookCall;
 use warren_core::safe_text::is_hidden;
 
-/// How much of a response is read, which is enough for the reason for a rejection. Warren doesn't wait for the rest.
+/// How much of a response is read, which is enough for the reason for a rejection. Warren doesn't
+/// wait for the rest.
 pub const RESPONSE_BYTES_MAX: usize = 4 * 1024;
 /// Maximum length of a failure reason. It's shown on one line and stored in the rollout's timeline.
 pub const REASON_BYTES_MAX: usize = 256;
@@ -26,15 +28,16 @@ pub const REASON_BYTES_MAX: usize = 256;
 /// Calls hooks.
 #[async_trait]
 pub trait Hooks: Send + Sync + 'static {
-    /// Makes one attempt to deliver `call`. The hook's timeout covers everything from the DNS lookup to the end of the
-    /// response. A 2xx status means approval.
+    /// Makes one attempt to deliver `call`. The hook's timeout covers everything from the DNS
+    /// lookup to the end of the response. A 2xx status means approval.
     ///
     /// # Errors
     /// Any other result. [`HookError::may_pass`] says whether a retry may help.
     async fn call(&self, call: &HookCall) -> Result<(), HookError>;
 }
 
-/// Why a call to a hook or metric server failed. Messages only name the host, since a URL's path may be a secret.
+/// Why a call to a hook or metric server failed. Messages only name the host, since a URL's path
+/// may be a secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HookError {
     /// The hook responded with a non-2xx status.
@@ -48,7 +51,8 @@ pub enum HookError {
         status: String,
         /// Warren's explanation of the status: either empty, or starting with a colon.
         note: &'static str,
-        /// The start of the response body. It's left out of the error message, which everyone can read.
+        /// The start of the response body. It's left out of the error message, which everyone can
+        /// read.
         excerpt: String,
     },
     /// The hook didn't respond in time.

@@ -1,5 +1,6 @@
-//! Sends POST requests to user-supplied URLs. Anyone who can deploy chooses these URLs and the manager calls them, so
-//! to prevent SSRF, requests only go to allowed addresses and redirects aren't followed.
+//! Sends POST requests to user-supplied URLs. Anyone who can deploy chooses these URLs and the
+//! manager calls them, so to prevent SSRF, requests only go to allowed addresses and redirects
+//! aren't followed.
 
 use super::mask::redact;
 use super::{HookError, Message, Targets, body_excerpt};
@@ -36,7 +37,8 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// The body if the status is 2xx. Otherwise an error with the server's message, with `secret` redacted.
+    /// The body if the status is 2xx. Otherwise an error with the server's message, with `secret`
+    /// redacted.
     pub(crate) fn into_success_body(self, secret: Option<&str>) -> Result<Vec<u8>, HookError> {
         if self.status.is_success() {
             return Ok(self.body);
@@ -52,8 +54,8 @@ impl HttpClient {
         Self { tls, targets }
     }
 
-    /// Makes one attempt to send `message`, and reads at most `bytes_max` bytes of the response body. `timeout`
-    /// covers everything from the DNS lookup to the end of the response.
+    /// Makes one attempt to send `message`, and reads at most `bytes_max` bytes of the response
+    /// body. `timeout` covers everything from the DNS lookup to the end of the response.
     pub(crate) async fn post(
         &self,
         url: &HookUrl,
@@ -105,8 +107,8 @@ impl HttpClient {
         Ok(Reply { host: endpoint.host.clone(), status: head.status, headers: head.headers, body })
     }
 
-    /// Connects to one of the host's allowed addresses. The name is only resolved once, to prevent DNS rebinding
-    /// between the check and the connect.
+    /// Connects to one of the host's allowed addresses. The name is only resolved once, to prevent
+    /// DNS rebinding between the check and the connect.
     async fn connect(&self, endpoint: &Endpoint) -> Result<TcpStream, HookError> {
         let found = lookup_host((endpoint.host.as_str(), endpoint.port)).await;
         let found: Vec<SocketAddr> = found.map_err(|error| endpoint.unreachable(&error))?.collect();

@@ -1,5 +1,5 @@
-//! SSRF protection for hooks. Anyone who can deploy chooses hook URLs and the manager calls them, so hooks must not
-//! reach anything that only the manager's machine can reach.
+//! SSRF protection for hooks. Anyone who can deploy chooses hook URLs and the manager calls them,
+//! so hooks must not reach anything that only the manager's machine can reach.
 
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,8 +15,8 @@ const METADATA: [IpAddr; 3] = [
 /// The networks that hooks may be sent to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Targets {
-    /// The allowlist. Without one, everything is allowed except this machine, link-local addresses and cloud metadata
-    /// endpoints.
+    /// The allowlist. Without one, everything is allowed except this machine, link-local addresses
+    /// and cloud metadata endpoints.
     allowlist: Option<Vec<IpNet>>,
 }
 
@@ -26,13 +26,15 @@ pub struct Targets {
 pub struct InvalidTargets(String);
 
 impl Targets {
-    /// Allows all addresses, including this machine's. Only for URLs that an operator has configured.
+    /// Allows all addresses, including this machine's. Only for URLs that an operator has
+    /// configured.
     pub(crate) fn everything() -> Self {
         let all: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         Self { allowlist: Some(all.map(|ip| IpNet::new_assert(ip, 0)).into()) }
     }
 
-    /// Whether a hook may be sent to `ip`. `is_own` says whether an address currently belongs to this machine.
+    /// Whether a hook may be sent to `ip`. `is_own` says whether an address currently belongs to
+    /// this machine.
     pub(crate) fn allow(&self, ip: IpAddr, is_own: impl Fn(IpAddr) -> bool) -> bool {
         let ip = unwrap_ipv4(ip);
         match &self.allowlist {

@@ -1,5 +1,5 @@
-//! Fake metric servers for tests. The real implementation can query a [`Receiver`](crate::hook::fake::Receiver)
-//! instead.
+//! Fake metric servers for tests. The real implementation can query a
+//! [`Receiver`](crate::hook::fake::Receiver) instead.
 
 use super::{MetricResponse, MetricServers, READ_BYTES_MAX, TIMEOUT, run_query};
 use crate::hook::fake::{Script, ScriptedResponse};

@@ -20,8 +20,8 @@ pub struct HttpMetricServers {
 }
 
 impl HttpMetricServers {
-    /// User-supplied servers must be within `targets`. `default_server` is the default Prometheus server for metrics
-    /// that don't name one. It may be anywhere, including on this machine.
+    /// User-supplied servers must be within `targets`. `default_server` is the default Prometheus
+    /// server for metrics that don't name one. It may be anywhere, including on this machine.
     #[must_use]
     pub fn new(targets: Targets, default_server: Option<HookUrl>) -> Self {
         Self {

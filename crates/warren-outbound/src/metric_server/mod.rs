@@ -1,7 +1,8 @@
-//! Queries external sources of service metrics: Prometheus servers and webhooks. Each query is one request.
+//! Queries external sources of service metrics: Prometheus servers and webhooks. Each query is one
+//! request.
 //!
-//! Users choose the URLs, so the same SSRF rules apply as for hooks. Only the Prometheus server in the managers'
-//! configuration is exempt.
+//! Users choose the URLs, so the same SSRF rules apply as for hooks. Only the Prometheus server in
+//! the managers' configuration is exempt.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
@@ -28,25 +29,28 @@ const READ_BYTES_MAX: usize = RESPONSE_BYTES_MAX + 1;
 /// Queries metric servers.
 #[async_trait]
 pub trait MetricServers: Send + Sync + 'static {
-    /// Queries a server once, waiting at most [`TIMEOUT`]. `secret` is sent in the `Authorization` header.
+    /// Queries a server once, waiting at most [`TIMEOUT`]. `secret` is sent in the `Authorization`
+    /// header.
     ///
-    /// The sample is [`Sample::NoData`] if the server has no value, and [`Sample::Error`] if the server doesn't exist,
-    /// fails, or returns anything but a single number.
+    /// The sample is [`Sample::NoData`] if the server has no value, and [`Sample::Error`] if the
+    /// server doesn't exist, fails, or returns anything but a single number.
     async fn query(&self, query: &MetricQuery, secret: Option<&str>) -> MetricResponse;
 }
 
 /// The result of a query.
 #[derive(Clone, PartialEq, Debug)]
 pub struct MetricResponse {
-    /// The value, or why there is none. Everyone can read this in the rollout, so it contains no text from the server.
+    /// The value, or why there is none. Everyone can read this in the rollout, so it contains no
+    /// text from the server.
     pub sample: Sample,
-    /// The server's explanation for rejecting the query, with the secret redacted, or empty if it didn't reject it.
-    /// Only for users who may deploy.
+    /// The server's explanation for rejecting the query, with the secret redacted, or empty if it
+    /// didn't reject it. Only for users who may deploy.
     pub server_message: String,
 }
 
 impl MetricResponse {
-    /// The sample as shown to users who may deploy, with the server's explanation appended to an error.
+    /// The sample as shown to users who may deploy, with the server's explanation appended to an
+    /// error.
     #[must_use]
     pub fn into_detailed_sample(self) -> Sample {
         match self.sample {

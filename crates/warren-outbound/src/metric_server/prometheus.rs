@@ -1,5 +1,5 @@
-//! Prometheus servers, and others with the same API, such as Thanos, Mimir and VictoriaMetrics. The server evaluates a
-//! query at its own current time, so clock skew doesn't matter.
+//! Prometheus servers, and others with the same API, such as Thanos, Mimir and VictoriaMetrics. The
+//! server evaluates a query at its own current time, so clock skew doesn't matter.
 
 use serde_json::Value;
 use warren_core::analysis::checks::{MetricQuery, Sample};

@@ -1,4 +1,5 @@
-//! Contract tests for the real and fake metric servers, plus tests that only apply to the real ones.
+//! Contract tests for the real and fake metric servers, plus tests that only apply to the real
+//! ones.
 
 use super::fake::{FakeMetricServers, vector};
 use super::*;

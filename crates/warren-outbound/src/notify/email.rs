@@ -17,7 +17,8 @@ type Transport = AsyncSmtpTransport<Tokio1Executor>;
 enum Security {
     /// Implicit TLS, by default on port 465.
     Tls,
-    /// Mandatory STARTTLS, by default on port 587. An optional one could be stripped, and would give the password away.
+    /// Mandatory STARTTLS, by default on port 587. An optional one could be stripped, and would
+    /// give the password away.
     StartTls,
     /// Cleartext, by default on port 25, for a relay nearby.
     Off,
@@ -128,7 +129,8 @@ impl Mailer {
             return DeliveryError { why, response: None, rejects_message: false };
         };
 
-        // RFC 4954 and RFC 5321 define the codes. Only 552, for its size, is sure to be about the message.
+        // RFC 4954 and RFC 5321 define the codes. Only 552, for its size, is sure to be about the
+        // message.
         let code = u16::from(code);
         let why = match code {
             530 | 534 | 535 => format!("{host} refused the login with {code}"),

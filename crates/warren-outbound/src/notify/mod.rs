@@ -16,7 +16,8 @@ use warren_core::objects::notification::{ChannelKind, Message};
 
 /// The timeout of one attempt, from the DNS lookup to the server's last word.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The maximum size of a destination's texts together. Signed webhook URLs have a few hundred bytes.
+/// The maximum size of a destination's texts together. Signed webhook URLs have a few hundred
+/// bytes.
 const DESTINATION_BYTES_MAX: usize = 8 * 1024;
 
 /// Where a channel's messages go. All of it is secret, so it has no `Debug`.
@@ -68,7 +69,8 @@ impl From<InvalidDestination> for DeliveryError {
 
 impl From<HookError> for DeliveryError {
     fn from(error: HookError) -> Self {
-        // Bad Request, Content Too Large and Unprocessable Content. Other statuses are about the channel.
+        // Bad Request, Content Too Large and Unprocessable Content. Other statuses are about the
+        // channel.
         let rejects_message = matches!(error, HookError::Refused { code: 400 | 413 | 422, .. });
         Self { why: error.to_string(), response: error.response(), rejects_message }
     }
@@ -110,7 +112,8 @@ impl Destination {
         Ok(url.host_str().unwrap_or_default().to_owned())
     }
 
-    /// Makes one attempt to deliver a message. A heartbeat URL is only requested, and gets nothing of the message.
+    /// Makes one attempt to deliver a message. A heartbeat URL is only requested, and gets nothing
+    /// of the message.
     ///
     /// # Errors
     /// The server is unreachable, or doesn't accept the message.
@@ -146,7 +149,8 @@ impl Destination {
         let _ = url.set_username("");
         let _ = url.set_password(None);
 
-        // Only administrators add channels, and their ntfy may well run on this machine, so no address is off limits.
+        // Only administrators add channels, and their ntfy may well run on this machine, so no
+        // address is off limits.
         let client = HttpClient::new(system_connector(), Targets::everything());
         let reply = client.send(method, url.as_str(), request, TIMEOUT, RESPONSE_BYTES_MAX).await?;
         reply.into_success_body(authorization.as_deref()).map(drop)
@@ -160,7 +164,8 @@ impl Destination {
         let unusable = || invalid("url", format!("is not a URL: write it as in {example}"));
 
         let url = Url::parse(self.url.trim()).map_err(|_| unusable())?;
-        // With a `#` or a `/` in the password, the user would pass for the host, which everyone can see.
+        // With a `#` or a `/` in the password, the user would pass for the host, which everyone can
+        // see.
         let is_cut_short = url.fragment().is_some()
             || (self.kind == ChannelKind::Email && !matches!(url.path(), "" | "/"));
         if url.host_str().is_none() || is_cut_short {

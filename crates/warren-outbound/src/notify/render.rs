@@ -4,7 +4,8 @@ use crate::hook;
 use serde::Serialize;
 use warren_core::objects::notification::{Message, MessageKind, Problem};
 
-/// The maximum size of a body's paragraphs. Discord, which has the lowest limit, takes 2,000 characters in all.
+/// The maximum size of a body's paragraphs. Discord, which has the lowest limit, takes 2,000
+/// characters in all.
 const BODY_BYTES_MAX: usize = 1_500;
 /// The maximum length of the list of subjects that have no paragraph.
 const OTHERS_CHARS_MAX: usize = 200;
@@ -79,8 +80,8 @@ pub(super) fn body(message: &Message) -> String {
 }
 
 pub(super) fn slack(message: &Message) -> hook::Message {
-    // Tasks choose some of the text. Slack's mentions and links need `<`, and those of Mattermost and Discord `@`
-    // and `](`, which a zero-width space breaks up.
+    // Tasks choose some of the text. Slack's mentions and links need `<`, and those of Mattermost
+    // and Discord `@` and `](`, which a zero-width space breaks up.
     let escape = |text: String| {
         let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         text.replace('@', "@\u{200b}").replace("](", "]\u{200b}(")

@@ -1,5 +1,5 @@
-//! Verifies cosign's signatures and attestations, in the format of its version 2 and in Sigstore bundles (ADR-037).
-//! A payload is only parsed after its signature has been verified.
+//! Verifies cosign's signatures and attestations, in the format of its version 2 and in Sigstore
+//! bundles (ADR-037). A payload is only parsed after its signature has been verified.
 
 use crate::hook::body_excerpt;
 use crate::registry::Registry;
@@ -22,7 +22,8 @@ const SIGNATURE_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 const BUNDLE_MEDIA_TYPE: &str = "application/vnd.dev.sigstore.bundle.v0.3+json";
 /// The maximum number of manifests in an index, and of layers in a manifest.
 const ITEMS_MAX: usize = 64;
-/// How many signatures of an envelope are tried. Each attempt hashes the whole payload, and cosign writes only one.
+/// How many signatures of an envelope are tried. Each attempt hashes the whole payload, and cosign
+/// writes only one.
 const ENVELOPE_SIGNATURES_MAX: usize = 2;
 /// Parsed JSON can be a hundred times as large as its text.
 const JSON_BYTES_MAX: usize = 1 << 20;
@@ -61,13 +62,16 @@ impl Key {
 pub enum Failure {
     /// The registry couldn't be searched completely, so a retry may help.
     CannotCheck(String),
-    /// It lacks a required signature or attestation, or its vulnerability scan doesn't satisfy the rule.
+    /// It lacks a required signature or attestation, or its vulnerability scan doesn't satisfy the
+    /// rule.
     Violation(String),
 }
 
-/// Checks the image `name@digest` against a rule. `login` is a username and a password for its registry.
+/// Checks the image `name@digest` against a rule. `login` is a username and a password for its
+/// registry.
 ///
-/// Returns a summary of what was verified, and a log of the locations searched and the signatures found.
+/// Returns a summary of what was verified, and a log of the locations searched and the signatures
+/// found.
 pub async fn verify(
     (name, digest): (&str, &str),
     rule: &PolicyRule,
@@ -129,7 +133,8 @@ impl CosignTag {
     }
 }
 
-/// A payload about the image that one of the rule's keys has signed. `signer` is that key's fingerprint.
+/// A payload about the image that one of the rule's keys has signed. `signer` is that key's
+/// fingerprint.
 enum Verified {
     Signature { signer: String },
     Attestation { signer: String, statement: Value },
@@ -170,7 +175,8 @@ impl Search<'_> {
         self.search_referrers().await
     }
 
-    /// One valid signature is enough, but attestations must all be read: the newest scan could be among the rest.
+    /// One valid signature is enough, but attestations must all be read: the newest scan could be
+    /// among the rest.
     fn can_stop_early(&self) -> bool {
         self.signer.is_some() && !self.needs_attestations
     }
@@ -229,7 +235,8 @@ impl Search<'_> {
         let mut location = "referrers";
         let mut index = self.registry.get(&format!("referrers/{}", self.digest)).await?;
         if index.is_none() {
-            // A registry without the referrers API has the index under a tag (OCI's referrers tag schema).
+            // A registry without the referrers API has the index under a tag (OCI's referrers tag
+            // schema).
             location = "referrers tag";
             let path = format!("manifests/{}", self.digest_tag());
             index = self.registry.get(&path).await?;
@@ -240,7 +247,8 @@ impl Search<'_> {
         Ok(referrers)
     }
 
-    /// `None` if the referrer has no bundle layer. A missing or malformed blob yields a bundle without signatures.
+    /// `None` if the referrer has no bundle layer. A missing or malformed blob yields a bundle
+    /// without signatures.
     async fn fetch_bundle(&mut self, referrer: &Value) -> Result<Option<Bundle>, String> {
         let manifest = self.registry.get_by_digest("manifests", referrer).await?;
         let manifest = parse_json(&manifest.unwrap_or_default());
@@ -253,7 +261,8 @@ impl Search<'_> {
         Ok(Some(bundle))
     }
 
-    /// Verifies a payload in the Simple Signing format, whose signature is an annotation of its layer.
+    /// Verifies a payload in the Simple Signing format, whose signature is an annotation of its
+    /// layer.
     fn verify_simple_signing(&self, layer: &Value, payload: &[u8]) -> Result<Verified, Rejection> {
         let annotation = &layer["annotations"]["dev.cosignproject.cosign/signature"];
         let signature = annotation.as_str().unwrap_or_default();
@@ -282,7 +291,8 @@ impl Search<'_> {
             return Err(Rejection::WrongImage);
         }
 
-        // Only the signed predicate type decides this, so that an attestation can never pass as a signature.
+        // Only the signed predicate type decides this, so that an attestation can never pass as a
+        // signature.
         if statement["predicateType"] == SIGNATURE_PREDICATE {
             Ok(Verified::Signature { signer })
         } else {
@@ -341,7 +351,8 @@ impl Search<'_> {
     }
 }
 
-/// The bytes that DSSE signs (PAE). The payload type is fixed, so an envelope of any other type fails verification.
+/// The bytes that DSSE signs (PAE). The payload type is fixed, so an envelope of any other type
+/// fails verification.
 fn pre_authentication_encoding(payload: &[u8]) -> Vec<u8> {
     const IN_TOTO: &str = "application/vnd.in-toto+json";
     let header = format!("DSSEv1 {} {IN_TOTO} {} ", IN_TOTO.len(), payload.len());
@@ -426,7 +437,8 @@ fn severity_of(finding: &Value) -> Option<Severity> {
     serde_json::from_value(Value::String(name)).ok()
 }
 
-/// The descriptors that a manifest or an index lists under `key`. Empty if the document is missing or malformed.
+/// The descriptors that a manifest or an index lists under `key`. Empty if the document is missing
+/// or malformed.
 fn descriptors(document: Option<Vec<u8>>, key: &str) -> Vec<Value> {
     let document = parse_json(&document.unwrap_or_default());
     items(&document[key]).cloned().collect()

@@ -1,5 +1,5 @@
-//! What Debian's registry can't show: the referrers API, token servers, redirects and hostile responses. cosign's own
-//! signatures are tested in `apps::policy`.
+//! What Debian's registry can't show: the referrers API, token servers, redirects and hostile
+//! responses. cosign's own signatures are tested in `apps::policy`.
 
 use super::*;
 use ring::rand::SystemRandom;
@@ -30,7 +30,8 @@ fn signed_bundle() -> (String, String) {
     (key.public_key_pem(), json!({ "dsseEnvelope": envelope }).to_string())
 }
 
-/// Verifies against a registry that responds with a status line, headers and a body, given a request's head.
+/// Verifies against a registry that responds with a status line, headers and a body, given a
+/// request's head.
 async fn against(
     key: String,
     respond: impl Fn(&str, &str) -> (String, String),

@@ -1,8 +1,9 @@
-//! The control channel between the node process and its data plane: messages and file descriptors over a
-//! `SOCK_SEQPACKET` Unix socket. The messages are defined in `proto/warren/internal/v1/data_plane.proto`.
+//! The control channel between the node process and its data plane: messages and file descriptors
+//! over a `SOCK_SEQPACKET` Unix socket. The messages are defined in
+//! `proto/warren/internal/v1/data_plane.proto`.
 //!
-//! A message spans one or more packets, and each packet's first byte says whether more follow. File descriptors are
-//! attached to the first packet.
+//! A message spans one or more packets, and each packet's first byte says whether more follow. File
+//! descriptors are attached to the first packet.
 
 mod socket_name;
 
@@ -65,7 +66,8 @@ impl Channel {
     /// Connects to the data plane that listens at `path`.
     ///
     /// # Errors
-    /// Nothing is listening there (`ConnectionRefused`, or `NotFound` if the file is missing), or the path is too long.
+    /// Nothing is listening there (`ConnectionRefused`, or `NotFound` if the file is missing), or
+    /// the path is too long.
     ///
     /// # Panics
     /// If called outside a tokio runtime.
@@ -106,7 +108,8 @@ impl Channel {
         Self { socket, incoming: Mutex::new(incoming), torn: Mutex::new(false) }
     }
 
-    /// Sends a message with duplicates of `sockets`. Not cancel safe: canceling leaves the connection unusable.
+    /// Sends a message with duplicates of `sockets`. Not cancel safe: canceling leaves the
+    /// connection unusable.
     ///
     /// # Errors
     /// The connection is broken, or the message is too large.
@@ -147,10 +150,12 @@ impl Channel {
         Ok(())
     }
 
-    /// Receives a message and its attached sockets, or `None` if the peer has closed the connection. Cancel safe.
+    /// Receives a message and its attached sockets, or `None` if the peer has closed the
+    /// connection. Cancel safe.
     ///
     /// # Errors
-    /// The connection is broken, or the peer sent something invalid. The connection is then unusable.
+    /// The connection is broken, or the peer sent something invalid. The connection is then
+    /// unusable.
     pub async fn receive<M: Message + Default>(&self) -> io::Result<Option<(M, Vec<OwnedFd>)>> {
         let mut incoming = self.incoming.lock().await;
         loop {

@@ -7,7 +7,8 @@ use warren_core::objects::node::VIRTUAL_POOL;
 use warren_core::spec::Protocol;
 use warren_wire::internal;
 
-/// A socket's purpose and listen address. The sort order keeps the sockets of one DNS address adjacent.
+/// A socket's purpose and listen address. The sort order keeps the sockets of one DNS address
+/// adjacent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SocketName {
     /// What the socket is for.
@@ -33,8 +34,9 @@ impl SocketName {
         self.purpose == internal::SocketUse::Dns
     }
 
-    /// Whether the socket listens on an ephemeral port, to which the kernel redirects the port in its name. Sockets of
-    /// virtual addresses do, because `10.211.0.1:80` would conflict with any process of the host on `0.0.0.0:80`.
+    /// Whether the socket listens on an ephemeral port, to which the kernel redirects the port in
+    /// its name. Sockets of virtual addresses do, because `10.211.0.1:80` would conflict with any
+    /// process of the host on `0.0.0.0:80`.
     #[must_use]
     pub fn is_redirected(&self) -> bool {
         matches!(self.address.ip(), IpAddr::V4(ip) if VIRTUAL_POOL.contains(&ip))
@@ -62,8 +64,8 @@ impl SocketName {
         })
     }
 
-    /// Parses the name that the peer sent with a socket. Returns `None` if the socket doesn't match it, since neither
-    /// process trusts the other.
+    /// Parses the name that the peer sent with a socket. Returns `None` if the socket doesn't match
+    /// it, since neither process trusts the other.
     #[must_use]
     pub fn of(wire: &internal::DataPlaneSocket, socket: &OwnedFd) -> Option<Self> {
         Self::parse(wire).filter(|name| name.fits(socket).is_ok_and(|fits| fits))

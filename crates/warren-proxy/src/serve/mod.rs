@@ -1,5 +1,5 @@
-//! The data plane's event loop: it applies messages from the node process and reports back. If the node process goes
-//! away, it keeps serving from the last traffic data.
+//! The data plane's event loop: it applies messages from the node process and reports back. If the
+//! node process goes away, it keeps serving from the last traffic data.
 
 use crate::certificates::Certificates;
 use crate::connection::Connection;
@@ -28,14 +28,16 @@ use warren_wire::internal::from_data_plane::Message as ToNode;
 use warren_wire::internal::to_data_plane::Message;
 use warren_wire::internal::{CertificatesApplied, DataPlaneHello, DataPlaneSettings, ToDataPlane};
 
-/// How often the data plane aggregates and reports its threads' counters. The node process replaces a data plane that
-/// stays silent for too long.
+/// How often the data plane aggregates and reports its threads' counters. The node process replaces
+/// a data plane that stays silent for too long.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
-/// How long a new data plane waits for its settings. The node process that spawned it connects immediately.
+/// How long a new data plane waits for its settings. The node process that spawned it connects
+/// immediately.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long connections may stay open after another data plane has taken over.
 const RETIRE_MAX: Duration = Duration::from_secs(600);
-/// Minimum time a data plane keeps running after another has taken over, since DNS queries may still be in flight.
+/// Minimum time a data plane keeps running after another has taken over, since DNS queries may
+/// still be in flight.
 const RETIRE_MIN: Duration = Duration::from_secs(5);
 /// The error for a first message that is neither the settings nor an exit request.
 const SETTINGS_FIRST: &str = "the settings must come first";
@@ -43,9 +45,9 @@ const SETTINGS_FIRST: &str = "the settings must come first";
 /// A message and its attached sockets, or `None` at EOF.
 type Received = io::Result<Option<(ToDataPlane, Vec<OwnedFd>)>>;
 
-/// Serves until the node process stops it or the data directory is deleted. `control` is the socket that node processes
-/// connect to, `cores` is the number of proxy threads, and `is_confined` says whether the kernel blocks this process
-/// from opening files and forking.
+/// Serves until the node process stops it or the data directory is deleted. `control` is the socket
+/// that node processes connect to, `cores` is the number of proxy threads, and `is_confined` says
+/// whether the kernel blocks this process from opening files and forking.
 pub(crate) async fn serve(
     control: OwnedFd,
     cores: NonZeroUsize,
@@ -64,8 +66,8 @@ pub(crate) async fn serve(
     data_plane.run(&listener).await
 }
 
-/// Waits for the settings, which come with a file descriptor for the data directory. Returns `None` if the data plane
-/// should exit.
+/// Waits for the settings, which come with a file descriptor for the data directory. Returns `None`
+/// if the data plane should exit.
 async fn first_settings(
     listener: &Listener,
 ) -> Result<Option<(Connection, Settings, OwnedFd)>, StartError> {
@@ -200,8 +202,8 @@ impl DataPlane {
         ControlFlow::Continue(())
     }
 
-    /// Sends the node process the certificates and all sockets, split across as many messages as needed. Returns false
-    /// if it has already gone away.
+    /// Sends the node process the certificates and all sockets, split across as many messages as
+    /// needed. Returns false if it has already gone away.
     fn send_hello(&self, connection: &Connection) -> bool {
         let sockets: Vec<_> = self.sockets.iter().collect();
         let mut rest = sockets.as_slice();
@@ -242,7 +244,8 @@ impl DataPlane {
         ControlFlow::Continue(())
     }
 
-    /// Handles a message from the node process. Sockets attached to the wrong kind of message are closed.
+    /// Handles a message from the node process. Sockets attached to the wrong kind of message are
+    /// closed.
     fn handle(
         &mut self,
         message: Option<Message>,
@@ -326,7 +329,8 @@ impl DataPlane {
         ControlFlow::Continue(())
     }
 
-    /// Sends the periodic reports. Exits if the data directory has been deleted and no node process is connected.
+    /// Sends the periodic reports. Exits if the data directory has been deleted and no node process
+    /// is connected.
     async fn tick(&mut self) -> ControlFlow<()> {
         self.recorder.run_upkeep();
 

@@ -1,4 +1,5 @@
-//! The access log. Errors and slow requests are always logged; the rest are sampled at one in a thousand.
+//! The access log. Errors and slow requests are always logged; the rest are sampled at one in a
+//! thousand.
 
 use super::reason::Reason;
 use hyper::header::HeaderValue;
@@ -16,22 +17,25 @@ use warren_wire::v1;
 
 /// The threshold for a slow request.
 const SLOW: Duration = Duration::from_secs(1);
-/// One in this many ordinary requests is logged. A busy thread handles 50,000 per second, which makes 50 lines.
+/// One in this many ordinary requests is logged. A busy thread handles 50,000 per second, which
+/// makes 50 lines.
 const SAMPLED: u32 = 1000;
-/// Rate limit for errors and slow requests, in lines per second, so that a broken service or an attacker can't fill the
-/// disk.
+/// Rate limit for errors and slow requests, in lines per second, so that a broken service or an
+/// attacker can't fill the disk.
 const LINES_MAX: u32 = 100;
 /// Maximum length of a logged path, in characters. Paths can be up to 64 KiB.
 const PATH_MAX: usize = 500;
 
-/// How many of a service's slow and failed requests a thread keeps between two reports, and how many client errors.
+/// How many of a service's slow and failed requests a thread keeps between two reports, and how
+/// many client errors.
 const KEPT_MAX: usize = 20;
 const CLIENT_ERRORS_KEPT_MAX: usize = 3;
-/// How many of them may be from one client, so that its flood leaves room for what happens to others.
+/// How many of them may be from one client, so that its flood leaves room for what happens to
+/// others.
 const KEPT_OF_CLIENT_MAX: usize = 5;
 
-/// The slow and failed requests on their way to the node's history. Each service has a limit of its own, so that a
-/// flood at one doesn't hide another's failures, as it can in the access log.
+/// The slow and failed requests on their way to the node's history. Each service has a limit of its
+/// own, so that a flood at one doesn't hide another's failures, as it can in the access log.
 #[derive(Default)]
 pub(crate) struct Logged {
     pub(crate) services: BTreeMap<ServiceName, ServiceActivity>,
@@ -159,8 +163,8 @@ fn clean(path: &str) -> String {
     shown.take(PATH_MAX).collect()
 }
 
-/// A path without its parameters, such as `;jsessionid=`. Anything but visible ASCII is percent-encoded, so that a
-/// client can't pass a part of it off as another field.
+/// A path without its parameters, such as `;jsessionid=`. Anything but visible ASCII is
+/// percent-encoded, so that a client can't pass a part of it off as another field.
 fn for_history(path: &str) -> String {
     let mut encoded = String::new();
     for byte in path.bytes().take_while(|byte| *byte != b';').take(PATH_MAX) {

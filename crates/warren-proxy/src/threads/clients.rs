@@ -1,8 +1,8 @@
 //! Shares a thread's connections and requests fairly between client addresses.
 //!
-//! There's no limit per address, because a load balancer or a NAT may stand for thousands of users. Instead, when the
-//! thread is full, whoever holds the most loses a connection (longest queue drop, as in fq_codel). So a client that
-//! hoards requests only ever hurts itself.
+//! There's no limit per address, because a load balancer or a NAT may stand for thousands of users.
+//! Instead, when the thread is full, whoever holds the most loses a connection (longest queue drop,
+//! as in fq_codel). So a client that hoards requests only ever hurts itself.
 
 use super::idle_timer::IdleTimer;
 use super::report::Overload;
@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use warren_core::client_network::client_network;
 
-/// How long the search for the heaviest connection is cached. It visits all of them, which a flood of refused requests
-/// must not be able to trigger at will.
+/// How long the search for the heaviest connection is cached. It visits all of them, which a flood
+/// of refused requests must not be able to trigger at will.
 const SEARCH_CACHED: Duration = Duration::from_millis(20);
 
 /// The client connections of one thread.
@@ -101,11 +101,12 @@ impl Clients {
         self.shed.get()
     }
 
-    /// Closes a connection of the address that holds the most, if that is over twice as much as `address` holds.
-    /// Returns whether it did.
+    /// Closes a connection of the address that holds the most, if that is over twice as much as
+    /// `address` holds. Returns whether it did.
     ///
-    /// Behind a load balancer, everyone has the same address. So a connection with `own_requests` also displaces one
-    /// from its own address that has over twice as many and has made no progress for `stalled`.
+    /// Behind a load balancer, everyone has the same address. So a connection with `own_requests`
+    /// also displaces one from its own address that has over twice as many and has made no progress
+    /// for `stalled`.
     pub(super) fn make_room(
         &self,
         address: IpAddr,
@@ -131,8 +132,8 @@ impl Clients {
         is_hoarding
     }
 
-    /// Closes the connections whose client hasn't read a waiting response for `limit`. The socket can't tell: an HTTP/2
-    /// client with a zero window never fills it.
+    /// Closes the connections whose client hasn't read a waiting response for `limit`. The socket
+    /// can't tell: an HTTP/2 client with a zero window never fills it.
     pub(super) fn close_unread(&self, limit: Duration) {
         let is_stuck = |slot: &Rc<ConnectionSlot>| {
             slot.unread.get() > 0 && slot.progress.last().elapsed() > limit
@@ -148,8 +149,8 @@ impl Clients {
         self.sources.borrow().get(&client_network(address))?.upgrade()
     }
 
-    /// The connection with the most requests among those of the address that holds the most. Stalled ones come first,
-    /// or an attacker with many addresses would outrank nobody.
+    /// The connection with the most requests among those of the address that holds the most.
+    /// Stalled ones come first, or an attacker with many addresses would outrank nobody.
     fn heaviest(&self, stalled: Duration) -> Option<Rc<ConnectionSlot>> {
         if let Some(cached) = &*self.heaviest.borrow()
             && cached.at.elapsed() < SEARCH_CACHED
@@ -169,7 +170,8 @@ impl Clients {
 }
 
 impl ConnectionSlot {
-    /// Runs a connection until it ends or is evicted. It's boxed, because this future would hold three copies of it.
+    /// Runs a connection until it ends or is evicted. It's boxed, because this future would hold
+    /// three copies of it.
     pub(super) async fn occupy(self: Rc<Self>, connection: Pin<Box<impl Future<Output = ()>>>) {
         self.evicted.run_until_cancelled(connection).await;
     }
@@ -179,8 +181,8 @@ impl ConnectionSlot {
         self.unread.get() > 1 && self.progress.last().elapsed() >= limit
     }
 
-    /// Whether one more request fits under the thread's `limit`. A connection may always have one, and as many others
-    /// as the thread has left, so a few connections never take all of them.
+    /// Whether one more request fits under the thread's `limit`. A connection may always have one,
+    /// and as many others as the thread has left, so a few connections never take all of them.
     pub(super) fn has_room(&self, limit: usize) -> bool {
         self.requests.get() == 0 || self.requests.get() + self.clients.surplus.get() < limit
     }
@@ -205,7 +207,8 @@ impl ConnectionSlot {
         self.requests.get()
     }
 
-    /// Records that a response is now waiting for the client, or no longer is. `was_unread` is its previous state.
+    /// Records that a response is now waiting for the client, or no longer is. `was_unread` is its
+    /// previous state.
     pub(super) fn set_unread(&self, was_unread: bool, is_unread: bool) {
         if was_unread || self.unread.get() == 0 {
             self.progress.reset();

@@ -11,8 +11,8 @@ use tokio::io::Interest;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-/// TCP keepalive idle time and probe interval. The kernel drops the connection after three unanswered probes, so a
-/// stream detects a dead peer within two minutes.
+/// TCP keepalive idle time and probe interval. The kernel drops the connection after three
+/// unanswered probes, so a stream detects a dead peer within two minutes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// TCP keepalive probe count.
 const KEEPALIVE_PROBES: u32 = 3;
@@ -30,7 +30,8 @@ pub(super) async fn connect(address: SocketAddrV4, limit: Duration) -> io::Resul
 /// Like [`connect`], but the task sees `source` as its peer, if this process has `CAP_NET_RAW`.
 ///
 /// # Errors
-/// The same. A failed connection isn't retried from the node's own address, which many servers trust.
+/// The same. A failed connection isn't retried from the node's own address, which many servers
+/// trust.
 pub(super) async fn connect_from(
     source: Ipv4Addr,
     address: SocketAddrV4,
@@ -46,7 +47,8 @@ pub(super) async fn connect_from(
     Ok(stream)
 }
 
-/// Binds a socket to a client's address. That takes `CAP_NET_RAW`, without which the socket stays unbound.
+/// Binds a socket to a client's address. That takes `CAP_NET_RAW`, without which the socket stays
+/// unbound.
 pub(super) fn bind_transparent(socket: &impl AsFd, source: Ipv4Addr) -> io::Result<()> {
     let socket = SockRef::from(socket);
     match socket.set_ip_transparent_v4(true) {
@@ -63,7 +65,8 @@ pub(super) fn tune(socket: SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)
 }
 
-/// Whether the peer has closed or reset the connection, even if some of what it sent is still unread.
+/// Whether the peer has closed or reset the connection, even if some of what it sent is still
+/// unread.
 pub(super) fn has_hung_up(stream: &TcpStream) -> bool {
     let readiness = tokio::task::unconstrained(stream.ready(Interest::READABLE)).now_or_never();
     readiness.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))

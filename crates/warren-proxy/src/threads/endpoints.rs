@@ -7,7 +7,8 @@ use warren_core::analysis::request_counts::{
 use warren_core::id::TaskId;
 use warren_core::spec::ServiceName;
 
-/// Maximum number of (task, endpoint) pairs per service in one report. That's five messages to the leader.
+/// Maximum number of (task, endpoint) pairs per service in one report. That's five messages to the
+/// leader.
 const REPORTED_MAX: usize = 2_000;
 
 /// One endpoint's counts, by task.
@@ -15,9 +16,9 @@ type Tasks = BTreeMap<TaskId, EndpointCounts>;
 
 /// The requests since the last report.
 ///
-/// The first [`ENDPOINTS_MAX`] endpoints of a service get a slot, which favours busy ones, and each report frees all
-/// slots. A slot covers all tasks. Otherwise the stable version, which gets more requests, would run out first, and
-/// the two versions' figures wouldn't be comparable.
+/// The first [`ENDPOINTS_MAX`] endpoints of a service get a slot, which favours busy ones, and each
+/// report frees all slots. A slot covers all tasks. Otherwise the stable version, which gets more
+/// requests, would run out first, and the two versions' figures wouldn't be comparable.
 #[derive(Default)]
 pub(crate) struct Endpoints {
     services: BTreeMap<ServiceName, BTreeMap<HttpEndpoint, Tasks>>,

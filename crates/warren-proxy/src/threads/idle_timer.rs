@@ -22,7 +22,8 @@ impl IdleTimer {
         self.0.get()
     }
 
-    /// Completes after `limit` without activity. Recording activity only stores a timestamp, so it's nearly free.
+    /// Completes after `limit` without activity. Recording activity only stores a timestamp, so
+    /// it's nearly free.
     pub(super) async fn expired(&self, limit: Duration) {
         while self.0.get().elapsed() < limit {
             sleep_until(self.0.get() + limit).await;

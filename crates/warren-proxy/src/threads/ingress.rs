@@ -1,5 +1,5 @@
-//! Accepts connections on ports 80 and 443, which all routes share. Requests are routed to a service by hostname and
-//! path; see `http::route_lookup`.
+//! Accepts connections on ports 80 and 443, which all routes share. Requests are routed to a
+//! service by hostname and path; see `http::route_lookup`.
 
 use super::access_log::Entry;
 use super::clients::ConnectionSlot;

@@ -20,12 +20,12 @@ use warren_wire::internal::SocketUse;
 
 /// Backoff after a failed accept, which means the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// How long to wait for HTTP/2's preface, which clients send at once. A client that stays silent is served as HTTP/1,
-/// whose idle timeout then applies.
+/// How long to wait for HTTP/2's preface, which clients send at once. A client that stays silent is
+/// served as HTTP/1, whose idle timeout then applies.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Accepts connections on one socket and distributes them round-robin. If each thread accepted its own, one could end
-/// up with most of them.
+/// Accepts connections on one socket and distributes them round-robin. If each thread accepted its
+/// own, one could end up with most of them.
 pub(super) async fn accept(
     listener: std::net::TcpListener,
     address: SocketAddr,
@@ -112,15 +112,16 @@ fn reject(
     }
 }
 
-/// Tells an HTTP client that there are too many connections, and closes this one. It doesn't wait for the request, so
-/// the client may miss the response.
+/// Tells an HTTP client that there are too many connections, and closes this one. It doesn't wait
+/// for the request, so the client may miss the response.
 fn respond_overloaded(mut stream: std::net::TcpStream) {
     let response = Reason::Overload.raw_response("text/plain", Reason::Overload.text());
     // This never blocks, and a new connection's send buffer has room for it.
     let _ = stream.write_all(response.as_bytes());
 }
 
-/// Serves a connection using the service's protocol. `address` is the address that the client connected to.
+/// Serves a connection using the service's protocol. `address` is the address that the client
+/// connected to.
 async fn serve(
     worker: Rc<Worker>,
     slot: Rc<ConnectionSlot>,
@@ -150,8 +151,8 @@ async fn serve(
         }
     }
 
-    // Routed ports are HTTP/1, but other services may call them with gRPC, so pass HTTP/2 through as TCP. That bypasses
-    // no guard, because virtual addresses have none.
+    // Routed ports are HTTP/1, but other services may call them with gRPC, so pass HTTP/2 through
+    // as TCP. That bypasses no guard, because virtual addresses have none.
     let is_internal = matches!(address.ip(), IpAddr::V4(to) if VIRTUAL_POOL.contains(&to));
     if app == AppProtocol::Http && is_internal && opens_with_http2(&stream).await {
         app = AppProtocol::Tcp;
@@ -173,8 +174,8 @@ async fn serve(
     }
 }
 
-/// Whether a client starts with the connection preface of HTTP/2 (RFC 9113, section 3.4). Consumes nothing.
-/// Clients write the preface in one piece, so the first read is enough.
+/// Whether a client starts with the connection preface of HTTP/2 (RFC 9113, section 3.4). Consumes
+/// nothing. Clients write the preface in one piece, so the first read is enough.
 async fn opens_with_http2(stream: &TcpStream) -> bool {
     let mut method = [0; 4];
     let _ = timeout(PREFACE_TIMEOUT, stream.peek(&mut method)).await;

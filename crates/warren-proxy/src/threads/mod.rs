@@ -1,6 +1,7 @@
-//! The threads that forward traffic to tasks. This is a thread-per-core design: each thread has its own upstream
-//! connections, counters and outlier state, and shares only the routes, so the request path is lock-free. That makes it
-//! as fast as nginx; on a single multi-threaded runtime, hyper handles a fifth fewer requests.
+//! The threads that forward traffic to tasks. This is a thread-per-core design: each thread has its
+//! own upstream connections, counters and outlier state, and shares only the routes, so the request
+//! path is lock-free. That makes it as fast as nginx; on a single multi-threaded runtime, hyper
+//! handles a fifth fewer requests.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -64,8 +65,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_core::analysis::request_counts::RepeatFilter;
 use warren_wire::internal::SocketUse;
 
-/// Capacity of a thread's job queue, which mostly holds new connections. A thread works through that many in a few
-/// milliseconds.
+/// Capacity of a thread's job queue, which mostly holds new connections. A thread works through
+/// that many in a few milliseconds.
 const JOBS_MAX: usize = 1024;
 
 /// The key in [`Refusals`] of requests that found no ready task.
@@ -80,8 +81,8 @@ pub(crate) struct Threads {
     closing: CancellationToken,
 }
 
-/// Guard for a socket being served. Dropping it closes the threads' copy of the socket, but leaves established
-/// connections open.
+/// Guard for a socket being served. Dropping it closes the threads' copy of the socket, but leaves
+/// established connections open.
 pub(crate) struct Serving {
     _stop: DropGuard,
 }
@@ -133,8 +134,9 @@ impl Threads {
         Ok(Self { jobs: senders.into(), next: AtomicUsize::new(0), closing })
     }
 
-    /// Serves a listening TCP socket until the returned guard is dropped. `address` is the address that clients connect
-    /// to, and `socket_use` says whether it's a published port or an ingress port.
+    /// Serves a listening TCP socket until the returned guard is dropped. `address` is the address
+    /// that clients connect to, and `socket_use` says whether it's a published port or an ingress
+    /// port.
     ///
     /// # Errors
     /// The socket options can't be set, or the thread's job queue is full.
@@ -150,8 +152,8 @@ impl Threads {
         self.serve(move |_| listener::accept(listener, address, socket_use, jobs))
     }
 
-    /// Serves a UDP socket until the returned guard is dropped. The socket must be bound to a specific local address,
-    /// so that replies are sent from it.
+    /// Serves a UDP socket until the returned guard is dropped. The socket must be bound to a
+    /// specific local address, so that replies are sent from it.
     ///
     /// # Errors
     /// The socket options can't be set, or the thread's job queue is full.
@@ -193,8 +195,8 @@ impl Threads {
         sum
     }
 
-    /// The counters, and the requests per endpoint since the last call. Each thread reads both at the same moment,
-    /// because repeats are subtracted from the counters.
+    /// The counters, and the requests per endpoint since the last call. Each thread reads both at
+    /// the same moment, because repeats are subtracted from the counters.
     pub(crate) async fn report_with_endpoints(&self) -> (Report, Endpoints) {
         let mut reports = Report::default();
         let mut all_endpoints = Endpoints::default();
@@ -218,9 +220,9 @@ impl Threads {
         all
     }
 
-    /// Shuts down gracefully: stops accepting and drains open connections. A client's next response tells it to
-    /// reconnect. Streams continue for two thirds of `within` and are then closed gradually. Returns once no
-    /// connections remain, or after `within`.
+    /// Shuts down gracefully: stops accepting and drains open connections. A client's next response
+    /// tells it to reconnect. Streams continue for two thirds of `within` and are then closed
+    /// gradually. Returns once no connections remain, or after `within`.
     pub(crate) async fn retire(&self, within: Duration) {
         self.closing.cancel();
         let connections = self.on_each(move |worker| worker.retire(within)).await;

@@ -1,5 +1,6 @@
-//! Outlier ejection for tasks that refuse connections or stop responding, and for unreachable nodes. Everything else is
-//! left to the leader: one failing page must not take tasks out of rotation.
+//! Outlier ejection for tasks that refuse connections or stop responding, and for unreachable
+//! nodes. Everything else is left to the leader: one failing page must not take tasks out of
+//! rotation.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,8 +35,9 @@ impl Health {
         }
     }
 
-    /// Records a request after an ejection has expired. As in a half-open circuit breaker, it's the only one until it
-    /// succeeds: a frozen task would otherwise collect many before the first counted as a failure.
+    /// Records a request after an ejection has expired. As in a half-open circuit breaker, it's the
+    /// only one until it succeeds: a frozen task would otherwise collect many before the first
+    /// counted as a failure.
     pub(super) fn tried(&mut self, now: Instant) {
         if self.ejections > 0 && !self.is_ejected(now) {
             self.eject(now);
@@ -58,7 +60,8 @@ impl Health {
     }
 }
 
-/// Whether one more of `tasks` may be ejected: at most a third of a revision, and so never its last one.
+/// Whether one more of `tasks` may be ejected: at most a third of a revision, and so never its last
+/// one.
 pub(super) const fn may_eject(ejected: usize, tasks: usize) -> bool {
     (ejected + 1) * 3 <= tasks
 }

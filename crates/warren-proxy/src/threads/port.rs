@@ -49,7 +49,8 @@ impl Port {
         self.turns.borrow_mut().current(route.series())
     }
 
-    /// Records that a request has been assigned a task. `is_by_turn` says whether the traffic split made the choice.
+    /// Records that a request has been assigned a task. `is_by_turn` says whether the traffic split
+    /// made the choice.
     pub(super) fn take_turn(&self, is_by_turn: bool) {
         if is_by_turn {
             self.turns.borrow_mut().advance();
@@ -65,7 +66,8 @@ impl Port {
     }
 }
 
-/// Limits retries to a fifth of all requests, so that they don't amplify the load on a service that's already too slow.
+/// Limits retries to a fifth of all requests, so that they don't amplify the load on a service
+/// that's already too slow.
 #[derive(Clone, Copy, Debug)]
 struct RetryBudget(u32);
 

@@ -1,4 +1,5 @@
-//! The PROXY protocol, with which a load balancer passes on its client's address ahead of the client's first byte:
+//! The PROXY protocol, with which a load balancer passes on its client's address ahead of the
+//! client's first byte:
 //! <https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>
 
 use std::io;
@@ -10,7 +11,8 @@ use tokio::net::TcpStream;
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Maximum length of a v1 header, including the CRLF.
 const LINE_MAX: usize = 107;
-/// Maximum length of a v2 header after its first 16 bytes: two addresses, plus the TLVs that cloud providers add.
+/// Maximum length of a v2 header after its first 16 bytes: two addresses, plus the TLVs that cloud
+/// providers add.
 const REST_MAX: usize = 4096;
 
 /// The v2 command for a load balancer's own connections, such as health checks.
@@ -20,8 +22,8 @@ const COMMAND_PROXY: u8 = 0x21;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
 
-/// Reads a connection's header without consuming anything beyond it. Returns the client's address, or `None` if the
-/// load balancer is connecting on its own behalf.
+/// Reads a connection's header without consuming anything beyond it. Returns the client's address,
+/// or `None` if the load balancer is connecting on its own behalf.
 ///
 /// # Errors
 /// The connection closes, or doesn't start with a header.
@@ -109,7 +111,8 @@ fn parse_addresses(command: u8, family: u8, rest: &[u8]) -> ParsedClient {
     }
 }
 
-/// Encodes a v2 header, which tells a task the client's address and the address that the client connected to.
+/// Encodes a v2 header, which tells a task the client's address and the address that the client
+/// connected to.
 pub(super) fn header(client: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let mut header = SIGNATURE.to_vec();
 
@@ -183,7 +186,8 @@ mod tests {
         }
     }
 
-    /// Sends `input` over a real connection. Returns what `read` made of it, and the bytes that it left for the task.
+    /// Sends `input` over a real connection. Returns what `read` made of it, and the bytes that it
+    /// left for the task.
     async fn receive(listener: &TcpListener, input: &[u8]) -> (ParsedClient, Vec<u8>) {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();

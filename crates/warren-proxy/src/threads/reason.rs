@@ -3,7 +3,8 @@
 use hyper::StatusCode;
 use warren_core::analysis::request_counts::RequestOutcome;
 
-/// What a browser shows while no task is ready. Visitors don't know what a task is, or that Warren exists.
+/// What a browser shows while no task is ready. Visitors don't know what a task is, or that Warren
+/// exists.
 pub(super) const UNAVAILABLE_PAGE: &str = "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
     <meta name=\"viewport\" content=\"width=device-width\">\n<meta name=\"color-scheme\" content=\"light dark\">\n\
     <meta http-equiv=\"refresh\" content=\"5\">\n<title>Temporarily unavailable</title>\n\

@@ -17,7 +17,8 @@ const BUFFER: usize = 16 * 1024;
 
 /// How often a connection that blocks other clients is checked for a good moment to close it.
 const BLOCKING_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// After how much silence such a connection with an unknown protocol counts as idle, unless the client spoke last.
+/// After how much silence such a connection with an unknown protocol counts as idle, unless the
+/// client spoke last.
 const UNKNOWN_IDLE_AFTER: Duration = Duration::from_secs(1);
 /// How long it may go on otherwise. That's how long Docker waits for a task to stop.
 const UNKNOWN_MAX: Duration = Duration::from_secs(10);
@@ -29,8 +30,9 @@ struct LastRead {
     at: Instant,
 }
 
-/// Copies bytes in both directions until both sides have finished, one connection is reset, the connection is idle for
-/// too long, or the task is about to stop. `inspect` gets the result of each read, which is empty at the end.
+/// Copies bytes in both directions until both sides have finished, one connection is reset, the
+/// connection is idle for too long, or the task is about to stop. `inspect` gets the result of each
+/// read, which is empty at the end.
 pub(super) async fn relay(
     client: impl AsyncRead + AsyncWrite,
     task: impl AsyncRead + AsyncWrite,
@@ -69,7 +71,8 @@ pub(super) async fn relay(
 
 /// Whether to close a connection that has kept other clients waiting `since` then.
 fn may_close(activity: Activity, last_read: LastRead, timer: &IdleTimer, since: Instant) -> bool {
-    // The timer is reset after each write, so the end of a response isn't lost on its way to a slow client.
+    // The timer is reset after each write, so the end of a response isn't lost on its way to a slow
+    // client.
     let is_flushed = timer.last() >= last_read.at;
     match activity {
         Activity::Stream => true,
@@ -82,7 +85,8 @@ fn may_close(activity: Activity, last_read: LastRead, timer: &IdleTimer, since: 
     }
 }
 
-/// Copies bytes in both directions, with half-close: a client may finish sending and still wait for the response.
+/// Copies bytes in both directions, with half-close: a client may finish sending and still wait for
+/// the response.
 async fn copy(
     client: impl AsyncRead + AsyncWrite,
     task: impl AsyncRead + AsyncWrite,
@@ -112,8 +116,8 @@ async fn copy(
     }
 }
 
-/// Copies bytes in one direction until EOF, or until the receiver closes the connection. That isn't an error, because
-/// what the receiver sent before closing still has to be read.
+/// Copies bytes in one direction until EOF, or until the receiver closes the connection. That isn't
+/// an error, because what the receiver sent before closing still has to be read.
 ///
 /// # Errors
 /// The sender has reset the connection.

@@ -12,13 +12,15 @@ use warren_core::spec::ServiceName;
 /// Usage per route, keyed by service and by hostname and path.
 pub(crate) type RouteUsage = BTreeMap<(ServiceName, String), Usage>;
 
-/// The requests and connections that Warren has refused without trying a task, by service and reason.
+/// The requests and connections that Warren has refused without trying a task, by service and
+/// reason.
 pub(crate) type Refusals = BTreeMap<(ServiceName, &'static str), u64>;
 
 /// The threads' cumulative counters and in-flight totals.
 #[derive(Default)]
 pub(crate) struct Report {
-    /// The tasks that got requests. One that has left the traffic data disappears a minute after its drain.
+    /// The tasks that got requests. One that has left the traffic data disappears a minute after
+    /// its drain.
     pub(crate) services: BTreeMap<ServiceName, BTreeMap<TaskId, TaskReport>>,
     /// The number of open client connections.
     pub(crate) connections: u64,
@@ -41,8 +43,8 @@ pub(crate) struct Overload {
     pub(crate) client: IpAddr,
 }
 
-/// Every request outcome, as the `outcome` label in the metrics and as reported to the leader. Successful HTTP
-/// responses are labeled with their status class, except for 304.
+/// Every request outcome, as the `outcome` label in the metrics and as reported to the leader.
+/// Successful HTTP responses are labeled with their status class, except for 304.
 pub(crate) const OUTCOMES: [(&str, RequestOutcome); 11] = [
     ("ok", RequestOutcome::Connected),
     ("1xx", RequestOutcome::Ok),
@@ -139,8 +141,8 @@ impl Usage {
     }
 }
 
-/// Bucket counts like those of a [`Histogram`], but 64 bits wide so that they last for the life of the process.
-/// Trailing empty buckets may be omitted.
+/// Bucket counts like those of a [`Histogram`], but 64 bits wide so that they last for the life of
+/// the process. Trailing empty buckets may be omitted.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Durations(Vec<u64>);
 

@@ -17,8 +17,8 @@ use warren_core::analysis::request_counts::{
 use warren_core::spec::{AppProtocol, ServiceName};
 use warren_core::traffic::route::{Backend, Route, is_fingerprinted};
 
-/// How long a task is remembered beyond its drain time after leaving the traffic view. By then its last requests have
-/// finished and been reported.
+/// How long a task is remembered beyond its drain time after leaving the traffic view. By then its
+/// last requests have finished and been reported.
 const RETENTION: Duration = Duration::from_secs(60);
 
 /// Per-thread state for a task.
@@ -45,7 +45,8 @@ pub(super) struct Task {
 struct Departure {
     at: Instant,
     drain: Duration,
-    /// Whether no other task can start before this one has stopped, so that other clients are waiting for that.
+    /// Whether no other task can start before this one has stopped, so that other clients are
+    /// waiting for that.
     blocks_others: bool,
 }
 
@@ -54,8 +55,8 @@ impl Departure {
         Self { at: Instant::now(), drain, blocks_others: false }
     }
 
-    /// When to close a stream: at a random point in the last third of the drain, to avoid a thundering herd of
-    /// reconnects.
+    /// When to close a stream: at a random point in the last third of the drain, to avoid a
+    /// thundering herd of reconnects.
     fn end_of_stream(self, random: u64) -> Instant {
         let third = self.drain / 3;
         self.at + third * 2 + third.mul_f64(random as f64 / u64::MAX as f64)
@@ -102,7 +103,8 @@ impl Task {
         }
     }
 
-    /// Records that the task's service is held. If the task has left, clients are waiting for it to stop.
+    /// Records that the task's service is held. If the task has left, clients are waiting for it to
+    /// stop.
     pub(super) fn note_hold(&self) {
         self.departure.send_if_modified(|departure| match departure {
             Some(departure) => !std::mem::replace(&mut departure.blocks_others, true),
@@ -120,8 +122,9 @@ impl Task {
         self.departure.borrow().is_some()
     }
 
-    /// Whether this state can be dropped, because the task's last requests have been reported. All threads drop it at
-    /// the same time: if one did so while another still had a stream, the sum of their counters would go backwards.
+    /// Whether this state can be dropped, because the task's last requests have been reported. All
+    /// threads drop it at the same time: if one did so while another still had a stream, the sum of
+    /// their counters would go backwards.
     pub(super) fn is_forgotten(&self) -> bool {
         let is_over = |left: Departure| left.at.elapsed() > left.drain + RETENTION;
         self.in_flight() == 0 && self.departure.borrow().is_some_and(is_over)
@@ -170,7 +173,8 @@ pub(super) struct Attempt {
     hangs: Cell<bool>,
     /// The latency bucket, once it's known.
     latency: Cell<Option<usize>>,
-    /// Whether the client's connection or cookie has chosen the version, rather than the traffic split.
+    /// Whether the client's connection or cookie has chosen the version, rather than the traffic
+    /// split.
     pub(super) is_pinned: bool,
     wait: Cell<Wait>,
     role: Cell<Role>,
@@ -183,7 +187,8 @@ pub(super) enum Wait {
     #[default]
     None,
     Brief,
-    /// It was held. It's part of the burst that a new task gets first, which the judges shouldn't see.
+    /// It was held. It's part of the burst that a new task gets first, which the judges shouldn't
+    /// see.
     Held,
 }
 
@@ -274,14 +279,15 @@ impl Attempt {
         }
     }
 
-    /// Records that the task accepted a connection. The time to connect isn't comparable to that of a response.
+    /// Records that the task accepted a connection. The time to connect isn't comparable to that of
+    /// a response.
     pub(super) fn record_connection(&mut self) {
         self.task.note_response();
         self.outcome = RequestOutcome::Connected;
     }
 
-    /// Records that the task responded. `status` is the HTTP response status, and `uploaded` is when the last of the
-    /// request body, if any, was passed to the task.
+    /// Records that the task responded. `status` is the HTTP response status, and `uploaded` is
+    /// when the last of the request body, if any, was passed to the task.
     pub(super) fn record_response(
         &mut self,
         outcome: RequestOutcome,
@@ -294,7 +300,8 @@ impl Attempt {
         self.status = status;
     }
 
-    /// Records that the task has taken far too long to respond. From now on, the attempt counts as slow.
+    /// Records that the task has taken far too long to respond. From now on, the attempt counts as
+    /// slow.
     pub(super) fn note_hanging(&self) {
         if self.wait.get() != Wait::Held && !self.hangs.replace(true) {
             self.update_usage(|usage| usage.hanging += 1);
@@ -306,7 +313,8 @@ impl Attempt {
         self.hangs.get()
     }
 
-    /// How long the client has waited for the task. Upload time depends on the client, so it's excluded.
+    /// How long the client has waited for the task. Upload time depends on the client, so it's
+    /// excluded.
     fn waited(&self, uploaded: Option<Instant>) -> Duration {
         uploaded.unwrap_or(self.started).elapsed()
     }
@@ -326,9 +334,9 @@ impl Attempt {
         self.outcome = outcome;
     }
 
-    /// Records that the client hung up while it waited for the task. A wait of at least `limits.give_up` counts as
-    /// latency, and as a timeout if it reaches the `slow_threshold`. `uploaded` is the same as for
-    /// [`Self::record_response`].
+    /// Records that the client hung up while it waited for the task. A wait of at least
+    /// `limits.give_up` counts as latency, and as a timeout if it reaches the `slow_threshold`.
+    /// `uploaded` is the same as for [`Self::record_response`].
     pub(super) fn record_client_hangup(
         &mut self,
         limits: &Limits,
@@ -365,8 +373,8 @@ impl Attempt {
         });
     }
 
-    /// Also counts the finished attempt for its endpoint, or else among those that the judges ignore. The filter's
-    /// times count from `started`.
+    /// Also counts the finished attempt for its endpoint, or else among those that the judges
+    /// ignore. The filter's times count from `started`.
     pub(super) fn count_endpoint(
         &self,
         endpoints: &mut Endpoints,
@@ -418,8 +426,8 @@ impl Attempt {
         may_be_provoked && filter.record_failure(service, self.backend.revision, request)
     }
 
-    /// Whether a page that has worked before is gone. Each build drops the assets of the last one, and other 4xx
-    /// statuses depend on who asks.
+    /// Whether a page that has worked before is gone. Each build drops the assets of the last one,
+    /// and other 4xx statuses depend on who asks.
     fn is_lost_page(&self, filter: &RepeatFilter, request: &Request<'_>) -> bool {
         matches!(self.status, Some(StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND))
             && request.method == "GET"
@@ -457,7 +465,8 @@ impl Attempt {
         }
     }
 
-    /// Completes when a stream has to be closed: after `idle` without traffic, or because its task is about to stop.
+    /// Completes when a stream has to be closed: after `idle` without traffic, or because its task
+    /// is about to stop.
     pub(super) fn end_of_stream(
         &self,
         timer: Rc<IdleTimer>,
@@ -480,8 +489,8 @@ impl Attempt {
     }
 }
 
-/// Completes when a stream has to be closed because its task has left the traffic view. The task may come back before
-/// then.
+/// Completes when a stream has to be closed because its task has left the traffic view. The task
+/// may come back before then.
 async fn end_of_drain(
     departure: &mut watch::Receiver<Option<Departure>>,
     can_move: bool,
@@ -489,7 +498,8 @@ async fn end_of_drain(
 ) {
     loop {
         let known = *departure.borrow_and_update();
-        // With no drain time, the leader still lets responses finish, and the task then closes its streams itself.
+        // With no drain time, the leader still lets responses finish, and the task then closes its
+        // streams itself.
         let known = known.filter(|departure| can_move || !departure.drain.is_zero());
         let end = known.map(|departure| departure.end_of_stream(random));
         tokio::select! {

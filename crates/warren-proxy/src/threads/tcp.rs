@@ -23,10 +23,12 @@ use warren_core::traffic::route::{Backend, Caller};
 
 /// How often a connection that waits for a task is checked for a client that has gone.
 const HANGUP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How much of a waiting connection is inspected. A browser's `Accept` header comes before its cookies.
+/// How much of a waiting connection is inspected. A browser's `Accept` header comes before its
+/// cookies.
 const PEEK_BYTES: usize = 4096;
 
-/// Forwards a connection to a task. `sends_header` says whether the task expects a PROXY protocol header.
+/// Forwards a connection to a task. `sends_header` says whether the task expects a PROXY protocol
+/// header.
 pub(super) async fn serve(
     worker: &Worker,
     port: &Port,
@@ -94,7 +96,8 @@ struct Abandoned;
 /// Chooses a task, and waits for one if need be. `None` if there's none in time.
 ///
 /// # Errors
-/// The client is gone. It may have repeated its request by now, so the task must not get this one as well.
+/// The client is gone. It may have repeated its request by now, so the task must not get this one
+/// as well.
 async fn choose(
     worker: &Worker,
     port: &Port,
@@ -129,7 +132,8 @@ async fn choose(
     Ok(attempt)
 }
 
-/// Other protocols may send a message and close without expecting a response, so those are still delivered.
+/// Other protocols may send a message and close without expecting a response, so those are still
+/// delivered.
 fn is_abandoned(stream: &TcpStream) -> bool {
     has_hung_up(stream) && peek_opening(stream) != Opening::Other
 }
@@ -151,7 +155,8 @@ async fn respond_unavailable(mut stream: TcpStream) -> io::Result<()> {
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
 
-    // Lingering close: with the request unread, closing would reset the connection, and the response could be lost.
+    // Lingering close: with the request unread, closing would reset the connection, and the
+    // response could be lost.
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Forwards UDP packets. All packets from one client address go to the same task until the client has been idle for a
-//! while.
+//! Forwards UDP packets. All packets from one client address go to the same task until the client
+//! has been idle for a while.
 
 use super::connect::bind_transparent;
 use super::idle_timer::IdleTimer;
@@ -64,7 +64,8 @@ impl Session {
         let _ = SockRef::from(&self.socket).send(packet);
     }
 
-    /// Completes when the task has left the traffic view and hasn't replied for `limit`. Polls every `limit`.
+    /// Completes when the task has left the traffic view and hasn't replied for `limit`. Polls
+    /// every `limit`.
     async fn lost(&self, limit: Duration) {
         let is_late = || self.unanswered.get().is_some_and(|since| since.elapsed() >= limit);
         while !(self.task.has_left() && is_late()) {
@@ -128,8 +129,9 @@ pub(super) async fn serve(worker: Rc<Worker>, socket: std::net::UdpSocket, addre
     }
 }
 
-/// Evicts the least recently active tenth of the clients. DNS clients use a new port for each query, so 200 queries per
-/// second fill the table, and evicting only one would cost a scan per query.
+/// Evicts the least recently active tenth of the clients. DNS clients use a new port for each
+/// query, so 200 queries per second fill the table, and evicting only one would cost a scan per
+/// query.
 fn evict_idle(sessions: &mut Sessions) {
     let by_activity =
         sessions.iter().map(|(client, running)| (running.session.timer.last(), *client));
@@ -201,7 +203,8 @@ async fn run_session(
 /// Relays replies until the socket fails.
 async fn relay_replies(published: &Published, session: &Session, client: SocketAddr) -> io::Error {
     loop {
-        // Don't use `readable` here: a task that sends nonstop would starve everything else on the thread.
+        // Don't use `readable` here: a task that sends nonstop would starve everything else on the
+        // thread.
         if let Err(error) = poll_fn(|context| session.socket.poll_recv_ready(context)).await {
             return error;
         }

@@ -1,4 +1,5 @@
-//! Bounds the requests and connections that wait for a ready task, and paces them once there is one.
+//! Bounds the requests and connections that wait for a ready task, and paces them once there is
+//! one.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -8,8 +9,8 @@ use tokio::time::Instant;
 use warren_core::client_network::client_network;
 use warren_core::spec::ServiceName;
 
-/// The pause between two waiters that go on. A task that has only just started would otherwise get all of them at once,
-/// and many servers have a listen backlog of 128 or less.
+/// The pause between two waiters that go on. A task that has only just started would otherwise get
+/// all of them at once, and many servers have a listen backlog of 128 or less.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The waiters of one thread, by service.
@@ -36,8 +37,8 @@ pub(super) struct Ticket<'r> {
 impl WaitingRoom {
     /// Takes one of a service's `capacity` places. `None` if there's none left for this client.
     ///
-    /// A CDN or a NAT may stand for all visitors, so one address gets most of the places. It never gets all of them.
-    /// All services together have one and a half times `capacity`.
+    /// A CDN or a NAT may stand for all visitors, so one address gets most of the places. It never
+    /// gets all of them. All services together have one and a half times `capacity`.
     pub(super) fn enter(
         &self,
         service: &ServiceName,

@@ -1,4 +1,5 @@
-//! Per-thread state. Threads share only the routes and certificates, so the request path is lock-free.
+//! Per-thread state. Threads share only the routes and certificates, so the request path is
+//! lock-free.
 
 use super::access_log::{Entry, Logged, Sampler};
 use super::clients::Clients;
@@ -112,7 +113,8 @@ pub(super) struct Worker {
     random: RefCell<SplitMix>,
 }
 
-/// The thread's own copy of the routes. Sharing one copy would make the threads contend on its reference count.
+/// The thread's own copy of the routes. Sharing one copy would make the threads contend on its
+/// reference count.
 #[derive(Default)]
 struct LocalRoutes {
     normal: Rc<Routes>,
@@ -180,7 +182,8 @@ impl Worker {
         self.crowded.borrow().clone()
     }
 
-    /// Closes idle HTTP connections because there are too many. Otherwise an attacker could lock everyone else out.
+    /// Closes idle HTTP connections because there are too many. Otherwise an attacker could lock
+    /// everyone else out.
     pub(super) fn close_idle_clients(&self) {
         self.crowded.replace(self.closing.child_token()).cancel();
     }
@@ -211,7 +214,8 @@ impl Worker {
             }
         }
 
-        // A TCP connection outlives the route that it began with, and its requests are counted by the current one.
+        // A TCP connection outlives the route that it began with, and its requests are counted by
+        // the current one.
         for route in tables.normal.iter().filter(|route| !route.app.has_requests()) {
             for backend in route.backends() {
                 if let Some(task) = self.tasks.borrow().get(&backend.task) {
@@ -222,8 +226,8 @@ impl Worker {
 
         let old_routes = Rc::clone(&self.routes.borrow().normal);
         let mut ports = self.ports_of_routes.borrow_mut();
-        // Keep a port only if it still finds the same route of the same service. After a deletion, its lookup may
-        // match a route with a shorter path.
+        // Keep a port only if it still finds the same route of the same service. After a deletion,
+        // its lookup may match a route with a shorter path.
         ports.retain(|(_, place), port| {
             let old_service = port.route(&old_routes).map(|route| &route.service);
             let new_route =
@@ -269,7 +273,8 @@ impl Worker {
         }
     }
 
-    /// Waits briefly, or for longer while the service is held. `None` at the deadline, or if too many are waiting.
+    /// Waits briefly, or for longer while the service is held. `None` at the deadline, or if too
+    /// many are waiting.
     async fn wait_for_task(&self, port: &Port, caller: &Caller<'_>) -> Option<Choice> {
         let limits = &self.limits;
         let service = port.route(&self.routes())?.service.clone();
@@ -377,8 +382,8 @@ impl Worker {
         attempt
     }
 
-    /// The wait beyond which a response is unusually slow, derived from the stable revision's p99 latency. `None` if
-    /// that revision hasn't responded yet.
+    /// The wait beyond which a response is unusually slow, derived from the stable revision's p99
+    /// latency. `None` if that revision hasn't responded yet.
     pub(super) fn slow_threshold(&self, attempt: &Attempt) -> Option<Duration> {
         let mut latency = Histogram::default();
         let tasks = self.tasks.borrow();
@@ -411,8 +416,9 @@ impl Worker {
         self.ejected_until.set(self.ejected_until.get().max(next.ejected_until()));
     }
 
-    /// Records that a request has waited far too long. It counts against the task if that has been silent all the
-    /// while, and another task of its revision has responded. If all are slow, ejecting one wouldn't help.
+    /// Records that a request has waited far too long. It counts against the task if that has been
+    /// silent all the while, and another task of its revision has responded. If all are slow,
+    /// ejecting one wouldn't help.
     pub(super) fn record_silence(&self, attempt: &Attempt) {
         let responds = |task: &Task| task.responded.get().is_some_and(|at| at >= attempt.started);
         let is_sibling = |task: &Task| {
@@ -424,15 +430,16 @@ impl Worker {
         let now = Instant::now();
         let siblings = || tasks.values().filter(|task| is_sibling(task) && !task.has_left());
         if !responds(&attempt.task) && siblings().any(|task| responds(task)) {
-            // Anyone can make a task look silent by requesting a slow page, so at least half of them stay.
+            // Anyone can make a task look silent by requesting a slow page, so at least half of
+            // them stay.
             let ejected = siblings().filter(|task| task.health.get().is_ejected(now)).count();
             let may_eject = (ejected + 1) * 2 <= siblings().count();
             self.change_health(&attempt.task.health, |health| health.failed(now, may_eject));
         }
     }
 
-    /// Records that a task refused or reset a connection; a few of these get it ejected. `is_connect` means that the
-    /// connection was never established.
+    /// Records that a task refused or reset a connection; a few of these get it ejected.
+    /// `is_connect` means that the connection was never established.
     pub(super) fn record_connection_failure(
         &self,
         port: &Port,
@@ -449,7 +456,8 @@ impl Worker {
         let may_eject = outlier::may_eject(ejected, tasks.count());
         self.change_health(&attempt.task.health, |health| health.failed(now, may_eject));
 
-        // A reachable machine would have refused the connection immediately, so blame the node for a timeout.
+        // A reachable machine would have refused the connection immediately, so blame the node for
+        // a timeout.
         if is_connect && !attempt.backend.is_local && now - attempt.started >= self.limits.connect {
             self.change_health(&attempt.task.node_health, |health| health.failed(now, true));
         }
@@ -470,7 +478,8 @@ impl Worker {
         }
     }
 
-    /// Writes an access log line if the request is sampled. If it's slow or has failed, the node's history gets it too.
+    /// Writes an access log line if the request is sampled. If it's slow or has failed, the node's
+    /// history gets it too.
     pub(super) fn log(&self, port: &Port, entry: &Entry<'_>) {
         let is_sampled = self.log.borrow_mut().admits(entry);
         if !is_sampled && !entry.is_notable() {
@@ -521,7 +530,8 @@ impl Worker {
         usage
     }
 
-    /// Closes all streams by the end of `within`. Returns the connection tracker, so that the caller can wait on it.
+    /// Closes all streams by the end of `within`. Returns the connection tracker, so that the
+    /// caller can wait on it.
     pub(super) fn retire(&self, within: Duration) -> TaskTracker {
         for task in self.tasks.borrow().values() {
             task.leave(within);

@@ -1,5 +1,5 @@
-//! Stores log records in memory, for the simulator and for tests. The records outlive the node that wrote them, so they
-//! survive a simulated crash and restart.
+//! Stores log records in memory, for the simulator and for tests. The records outlive the node that
+//! wrote them, so they survive a simulated crash and restart.
 
 use super::{Key, LogDb, Op};
 use std::collections::BTreeMap;
@@ -37,8 +37,8 @@ impl MemoryDisk {
         self.lock().full = full;
     }
 
-    /// Makes the disk nearly full, or frees it again. The manager then accepts no new writes, but what Raft itself
-    /// writes still fits.
+    /// Makes the disk nearly full, or frees it again. The manager then accepts no new writes, but
+    /// what Raft itself writes still fits.
     pub fn set_nearly_full(&self, nearly_full: bool) {
         self.lock().nearly_full = nearly_full;
     }

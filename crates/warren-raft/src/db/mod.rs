@@ -1,5 +1,5 @@
-//! The storage engine interface: log records by index, plus a few named values. The trait is small so that each engine
-//! fits in one file.
+//! The storage engine interface: log records by index, plus a few named values. The trait is small
+//! so that each engine fits in one file.
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod memory;
@@ -52,8 +52,9 @@ impl Key {
 /// All calls block. There is one commit at a time, and several threads may read during it.
 ///
 /// # Errors
-/// [`io::ErrorKind::StorageFull`] for a full disk, [`io::ErrorKind::InvalidData`] for a damaged file, and otherwise the
-/// OS error. After a failed commit, the store must be reopened before it is used.
+/// [`io::ErrorKind::StorageFull`] for a full disk, [`io::ErrorKind::InvalidData`] for a damaged
+/// file, and otherwise the OS error. After a failed commit, the store must be reopened before it is
+/// used.
 pub trait LogDb: Send + Sync + 'static {
     /// Applies the changes in order. They are atomic, and durable when this function returns.
     ///
@@ -61,7 +62,8 @@ pub trait LogDb: Send + Sync + 'static {
     /// See the trait. After an error, none of the changes takes effect.
     fn commit(&self, ops: Vec<Op>) -> io::Result<()>;
 
-    /// The records in `range`, in order. It returns as many as fit in `bytes_max`, but at least one if there is one.
+    /// The records in `range`, in order. It returns as many as fit in `bytes_max`, but at least one
+    /// if there is one.
     ///
     /// # Errors
     /// See the trait.
@@ -79,8 +81,8 @@ pub trait LogDb: Send + Sync + 'static {
     /// See the trait.
     fn value(&self, key: Key) -> io::Result<Option<Vec<u8>>>;
 
-    /// Checks for corruption in the parts that reading all records and values doesn't touch. Called once at startup,
-    /// after everything has been read.
+    /// Checks for corruption in the parts that reading all records and values doesn't touch. Called
+    /// once at startup, after everything has been read.
     ///
     /// # Errors
     /// See the trait.
@@ -94,7 +96,8 @@ pub trait LogDb: Send + Sync + 'static {
     }
 }
 
-/// Runs engine code that may panic on an unexpected file. It converts a panic to the error for a damaged file.
+/// Runs engine code that may panic on an unexpected file. It converts a panic to the error for a
+/// damaged file.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = panic

@@ -1,7 +1,9 @@
-//! Allocates disk blocks ahead of a file's growth, so that it can still grow after other programs have filled the disk.
+//! Allocates disk blocks ahead of a file's growth, so that it can still grow after other programs
+//! have filled the disk.
 //!
-//! A follower can't refuse entries, and Raft stops if it can't write one. That would take the whole node down just when
-//! it has to report its full disk. Space that's merely free doesn't help, because whatever fills the disk takes it.
+//! A follower can't refuse entries, and Raft stops if it can't write one. That would take the whole
+//! node down just when it has to report its full disk. Space that's merely free doesn't help,
+//! because whatever fills the disk takes it.
 
 use crate::dir::RESERVE_BYTES;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -33,9 +35,11 @@ impl Preallocation {
         Ok(preallocation)
     }
 
-    /// Allocates what's missing after the file has grown or shrunk. Its length and content stay as they are.
+    /// Allocates what's missing after the file has grown or shrunk. Its length and content stay as
+    /// they are.
     ///
-    /// This is only a precaution, so it's no error if the disk is full already, or if the filesystem can't do it.
+    /// This is only a precaution, so it's no error if the disk is full already, or if the
+    /// filesystem can't do it.
     pub(super) fn renew(&self) {
         if let Err(error) = self.allocate() {
             tracing::trace!(%error, "no space allocated ahead of the log");
@@ -50,7 +54,8 @@ impl Preallocation {
             return Ok(());
         }
 
-        // Below the reserve, the leader refuses writes and snapshots. A precaution mustn't be what causes that.
+        // Below the reserve, the leader refuses writes and snapshots. A precaution mustn't be what
+        // causes that.
         let disk = fstatvfs(&self.file)?;
         if disk.blocks_available() * disk.fragment_size() < missing_bytes + RESERVE_BYTES {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Stores log records in redb, the default engine: one file, copy-on-write B-trees, and one fdatasync per commit.
+//! Stores log records in redb, the default engine: one file, copy-on-write B-trees, and one
+//! fdatasync per commit.
 
 use super::preallocation::Preallocation;
 use super::{Key, LogDb, Op, catch_panic, damaged};
@@ -13,7 +14,8 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 const LOG: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("log");
 const VALUES: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("values");
 
-/// The size of the page cache. The live log is a few MiB, so a larger cache would only waste memory.
+/// The size of the page cache. The live log is a few MiB, so a larger cache would only waste
+/// memory.
 const CACHE_BYTES: usize = 8 << 20;
 
 /// A redb file.
@@ -26,8 +28,8 @@ pub(crate) struct RedbLog {
 impl RedbLog {
     /// Opens or creates the file.
     ///
-    /// If a crash interrupted a commit, redb rolls back to the previous one. The interrupted commit was never
-    /// acknowledged.
+    /// If a crash interrupted a commit, redb rolls back to the previous one. The interrupted commit
+    /// was never acknowledged.
     ///
     /// # Errors
     /// See [`LogDb`].
@@ -73,7 +75,8 @@ impl LogDb for RedbLog {
     fn verify(&self) -> io::Result<()> {
         catch_panic(|| {
             let mut db = self.db.write().unwrap_or_else(PoisonError::into_inner);
-            // False means that redb found inconsistent bookkeeping and rebuilt it. No record is affected.
+            // False means that redb found inconsistent bookkeeping and rebuilt it. No record is
+            // affected.
             db.check_integrity().map_err(error)?;
 
             self.preallocation.renew();

@@ -1,5 +1,6 @@
-//! Stores log records in sled. Its `flush` waits only for `sync_file_range`, which writes neither the file's metadata
-//! nor the drive's cache. So every commit here is a batch, a flush, and an additional fdatasync of sled's file.
+//! Stores log records in sled. Its `flush` waits only for `sync_file_range`, which writes neither
+//! the file's metadata nor the drive's cache. So every commit here is a batch, a flush, and an
+//! additional fdatasync of sled's file.
 
 use super::{Key, LogDb, Op, catch_panic, damaged};
 use sled::{Batch, Db, Tree};
@@ -8,13 +9,14 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-/// sled moves pages that are larger than a quarter of a segment to separate files, which it writes without any sync.
-/// These sizes avoid that. A leaf has up to 16 values before it splits, and some more that are not merged yet. There is
-/// room for 32 parts of 16 KiB.
+/// sled moves pages that are larger than a quarter of a segment to separate files, which it writes
+/// without any sync. These sizes avoid that. A leaf has up to 16 values before it splits, and some
+/// more that are not merged yet. There is room for 32 parts of 16 KiB.
 const SEGMENT_BYTES: usize = 2 << 20;
 const PART_BYTES: usize = 16 << 10;
 
-/// The size of the page cache. The live log is a few MiB, so a larger cache would only waste memory.
+/// The size of the page cache. The live log is a few MiB, so a larger cache would only waste
+/// memory.
 const CACHE_BYTES: u64 = 8 << 20;
 
 /// The first byte of a key. One tree has both kinds, so that one batch is one atomic change.
@@ -131,9 +133,9 @@ impl LogDb for SledLog {
     }
 }
 
-/// Waits until sled has released its file. sled does this on a separate thread, some time after the database was
-/// closed. Warren locks the directory around the file, so only an earlier sled instance of this process can be holding
-/// it.
+/// Waits until sled has released its file. sled does this on a separate thread, some time after the
+/// database was closed. Warren locks the directory around the file, so only an earlier sled
+/// instance of this process can be holding it.
 fn wait_for_lock(path: &Path) -> io::Result<()> {
     match File::open(path) {
         Ok(file) => file.lock(),
@@ -142,8 +144,9 @@ fn wait_for_lock(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the snapshot that sled was writing when it was killed, which 0.34 would report as corruption
-/// (<https://github.com/spacejam/sled/issues/1527>). sled keeps the previous one until it has renamed the new one.
+/// Removes the snapshot that sled was writing when it was killed, which 0.34 would report as
+/// corruption (<https://github.com/spacejam/sled/issues/1527>). sled keeps the previous one until
+/// it has renamed the new one.
 fn remove_partial_snapshot(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     for entry in fs::read_dir(dir)? {

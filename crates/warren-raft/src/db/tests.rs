@@ -1,4 +1,5 @@
-//! Contract tests for all engines: each must behave like an in-memory map, including after being reopened.
+//! Contract tests for all engines: each must behave like an in-memory map, including after being
+//! reopened.
 
 use super::memory::MemoryDisk;
 use super::redb::RedbLog;

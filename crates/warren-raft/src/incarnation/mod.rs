@@ -1,13 +1,15 @@
-//! Decides which incarnation of each manager this manager talks to. An incarnation is one run of a manager's process.
+//! Decides which incarnation of each manager this manager talks to. An incarnation is one run of a
+//! manager's process.
 //!
-//! If a data directory is copied and started a second time, one voter runs twice. It can vote for two candidates in one
-//! term, and acknowledge entries that its copy does not have. Therefore each incarnation picks a random number, which
-//! it includes in every request and response. A manager accepts the incarnation of another manager that it last heard
-//! from, and refuses any other one while that one is active. After a normal restart, the old process is silent, so the
-//! new one is soon accepted. An incarnation that is refused for longer is a duplicate, and stops.
+//! If a data directory is copied and started a second time, one voter runs twice. It can vote for
+//! two candidates in one term, and acknowledge entries that its copy does not have. Therefore each
+//! incarnation picks a random number, which it includes in every request and response. A manager
+//! accepts the incarnation of another manager that it last heard from, and refuses any other one
+//! while that one is active. After a normal restart, the old process is silent, so the new one is
+//! soon accepted. An incarnation that is refused for longer is a duplicate, and stops.
 //!
-//! A copy is also dangerous if the original process has exited, because it lacks what was acknowledged after the copy
-//! was made. The leader remembers this for as long as it leads.
+//! A copy is also dangerous if the original process has exited, because it lacks what was
+//! acknowledged after the copy was made. The leader remembers this for as long as it leads.
 //!
 //! This module only decides. [`crate::rpc`] exchanges the messages.
 
@@ -18,9 +20,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_core::id::{LogIndex, NodeId};
 
-/// How long a manager must continuously refuse another incarnation before that one stops. Messages from a process that
-/// has exited stop within milliseconds, or once a busy machine has drained its receive buffers. This time is much
-/// longer than both.
+/// How long a manager must continuously refuse another incarnation before that one stops. Messages
+/// from a process that has exited stop within milliseconds, or once a busy machine has drained its
+/// receive buffers. This time is much longer than both.
 const CERTAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// A number that no incarnation has. Every manager refuses a message addressed to it.
@@ -79,7 +81,8 @@ pub enum DuplicateNode {
     },
 }
 
-/// The incarnations of the other managers that this manager knows, and which managers refuse its own.
+/// The incarnations of the other managers that this manager knows, and which managers refuse its
+/// own.
 #[derive(Debug)]
 pub(crate) struct Incarnations {
     /// How long an incarnation counts as active after its last message.
@@ -124,15 +127,16 @@ impl Incarnations {
     pub(crate) fn new(timers: &Timers) -> Self {
         Self {
             lease: timers.election_min,
-            // A manager that can't hear a leader sends a pre-vote request at least once per `election_max`. The limit
-            // is three times that, since a response may be lost.
+            // A manager that can't hear a leader sends a pre-vote request at least once per
+            // `election_max`. The limit is three times that, since a response may be lost.
             refusal_gap_max: timers.election_max() * 3,
             known: BTreeMap::new(),
             refused: BTreeMap::new(),
         }
     }
 
-    /// Records a message from `sender`. `member_address` is its address in the committed membership.
+    /// Records a message from `sender`. `member_address` is its address in the committed
+    /// membership.
     ///
     /// # Errors
     /// The reason to refuse the message.
@@ -161,8 +165,8 @@ impl Incarnations {
 
         if peer.sender.incarnation != sender.incarnation {
             let is_active = now.saturating_duration_since(peer.last_seen) < self.lease;
-            // The other managers use the committed address, so the incarnation there replaces a copy at another
-            // address.
+            // The other managers use the committed address, so the incarnation there replaces a
+            // copy at another address.
             let replaces_copy = member_address == Some(sender.address.as_str())
                 && member_address != Some(peer.sender.address.as_str());
             if is_active && !replaces_copy {
@@ -212,14 +216,15 @@ impl Incarnations {
         }
     }
 
-    /// Forgets managers that are no longer members. If one becomes a manager again, it starts with an empty log.
+    /// Forgets managers that are no longer members. If one becomes a manager again, it starts with
+    /// an empty log.
     pub(crate) fn retain(&mut self, is_member: impl Fn(u64) -> bool) {
         self.known.retain(|node, _| is_member(*node));
         self.refused.retain(|node, _| is_member(*node));
     }
 
-    /// Records that the manager `by` refuses this incarnation of `me`. Returns why this manager must stop, once that is
-    /// certain.
+    /// Records that the manager `by` refuses this incarnation of `me`. Returns why this manager
+    /// must stop, once that is certain.
     pub(crate) fn record_refusal(
         &mut self,
         now: Instant,

@@ -103,8 +103,8 @@ fn incarnation_stops_after_continuous_refusal() {
 }
 
 proptest! {
-    /// For any sequence of messages: while one incarnation is active, no other is accepted unless it's at the committed
-    /// address.
+    /// For any sequence of messages: while one incarnation is active, no other is accepted unless
+    /// it's at the committed address.
     #[test]
     fn two_incarnations_are_never_both_accepted_within_the_lease(
         heard in prop::collection::vec((10_u64..14, 0_u64..900), 1..60),

@@ -1,9 +1,10 @@
-//! Stores Raft's log and vote in a [`LogDb`]. It encodes and checks records, updates the watermark, and acknowledges
-//! nothing before it is durable.
+//! Stores Raft's log and vote in a [`LogDb`]. It encodes and checks records, updates the watermark,
+//! and acknowledges nothing before it is durable.
 //!
-//! An append returns as soon as its entries are in memory, so the leader replicates them during its own fsync. They are
-//! flushed in the background, together with all others that arrive before the disk is free (group commit). Every other
-//! use of the engine flushes first, so writes reach the disk in order.
+//! An append returns as soon as its entries are in memory, so the leader replicates them during its
+//! own fsync. They are flushed in the background, together with all others that arrive before the
+//! disk is free (group commit). Every other use of the engine flushes first, so writes reach the
+//! disk in order.
 
 mod recent;
 
@@ -29,18 +30,19 @@ use std::time::Instant;
 use tokio::sync::watch;
 use warren_core::cluster::data_loss::{self, Found, Known, Loss};
 
-/// The place of a named value, which is part of its checksum. The place of a log record is its index.
+/// The place of a named value, which is part of its checksum. The place of a log record is its
+/// index.
 pub(crate) const VALUE_PLACE: u64 = u64::MAX;
 
-/// The maximum size of a message to a follower, unless a single entry is larger. It is below the 4 MiB that gRPC
-/// accepts.
+/// The maximum size of a message to a follower, unless a single entry is larger. It is below the 4
+/// MiB that gRPC accepts.
 const READ_BYTES_MAX: usize = 2 << 20;
 
 /// The read batch size, in bytes, for the check of the whole log at startup.
 const CHECK_BYTES: usize = 4 << 20;
 
-/// The maximum number of unflushed bytes before an append blocks. Followers can commit without the leader's disk, so
-/// nothing else limits how far it falls behind.
+/// The maximum number of unflushed bytes before an append blocks. Followers can commit without the
+/// leader's disk, so nothing else limits how far it falls behind.
 const UNFLUSHED_BYTES_MAX: usize = 16 << 20;
 
 /// The log of one node. Clones share it.
@@ -53,15 +55,16 @@ struct Shared {
     path: PathBuf,
     faults: FaultCell,
     watermark: Mutex<WatermarkState>,
-    /// Bytes of entries since the snapshot from which this node started, including those of earlier runs.
+    /// Bytes of entries since the snapshot from which this node started, including those of earlier
+    /// runs.
     written_bytes: AtomicU64,
     recent: Mutex<Recent>,
     unflushed: Mutex<Unflushed>,
     /// Held during a flush.
     flushing: Mutex<()>,
     db: Arc<dyn LogDb>,
-    /// Keeps the directory locked while the engine is open. Fields are dropped in order, so this one comes after the
-    /// engine.
+    /// Keeps the directory locked while the engine is open. Fields are dropped in order, so this
+    /// one comes after the engine.
     _dir: Option<StoreDir>,
     /// Dropped after the engine, so that the receiver knows when the files are closed.
     _open: watch::Sender<()>,
@@ -82,13 +85,15 @@ struct Unflushed {
 }
 
 impl LogStore {
-    /// Opens a log. It checks everything that is stored, and fails if the parts are inconsistent. This function blocks.
+    /// Opens a log. It checks everything that is stored, and fails if the parts are inconsistent.
+    /// This function blocks.
     ///
-    /// `applied` is the last entry of the newest snapshot, and `path` is the file to name in errors. When the engine is
-    /// closed, `dir` is released, and then `open` is dropped.
+    /// `applied` is the last entry of the newest snapshot, and `path` is the file to name in
+    /// errors. When the engine is closed, `dir` is released, and then `open` is dropped.
     ///
     /// # Errors
-    /// The engine fails, a record is damaged or missing, or something that was acknowledged is gone.
+    /// The engine fails, a record is damaged or missing, or something that was acknowledged is
+    /// gone.
     pub(crate) fn open(
         db: Arc<dyn LogDb>,
         path: PathBuf,
@@ -121,7 +126,8 @@ impl LogStore {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Bytes of entries since the snapshot from which this node started, including those of earlier runs.
+    /// Bytes of entries since the snapshot from which this node started, including those of earlier
+    /// runs.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
@@ -143,7 +149,8 @@ impl LogStore {
         let shared = Arc::clone(&self.shared);
         let work = |shared: &Shared| shared.flush().and_then(|()| work(shared));
         let result = if shared.db.blocks() {
-            // The last `Arc` may be dropped on that thread. This is fine, since closing an engine also blocks.
+            // The last `Arc` may be dropped on that thread. This is fine, since closing an engine
+            // also blocks.
             let result = tokio::task::spawn_blocking(move || work(&shared)).await;
             result.unwrap_or_else(|error| {
                 Err(io_fault("use", &self.shared.path, io::Error::other(error)))
@@ -201,7 +208,8 @@ impl Shared {
             Err(error) if durability == Durability::Synced => {
                 Err(io_fault("write to", &self.path, error))
             }
-            // A stale watermark is behind the log. It may miss a loss, but never reports a false one.
+            // A stale watermark is behind the log. It may miss a loss, but never reports a false
+            // one.
             Err(error) => {
                 tracing::warn!(error = %error, "watermark not written");
                 Ok(())
@@ -267,8 +275,8 @@ impl Shared {
         io_fault("read", &self.path, error)
     }
 
-    /// Reads everything once. It checks that each record is intact, that none is missing, and that nothing acknowledged
-    /// is gone.
+    /// Reads everything once. It checks that each record is intact, that none is missing, and that
+    /// nothing acknowledged is gone.
     fn check(
         &self,
         expected: &Watermark,
@@ -292,8 +300,9 @@ impl Shared {
             }
         })?;
 
-        // An entry can be committed before it's durable here, so the commit point may be past the end of the log. Clamp
-        // it if both are from the same leader, whose earlier entries are committed too. Otherwise, forget it.
+        // An entry can be committed before it's durable here, so the commit point may be past the
+        // end of the log. Clamp it if both are from the same leader, whose earlier entries are
+        // committed too. Otherwise, forget it.
         let committed = match (expected.committed, last) {
             (Some(committed), Some(last)) if committed <= last => Some(committed),
             (Some(committed), Some(last)) if committed.leader_id == last.leader_id => Some(last),
@@ -302,8 +311,8 @@ impl Shared {
         Ok(Watermark { last: last.map(|id| id.index), committed, vote })
     }
 
-    /// Checks that the entries after `purged` are intact and contiguous, and returns the end of the log. Those after
-    /// `applied` are added to `written_bytes`.
+    /// Checks that the entries after `purged` are intact and contiguous, and returns the end of the
+    /// log. Those after `applied` are added to `written_bytes`.
     fn check_entries(
         &self,
         purged: Option<LogId>,
@@ -394,8 +403,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         .await
     }
 
-    /// Stores the committed index in the watermark only. It need not be durable: it just shortens the wait after a
-    /// restart.
+    /// Stores the committed index in the watermark only. It need not be durable: it just shortens
+    /// the wait after a restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let set = self
             .shared
@@ -442,9 +451,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if is_full || !shared.db.blocks() {
             return self.flush_then(|_| Ok(())).await;
         }
-        // If other appends are waiting, the flush that the first one started will take these entries too.
+        // If other appends are waiting, the flush that the first one started will take these
+        // entries too.
         if is_first {
-            // Detach the task: the callbacks report its result, and a shutdown waits until it releases the engine.
+            // Detach the task: the callbacks report its result, and a shutdown waits until it
+            // releases the engine.
             drop(tokio::task::spawn_blocking(move || shared.flush()));
         }
         Ok(())
@@ -454,8 +465,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = last.map(|id| id.index);
         let from = last.map_or(0, |last| last + 1);
         self.flush_then(move |shared| {
-            // The watermark is updated first, and durably. A watermark that is ahead of the log would look like lost
-            // entries.
+            // The watermark is updated first, and durably. A watermark that is ahead of the log
+            // would look like lost entries.
             shared.set_watermark(Durability::Synced, |watermark| watermark.last = last)?;
             shared.lock_recent().truncate(from);
             shared.commit(vec![Op::TruncateFrom(from)])

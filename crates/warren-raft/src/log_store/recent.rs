@@ -1,15 +1,17 @@
-//! Caches the end of the log in memory. New entries are read back immediately, by each follower's replication task and
-//! by the state machine. The cache avoids reading them from the engine and decoding them.
+//! Caches the end of the log in memory. New entries are read back immediately, by each follower's
+//! replication task and by the state machine. The cache avoids reading them from the engine and
+//! decoding them.
 
 use crate::types::RawEntry;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The cache's capacity in bytes: the size of one message to a follower, so followers that keep up never cause disk
-/// reads.
+/// The cache's capacity in bytes: the size of one message to a follower, so followers that keep up
+/// never cause disk reads.
 pub(super) const BYTES_MAX: usize = super::READ_BYTES_MAX;
 
-/// A contiguous suffix of the log. It may have fewer entries than the log, but never different ones.
+/// A contiguous suffix of the log. It may have fewer entries than the log, but never different
+/// ones.
 #[derive(Default)]
 pub(super) struct Recent {
     /// Each entry, with the size of its record.
@@ -46,8 +48,8 @@ impl Recent {
         }
     }
 
-    /// The entries of `range`: as many as fit in `bytes_max`, but at least one. `None` if a part of the range is
-    /// missing here, so that the caller must read it from the engine.
+    /// The entries of `range`: as many as fit in `bytes_max`, but at least one. `None` if a part of
+    /// the range is missing here, so that the caller must read it from the engine.
     pub(super) fn read(&self, range: &Range<u64>, bytes_max: usize) -> Option<Vec<RawEntry>> {
         let first = self.entries.front()?.0.log_id.index;
         if range.is_empty() || range.start < first || range.end > self.end()? {

@@ -1,6 +1,8 @@
-//! The format of a stored value: a format version, a checksum, and the value as [`codec`] encodes it.
+//! The format of a stored value: a format version, a checksum, and the value as [`codec`] encodes
+//! it.
 //!
-//! The checksum includes the place where the value is stored, so that it also detects a record at a wrong index.
+//! The checksum includes the place where the value is stored, so that it also detects a record at a
+//! wrong index.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,5 @@
-//! Corruption is never mistaken for data, and another build's data is never mistaken for corruption.
+//! Corruption is never mistaken for data, and another build's data is never mistaken for
+//! corruption.
 
 use super::*;
 use crate::error::StorageFault;

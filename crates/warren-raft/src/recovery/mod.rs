@@ -1,5 +1,5 @@
-//! Offline operations on a stopped manager's log: reading the state from it, creating a log that starts from a given
-//! state, and serializing a state for a backup.
+//! Offline operations on a stopped manager's log: reading the state from it, creating a log that
+//! starts from a given state, and serializing a state for a backup.
 
 use crate::dir::{self, StoreDir, sync_dir};
 use crate::error::{FaultCell, StartError, StorageFault};
@@ -28,7 +28,8 @@ const STAGING_DIR: &str = "recovering";
 /// What a stopped manager has on its disk.
 #[derive(Clone, Debug)]
 pub struct LogContent {
-    /// The state after every entry that this manager has, committed or not. Any of them may have been acknowledged.
+    /// The state after every entry that this manager has, committed or not. Any of them may have
+    /// been acknowledged.
     pub state: State,
     /// The last of these entries.
     pub last: LogIndex,
@@ -106,7 +107,8 @@ pub struct NewLog {
     pub state: State,
     /// The only voter.
     pub node: NodeId,
-    /// The address at which other nodes reach it. If it is wrong, it is corrected when the node reports its address.
+    /// The address at which other nodes reach it. If it is wrong, it is corrected when the node
+    /// reports its address.
     pub address: String,
     /// A term that is newer than any that the cluster had.
     pub term: u64,
@@ -159,7 +161,8 @@ pub fn create_log(data_dir: &Path, kind: &StoreKind, new_log: &NewLog) -> Result
     Ok(())
 }
 
-/// Atomically replaces the log in `data_dir` with a new one. The old log is kept, and this function returns its path.
+/// Atomically replaces the log in `data_dir` with a new one. The old log is kept, and this function
+/// returns its path.
 ///
 /// # Errors
 /// The new log cannot be written. The old log is then where it was.

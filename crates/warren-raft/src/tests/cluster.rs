@@ -1,4 +1,5 @@
-//! Black-box tests of managers: acknowledged writes survive whatever happens to the process or the leader.
+//! Black-box tests of managers: acknowledged writes survive whatever happens to the process or the
+//! leader.
 
 use super::support::{Manager, PATIENCE, found, join, label, options, set_label, three, until};
 use crate::tests::local_network::LocalNetwork;
@@ -351,7 +352,8 @@ async fn a_broken_disk_stops_the_manager_with_the_reason() {
     manager.stop().await.unwrap();
 }
 
-/// A manager's outgoing link, which carries 100 kB/s. The time that it takes counts towards the timeout.
+/// A manager's outgoing link, which carries 100 kB/s. The time that it takes counts towards the
+/// timeout.
 struct SlowLink(Arc<dyn Transport>);
 
 #[async_trait::async_trait]

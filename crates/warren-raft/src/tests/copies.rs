@@ -1,4 +1,5 @@
-//! Tests of copied data directories: started alongside the original, or in its place after the original has moved on.
+//! Tests of copied data directories: started alongside the original, or in its place after the
+//! original has moved on.
 
 use super::support::{
     Manager, PATIENCE, copied, disks_idle, found, label, options, set_label, until,
@@ -14,12 +15,12 @@ use warren_core::id::NodeId;
 
 const TWO: NodeId = NodeId(2);
 
-/// Longer timeouts than in production. A leader remembers what the others have acknowledged only while it stays the
-/// leader, so a slow link must not cause an election.
+/// Longer timeouts than in production. A leader remembers what the others have acknowledged only
+/// while it stays the leader, so a slow link must not cause an election.
 const PATIENT: Timers = Timers { election_min: Duration::from_millis(1_500), ..TIMERS };
 
-/// How long it takes to empty a manager and start it again. On a paused clock, the new process would otherwise be a
-/// member before the last responses of the old one have arrived.
+/// How long it takes to empty a manager and start it again. On a paused clock, the new process
+/// would otherwise be a member before the last responses of the old one have arrived.
 const RESTART: Duration = Duration::from_millis(500);
 
 /// Three managers, each on its own disk. The first is the leader.
@@ -37,8 +38,8 @@ async fn cluster() -> (LocalNetwork, Vec<TempDir>, Vec<Manager>) {
     first.raft.add_learner(NodeId(3), "n3").await.unwrap();
     first.raft.set_voters(&BTreeSet::from([NodeId(1), TWO, NodeId(3)])).await.unwrap();
     first.raft.propose(found()).await.unwrap();
-    // The response comes as soon as a quorum has the entry. The last manager may still be writing, and a copy of its
-    // files would then be damaged.
+    // The response comes as soon as a quorum has the entry. The last manager may still be writing,
+    // and a copy of its files would then be damaged.
     for manager in &managers {
         manager.until("it has the log", |state| state.cluster().is_some()).await;
     }

@@ -1,6 +1,6 @@
-//! Tests of data directories damaged by a crash, a disk or an operator. They're repaired if no acknowledged write is
-//! affected, and otherwise refused with an error that names the file, the damage and the remedy. The state never
-//! differs from what was acknowledged.
+//! Tests of data directories damaged by a crash, a disk or an operator. They're repaired if no
+//! acknowledged write is affected, and otherwise refused with an error that names the file, the
+//! damage and the remedy. The state never differs from what was acknowledged.
 
 use super::support::{ME, Manager, copied, found, options, set_label};
 use crate::error::FaultCell;
@@ -25,7 +25,8 @@ struct Image {
     log: Vec<RawEntry>,
 }
 
-/// Three images: a killed process with one commit fewer, a killed process, and a process that shut down cleanly.
+/// Three images: a killed process with one commit fewer, a killed process, and a process that shut
+/// down cleanly.
 struct Images {
     kind: StoreKind,
     before: Image,
@@ -43,7 +44,8 @@ impl Images {
             manager.raft.propose(found()).await.unwrap();
             let mut before = None;
             for count in 0..=120 {
-                // All commits are durable while nothing is in flight, so a copy now is what a kill now would leave.
+                // All commits are durable while nothing is in flight, so a copy now is what a kill
+                // now would leave.
                 before = Some(copied(dir.path()));
                 let needle = format!("needle-{count:03}");
                 manager.raft.propose(vec![set_label("count", &needle)]).await.unwrap();
@@ -86,7 +88,8 @@ fn damaged(error: &StartError) -> bool {
     matches!(error, StartError::Storage(StorageFault::Damaged { .. }))
 }
 
-/// Runs `case` with many inputs. It loops over proptest's values directly, so that the images are built only once.
+/// Runs `case` with many inputs. It loops over proptest's values directly, so that the images are
+/// built only once.
 fn cases<S: Strategy>(count: u32, strategy: &S, mut case: impl FnMut(S::Value)) {
     let mut proposer = proptest::test_runner::TestRunner::deterministic();
     for _ in 0..count {
@@ -126,7 +129,8 @@ fn bit_flip_in_sled_is_detected_or_harmless() {
     a_flipped_bit_is_found_or_meaningless(StoreKind::Sled);
 }
 
-/// A torn write: after a power loss, any subset of the pages that the last commit wrote may be on disk.
+/// A torn write: after a power loss, any subset of the pages that the last commit wrote may be on
+/// disk.
 fn a_torn_last_commit_counts_whole_or_not_at_all(kind: StoreKind) {
     let images = Images::make(kind);
     let before = fs::read(images.file(&images.before.dir)).unwrap();

@@ -199,8 +199,8 @@ async fn followers_wait_out_the_lease_if_the_leaders_machine_is_lost() {
     measure_failovers(10, TestCluster::lose, "lost", |waited_for| waited_for == 10).await;
 }
 
-/// Stops this many leaders in the given way, and returns how many failovers took as long as if the followers knew
-/// nothing about the leader's fate.
+/// Stops this many leaders in the given way, and returns how many failovers took as long as if the
+/// followers knew nothing about the leader's fate.
 async fn measure_failovers(
     rounds: usize,
     end: impl AsyncFn(&mut TestCluster, NodeId),

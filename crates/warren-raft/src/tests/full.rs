@@ -22,8 +22,8 @@ async fn leader_with_full_disk_transfers_to_a_manager_with_space() {
     site.disk(TWO).set_nearly_full(true);
     let (leader, _) = write_somewhere(&all(&site), &set_label("a", "yes")).await;
     assert_eq!(leader, THREE);
-    // They keep following with the space they have left, and don't take over when the leader dies as long as there is
-    // another candidate.
+    // They keep following with the space they have left, and don't take over when the leader dies
+    // as long as there is another candidate.
     site.converge().await;
     site.disk(TWO).set_nearly_full(false);
     site.kill(THREE).await;

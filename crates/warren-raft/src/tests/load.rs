@@ -1,5 +1,5 @@
-//! Tests under load on an unreliable network: every acknowledged write is kept exactly once, in an order that is
-//! consistent with what the clients observed.
+//! Tests under load on an unreliable network: every acknowledged write is kept exactly once, in an
+//! order that is consistent with what the clients observed.
 
 #![expect(clippy::print_stdout, reason = "figures are printed for people, and never asserted")]
 
@@ -129,8 +129,8 @@ fn written(state: &State) -> Vec<(LogIndex, String, u32, u32)> {
     scaled.collect()
 }
 
-/// Checks that every acknowledged write is in `state` exactly once, after the value that it was compared with, and in
-/// an order that is consistent with what the clients observed.
+/// Checks that every acknowledged write is in `state` exactly once, after the value that it was
+/// compared with, and in an order that is consistent with what the clients observed.
 fn check(node: NodeId, state: &State, service: ServiceId, history: &[Acknowledged]) {
     let written = written(state);
     let mut value = 0;
@@ -209,7 +209,8 @@ async fn inject_fault(site: &mut TestCluster, run: &Run, rng: &mut SplitMix, nod
 
 async fn survive(count: u64, seed: u64, troubles: u32) {
     let mut site = TestCluster::compacting(count).await;
-    // Disks of different speeds, so that entries are replicated and committed while some haven't flushed them.
+    // Disks of different speeds, so that entries are replicated and committed while some haven't
+    // flushed them.
     for id in 1..=count {
         site.disk(NodeId(id)).set_latency(Duration::from_millis(id * id));
     }
@@ -280,8 +281,8 @@ async fn a_slow_follower_delays_no_writes_and_no_election_follows() {
     site.end().await;
 }
 
-// Regression test: one setting used to be both the heartbeat interval and the response timeout. Here a response takes
-// longer than a heartbeat interval, whichever manager is the leader.
+// Regression test: one setting used to be both the heartbeat interval and the response timeout.
+// Here a response takes longer than a heartbeat interval, whichever manager is the leader.
 #[tokio::test(start_paused = true)]
 async fn quorum_slower_than_the_heartbeat_interval_is_tolerated() {
     let mut site = TestCluster::new(3).await;
@@ -367,7 +368,8 @@ async fn a_manager_that_moves_is_found_at_its_new_address() {
     site.end().await;
 }
 
-/// These replicate entries while a slow disk is still flushing them. A paused clock would stand still during the flush.
+/// These replicate entries while a slow disk is still flushing them. A paused clock would stand
+/// still during the flush.
 mod real_time {
     use super::*;
 

@@ -1,5 +1,5 @@
-//! A simulated network for several managers in one process. It uses calls instead of
-//! sockets. Links can be cut in one direction or both, and messages can be dropped, delayed or duplicated.
+//! A simulated network for several managers in one process. It uses calls instead of sockets. Links
+//! can be cut in one direction or both, and messages can be dropped, delayed or duplicated.
 
 use crate::Raft;
 use crate::transport::{Rpc, Transport, TransportError};
@@ -11,7 +11,8 @@ use tokio::time::{sleep, timeout};
 use warren_core::id::NodeId;
 use warren_core::split_mix::SplitMix;
 
-/// The minimum delay of a message. Without one, a paused clock would never advance while managers keep writing.
+/// The minimum delay of a message. Without one, a paused clock would never advance while managers
+/// keep writing.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
 /// The network between the managers of one process. Clones share it.
@@ -75,8 +76,8 @@ impl LocalNetwork {
         self.lock().managers.insert(node, raft);
     }
 
-    /// Simulates the exit of the node's process. Nothing reaches it, and others see that nothing listens at its
-    /// address.
+    /// Simulates the exit of the node's process. Nothing reaches it, and others see that nothing
+    /// listens at its address.
     pub(crate) fn detach(&self, node: NodeId) {
         self.lock().managers.remove(&node);
     }
@@ -91,8 +92,8 @@ impl LocalNetwork {
         }
     }
 
-    /// Cuts the link from one node to another, or restores it. The opposite direction still works. Nobody gets an
-    /// error: messages just time out.
+    /// Cuts the link from one node to another, or restores it. The opposite direction still works.
+    /// Nobody gets an error: messages just time out.
     pub(crate) fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
         let mut inner = self.lock();
         if cut {

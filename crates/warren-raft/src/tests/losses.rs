@@ -1,5 +1,5 @@
-//! Tests of managers that come back without entries that they acknowledged: they must not participate, and no
-//! acknowledged change is lost.
+//! Tests of managers that come back without entries that they acknowledged: they must not
+//! participate, and no acknowledged change is lost.
 
 use super::support::{
     ME, Manager, PATIENCE, copied, disks_idle, found, join, label, options, set_label, three,
@@ -83,8 +83,8 @@ async fn manager_that_lost_entries_refuses_to_start_with_a_remedy() {
     }
 }
 
-/// One of three managers is down while the other two acknowledge a change, and then one of those loses its log without
-/// noticing. With its vote, the first could be elected without the change.
+/// One of three managers is down while the other two acknowledge a change, and then one of those
+/// loses its log without noticing. With its vote, the first could be elected without the change.
 #[tokio::test(start_paused = true)]
 async fn manager_without_a_log_does_not_vote() {
     let network = LocalNetwork::new();

@@ -104,7 +104,8 @@ pub(crate) fn options(data_dir: &Path, store: StoreKind) -> Options {
     }
 }
 
-/// The production election timeouts, with more heartbeats. On a busy machine, shorter ones depose healthy leaders.
+/// The production election timeouts, with more heartbeats. On a busy machine, shorter ones depose
+/// healthy leaders.
 pub(crate) fn quick() -> Timers {
     Timers { heartbeat: Duration::from_millis(50), propose: PATIENCE, ..TIMERS }
 }
@@ -163,7 +164,8 @@ impl TestCluster {
             first.add_learner(NodeId(id), &format!("n{id}")).await.unwrap();
         }
         first.set_voters(&(1..=count).map(NodeId).collect()).await.unwrap();
-        // That only needed a majority. A manager that was cut off now might still think that it's a learner.
+        // That only needed a majority. A manager that was cut off now might still think that it's a
+        // learner.
         let has_joined = |manager: &Manager| {
             let status = manager.raft.status();
             status.learners.is_empty()
@@ -274,7 +276,8 @@ pub(crate) async fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -
     timeout(PATIENCE, looked).await.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
-/// Waits for the disk writes in progress. It needs a paused clock, which stands still until they're done.
+/// Waits for the disk writes in progress. It needs a paused clock, which stands still until they're
+/// done.
 pub(crate) async fn disks_idle() {
     sleep(Duration::from_millis(10)).await;
 }

@@ -1,6 +1,6 @@
-//! The simulated agents and their sessions. A session delivers messages in order, or it breaks. Only traffic views have
-//! a lower priority, so other messages can overtake them. An agent without a session keeps working, and tries one
-//! manager after the other until a leader accepts it.
+//! The simulated agents and their sessions. A session delivers messages in order, or it breaks.
+//! Only traffic views have a lower priority, so other messages can overtake them. An agent without
+//! a session keeps working, and tries one manager after the other until a leader accepts it.
 
 use super::leader::Leader;
 use super::message::{ToAgent, ToLeader};
@@ -117,7 +117,8 @@ impl Cluster {
             let wait = self.rng.span(1, 30);
             self.schedule(wait, ClusterEvent::Attach { node, id, manager });
         } else if !self.managers[manager].up && !self.rng.one_in(8) {
-            // The manager's node refuses the connection. A node without power would not respond at all.
+            // The manager's node refuses the connection. A node without power would not respond at
+            // all.
             self.disconnect(node, id);
         }
     }
@@ -307,7 +308,8 @@ impl Cluster {
         }
     }
 
-    /// Starts an accepted session. The agent reports all of its tasks, because the leader may not know them.
+    /// Starts an accepted session. The agent reports all of its tasks, because the leader may not
+    /// know them.
     fn welcome(&mut self, node: NodeId, id: u64) {
         let Some(agent) = self.agents.get_mut(&node) else { return };
         if let Some(link) = agent.link.as_mut() {
@@ -365,7 +367,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a heartbeat, with the agent's current assignments and the traffic epoch of its DNS server.
+    /// Sends a heartbeat, with the agent's current assignments and the traffic epoch of its DNS
+    /// server.
     pub(super) fn send_heartbeat(&mut self, id: NodeId, link: u64, repeat: bool) {
         let Some(agent) = self.agents.get(&id).filter(|agent| agent.open(link).is_some()) else {
             return;

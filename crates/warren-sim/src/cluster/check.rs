@@ -16,8 +16,8 @@ use warren_core::traffic::{self, TrafficView};
 
 /// How many entries pass between full comparisons of the managers' states.
 const COMPARE_EVERY: u64 = 8;
-/// The maximum number of consecutive plans, each within [`SOON`] of the previous one. A rollout that skips 100 steps
-/// needs fewer.
+/// The maximum number of consecutive plans, each within [`SOON`] of the previous one. A rollout
+/// that skips 100 steps needs fewer.
 const PLANS_MAX: u32 = 300;
 const SOON: Duration = Duration::from_millis(500);
 
@@ -33,7 +33,8 @@ impl Cluster {
         }
     }
 
-    /// Commits an entry. It takes effect, and the world's checks see it from its author's point of view.
+    /// Commits an entry. It takes effect, and the world's checks see it from its author's point of
+    /// view.
     pub(super) fn commit(&mut self, entry: &Arc<LogEntry>) -> Vec<Result<Applied, Rejection>> {
         let index = entry.index;
         let term_start = self.check_log_order(entry);
@@ -71,7 +72,8 @@ impl Cluster {
         results
     }
 
-    /// Checks that an entry may follow the committed ones. Returns the cluster time at which its term began.
+    /// Checks that an entry may follow the committed ones. Returns the cluster time at which its
+    /// term began.
     fn check_log_order(&mut self, entry: &Arc<LogEntry>) -> ClusterTime {
         let LogEntry { term, author, index, .. } = **entry;
         let first = self.terms.entry(term).or_insert_with(|| Arc::clone(entry));
@@ -97,7 +99,8 @@ impl Cluster {
         self.expect(self.plans < PLANS_MAX, "L4: plans come to an end", about);
     }
 
-    /// I15: every manager applies exactly the committed entries, and all managers reach the same state.
+    /// I15: every manager applies exactly the committed entries, and all managers reach the same
+    /// state.
     pub(super) fn check_applied(&mut self, manager: usize, entry: &Arc<LogEntry>) {
         let nth = usize::try_from(entry.index - self.committed[0].index).unwrap_or(usize::MAX);
         let same = self.committed.get(nth).is_some_and(|committed| Arc::ptr_eq(committed, entry));
@@ -120,8 +123,8 @@ impl Cluster {
         self.expect(agrees, "I15: managers come to the same state", about);
     }
 
-    /// Checks Raft's leader completeness, so that no acknowledged entry is lost: every elected leader has all committed
-    /// entries.
+    /// Checks Raft's leader completeness, so that no acknowledged entry is lost: every elected
+    /// leader has all committed entries.
     pub(super) fn check_elected(&mut self, manager: usize) {
         let member = &self.managers[manager];
         let missing =
@@ -131,7 +134,8 @@ impl Cluster {
         self.compare(manager);
     }
 
-    /// Checks the plan of a leader that has applied all committed entries. The plan is `delay_ms` milliseconds late.
+    /// Checks the plan of a leader that has applied all committed entries. The plan is `delay_ms`
+    /// milliseconds late.
     pub(super) fn check_plan(
         &mut self,
         manager: usize,
@@ -158,9 +162,9 @@ impl Cluster {
         }
     }
 
-    /// Checks that the cluster has converged after all faults have ended. There must be one leader, identical state on
-    /// all managers and nothing to plan. Every node must run its assignments, and every DNS server must answer with the
-    /// ready tasks.
+    /// Checks that the cluster has converged after all faults have ended. There must be one leader,
+    /// identical state on all managers and nothing to plan. Every node must run its assignments,
+    /// and every DNS server must answer with the ready tasks.
     ///
     /// # Errors
     /// The first condition that is not met.

@@ -1,5 +1,6 @@
-//! Leader elections. An election takes no time and follows Raft's election restriction: a manager whose log is behind
-//! that of a majority isn't elected. A leader that is cut off still considers itself the leader for a while.
+//! Leader elections. An election takes no time and follows Raft's election restriction: a manager
+//! whose log is behind that of a majority isn't elected. A leader that is cut off still considers
+//! itself the leader for a while.
 
 use super::entry::Origin;
 use super::log::{Leadership, Progress};
@@ -58,7 +59,8 @@ impl Cluster {
         self.become_leader(candidates[usize::try_from(nth).unwrap_or(0)]);
     }
 
-    /// Whether a majority would vote for `candidate`: those that it reaches, and whose log isn't ahead of its own.
+    /// Whether a majority would vote for `candidate`: those that it reaches, and whose log isn't
+    /// ahead of its own.
     fn can_win(&self, candidate: usize) -> bool {
         let last = self.managers[candidate].last_log_id();
         let grants_vote = |voter: &usize| {
@@ -128,14 +130,16 @@ impl Cluster {
         self.schedule(wait, ClusterEvent::Elect);
     }
 
-    /// Crashes a manager. Log entries that are not on its disk are lost. With `torn`, all unsynced entries are lost.
+    /// Crashes a manager. Log entries that are not on its disk are lost. With `torn`, all unsynced
+    /// entries are lost.
     pub(super) fn crash(&mut self, manager: usize, torn: bool) {
         let first = self.managers[manager].synced;
         let last = self.managers[manager].last();
         // The kernel may have written entries that were not synced yet.
         let kept = if torn { first } else { self.rng.between(first, last) };
         let member = &mut self.managers[manager];
-        // A follower applies entries before they're on its own disk, so its snapshot may be ahead of its log.
+        // A follower applies entries before they're on its own disk, so its snapshot may be ahead
+        // of its log.
         let kept = kept.max(member.snapshot.index);
         member.truncate_after(kept);
         member.synced = kept;
@@ -162,7 +166,8 @@ impl Cluster {
         member.up = true;
         member.partition = 0;
 
-        // There are no heartbeats here, so a leader has to retransmit its commit index if the next message is lost.
+        // There are no heartbeats here, so a leader has to retransmit its commit index if the next
+        // message is lost.
         let commit_index = member.commit_index;
         for leader in 0..self.managers.len() {
             if let Some(lead) = self.managers[leader].lead.as_mut() {

@@ -40,11 +40,12 @@ impl FaultTrigger {
     }
 }
 
-/// A fault that starts at once. A number selects the manager or the node, modulo how many exist. Without a number, the
-/// fault affects the leader.
+/// A fault that starts at once. A number selects the manager or the node, modulo how many exist.
+/// Without a number, the fault affects the leader.
 #[derive(Clone, Debug)]
 pub enum ClusterFault {
-    /// A manager crashes and restarts. With `torn`, its disk loses everything that was not yet synced.
+    /// A manager crashes and restarts. With `torn`, its disk loses everything that was not yet
+    /// synced.
     Crash {
         /// The manager.
         manager: Option<usize>,
@@ -372,7 +373,8 @@ impl Cluster {
         }
     }
 
-    /// Takes a snapshot on every manager, and lets everything continue from there. `copy` writes and reads a snapshot.
+    /// Takes a snapshot on every manager, and lets everything continue from there. `copy` writes
+    /// and reads a snapshot.
     pub fn snapshot(&mut self, copy: impl Fn(&State) -> State) {
         self.world.state = copy(&self.world.state);
         for manager in self.managers.iter_mut().filter(|manager| manager.up) {
@@ -380,8 +382,8 @@ impl Cluster {
         }
     }
 
-    /// Ends all faults: every manager and node runs and is reachable, every disk works, and all hooks respond. Pending
-    /// messages still arrive at their own time.
+    /// Ends all faults: every manager and node runs and is reachable, every disk works, and all
+    /// hooks respond. Pending messages still arrive at their own time.
     pub fn heal(&mut self) {
         self.lost_answers = 0;
         self.triggers.clear();

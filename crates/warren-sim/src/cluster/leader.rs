@@ -1,5 +1,6 @@
-//! One term of a leader: the reports that it receives, its plans and its messages. It starts with only the replicated
-//! state. As in a real manager, [`Observer`], [`reconcile::decide`] and [`traffic::view`] make the decisions.
+//! One term of a leader: the reports that it receives, its plans and its messages. It starts with
+//! only the replicated state. As in a real manager, [`Observer`], [`reconcile::decide`] and
+//! [`traffic::view`] make the decisions.
 
 use super::entry::Origin;
 use super::message::{ToAgent, ToLeader};
@@ -22,7 +23,8 @@ use warren_core::spec::{HealthCheck, Probe};
 use warren_core::time::{ClusterTime, millis};
 use warren_core::traffic;
 
-/// How long a new leader collects reports before it sends traffic views. This is the default of real managers.
+/// How long a new leader collects reports before it sends traffic views. This is the default of
+/// real managers.
 const WARM_UP: Duration = Duration::from_secs(10);
 /// The delay before retrying a failed write of task changes.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -33,7 +35,8 @@ const BACKOFF_MS_MIN: u64 = 100;
 const BACKOFF_MS_MAX: u64 = 5_000;
 /// How long a proposer waits for the result of its entry.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time after which a node that has not acknowledged its assignments gets all of them again, in milliseconds.
+/// The time after which a node that has not acknowledged its assignments gets all of them again, in
+/// milliseconds.
 const RESYNC_AFTER_MS: u64 = 30_000;
 /// How often the leader checks for silent nodes that other nodes should probe, in milliseconds.
 const PROBE_EVERY_MS: u64 = 750;
@@ -144,7 +147,8 @@ impl Cluster {
         self.sync_assignments(manager);
     }
 
-    /// Reacts to new reports or applied entries: sends new traffic views and schedules a round of planning.
+    /// Reacts to new reports or applied entries: sends new traffic views and schedules a round of
+    /// planning.
     pub(super) fn publish_changes(&mut self, manager: usize, cause: PublishCause) {
         let time = self.time_of(manager);
         let now = self.world.now;
@@ -305,12 +309,13 @@ impl Cluster {
             }
             ToLeader::Heartbeat { at, assignments, epoch, sent, runtime_down } => {
                 leader.observer.acked(node, epoch, time);
-                // Problems aren't part of a simulated heartbeat, so keep those that a test has reported.
+                // Problems aren't part of a simulated heartbeat, so keep those that a test has
+                // reported.
                 let problems = leader.observed().nodes[&node].problems.clone();
                 leader.observer.record_problems(node, problems, runtime_down);
 
-                // Different assignments are normal while an update is in flight, so resend them only if the agent
-                // claims to be up to date, or the update is overdue.
+                // Different assignments are normal while an update is in flight, so resend them
+                // only if the agent claims to be up to date, or the update is overdue.
                 let is_overdue = now >= session.sent_at + RESYNC_AFTER_MS;
                 let needs_resync =
                     session.assignments != assignments && (at == session.sent_index || is_overdue);
@@ -384,7 +389,8 @@ impl Cluster {
         }
     }
 
-    /// Starts the timeout of a proposer. Sometimes the proposer learns nothing although its entry was committed.
+    /// Starts the timeout of a proposer. Sometimes the proposer learns nothing although its entry
+    /// was committed.
     pub(super) fn start_propose_timeout(&mut self, manager: usize, index: u64) {
         let Some(term) = self.managers[manager].lead.as_ref().map(|lead| lead.term) else { return };
         let lost = self.lost_answers > 0;
@@ -568,8 +574,8 @@ impl Leader {
     }
 }
 
-/// The assignments of a node. Each task gets a readiness probe, because its simulated behaviour decides when it is
-/// ready.
+/// The assignments of a node. Each task gets a readiness probe, because its simulated behaviour
+/// decides when it is ready.
 fn assigned(state: &State, node: NodeId) -> Arc<Assignments> {
     let mut all = state.node(node).map(|node| assignments(state, node)).unwrap_or_default();
     for assignment in all.values_mut() {

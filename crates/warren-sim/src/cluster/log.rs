@@ -1,5 +1,5 @@
-//! The simulated Raft log. The leader sends entries to the other managers. An entry is committed when a majority has it
-//! on disk, and then every manager applies it.
+//! The simulated Raft log. The leader sends entries to the other managers. An entry is committed
+//! when a majority has it on disk, and then every manager applies it.
 
 use super::entry::{LogEntry, Origin};
 use super::leader::Leader;
@@ -15,7 +15,8 @@ const RESEND_AFTER: Duration = Duration::from_millis(150);
 /// How many entries a manager may be behind before it gets a snapshot.
 const FAR_BEHIND: u64 = 40;
 
-/// The position of a log entry. Of two logs, the one whose last position is greater is more up to date.
+/// The position of a log entry. Of two logs, the one whose last position is greater is more up to
+/// date.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct LogId {
     term: u64,
@@ -166,7 +167,8 @@ impl Manager {
         self.snapshot = Snapshot { index: self.applied, state: self.state.clone() };
     }
 
-    /// Jumps to the leader's state at `index`. A simulated log is never compacted, so it's filled from `committed`.
+    /// Jumps to the leader's state at `index`. A simulated log is never compacted, so it's filled
+    /// from `committed`.
     fn install_snapshot(&mut self, index: u64, state: State, committed: &[Arc<LogEntry>]) {
         self.log = committed.to_vec();
         self.truncate_after(index);
@@ -211,8 +213,8 @@ impl Manager {
 }
 
 impl Cluster {
-    /// Appends commands to the leader's log and sends them to the others. Returns their index, or `None` if the manager
-    /// is not the leader.
+    /// Appends commands to the leader's log and sends them to the others. Returns their index, or
+    /// `None` if the manager is not the leader.
     pub(super) fn propose(
         &mut self,
         manager: usize,
@@ -335,7 +337,8 @@ impl Cluster {
             member.install_snapshot(previous.index, *state, &self.committed);
         }
 
-        // Raft's consistency check. If it fails, the leader starts over from this manager's commit index.
+        // Raft's consistency check. If it fails, the leader starts over from this manager's commit
+        // index.
         if member.last() < previous.index || member.term_at(previous.index) != previous.term {
             let upto = member.commit_index;
             let matches = false;
@@ -412,7 +415,8 @@ impl Cluster {
         match_indexes.sort_unstable_by(|a, b| b.cmp(a));
         let quorum_index = match_indexes[majority - 1];
 
-        // Only entries of the current term are committed by counting replicas (Raft, section 5.4.2).
+        // Only entries of the current term are committed by counting replicas (Raft, section
+        // 5.4.2).
         if quorum_index <= member.commit_index || member.term_at(quorum_index) != lead.term {
             return;
         }
@@ -469,7 +473,8 @@ impl Cluster {
         as_leader.unwrap_or_default().max(member.state.time())
     }
 
-    /// Whether another entry, which is not a plan, was committed between a plan's base state and the plan.
+    /// Whether another entry, which is not a plan, was committed between a plan's base state and
+    /// the plan.
     pub(super) fn is_overtaken(&self, entry: &LogEntry, base: u64) -> bool {
         let between = self.committed.iter().rev().take_while(|other| other.index > base);
         let mut between = between.filter(|other| other.index < entry.index);

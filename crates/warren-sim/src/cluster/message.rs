@@ -30,7 +30,8 @@ pub(super) enum ToAgent {
     /// The new traffic view.
     View(Arc<Answers>),
     StatusAck(u64),
-    /// The acknowledgement of the heartbeat that was sent at `sent`. `epoch` is the leader's traffic epoch.
+    /// The acknowledgement of the heartbeat that was sent at `sent`. `epoch` is the leader's
+    /// traffic epoch.
     HeartbeatAck {
         sent: u64,
         epoch: u64,

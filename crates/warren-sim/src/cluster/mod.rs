@@ -123,7 +123,8 @@ pub struct Cluster {
     is_counting: bool,
     /// The services for which the leader has asked proxies for their history.
     history_requested: BTreeSet<(ServiceName, ClusterTime)>,
-    /// Whether the last event was only a heartbeat. The checks do not look at those, because there are so many.
+    /// Whether the last event was only a heartbeat. The checks do not look at those, because there
+    /// are so many.
     was_heartbeat: bool,
     rng: SplitMix,
 }
@@ -170,8 +171,8 @@ impl ClusterEvent {
 }
 
 impl Cluster {
-    /// Creates a cluster with one manager and this number of nodes. The nodes are named `node-1` and so on. `seed`
-    /// determines all random values.
+    /// Creates a cluster with one manager and this number of nodes. The nodes are named `node-1`
+    /// and so on. `seed` determines all random values.
     #[must_use]
     pub fn new(nodes: u32, seed: u64) -> Self {
         Self::with_managers(1, nodes, seed)
@@ -275,12 +276,14 @@ impl Cluster {
         self.world.behaviour(revision)
     }
 
-    /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do so at once.
+    /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do
+    /// so at once.
     pub fn set_behaviour(&mut self, revision: RevisionNumber, how: Behaviour) {
         self.world.set_behaviour(revision, how);
     }
 
-    /// Gives one task a fault of its own, which lasts through restarts. Its replacement behaves like its revision.
+    /// Gives one task a fault of its own, which lasts through restarts. Its replacement behaves
+    /// like its revision.
     pub fn sicken(&mut self, task: TaskId, how: Behaviour) {
         self.world.sick_tasks.insert(task);
         self.world.set_task_behaviour(task, how);
@@ -303,7 +306,8 @@ impl Cluster {
         self.world.serving_revisions(service)
     }
 
-    /// Tells the current leader that every node has problems of these kinds, and no others. Tasks aren't affected.
+    /// Tells the current leader that every node has problems of these kinds, and no others. Tasks
+    /// aren't affected.
     pub fn report_node_problems(&mut self, kinds: &[NodeProblemKind]) {
         let problem = |kind: &NodeProblemKind| NodeProblem::new(*kind, format!("{kind:?}"));
         let problems: Vec<_> = kinds.iter().map(problem).collect();
@@ -340,7 +344,8 @@ impl Cluster {
         self.world.kill(task);
     }
 
-    /// Sends a user's command to the leader, and waits for the response and for the plans that follow from it.
+    /// Sends a user's command to the leader, and waits for the response and for the plans that
+    /// follow from it.
     ///
     /// # Errors
     /// The reason why the command was refused, or there is no leader.
@@ -363,7 +368,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a user's command to a manager, and retries if there's no response. A rejection counts as a response.
+    /// Sends a user's command to a manager, and retries if there's no response. A rejection counts
+    /// as a response.
     pub fn submit(&mut self, command: Command) {
         self.try_submit(command, 0);
     }
@@ -400,8 +406,8 @@ impl Cluster {
         }
     }
 
-    /// Queries a node's DNS server for `name` several times. Returns how often the first address belonged to each
-    /// revision, and how often there was no address.
+    /// Queries a node's DNS server for `name` several times. Returns how often the first address
+    /// belonged to each revision, and how often there was no address.
     pub fn query(
         &mut self,
         node: &str,
@@ -443,8 +449,8 @@ impl Cluster {
         while self.step(until) {}
     }
 
-    /// Advances the time until something changes that an operator or a client could notice, but at most by `limit`.
-    /// Then the leader reacts to it.
+    /// Advances the time until something changes that an operator or a client could notice, but at
+    /// most by `limit`. Then the leader reacts to it.
     pub fn advance_to_change(&mut self, limit: Duration) {
         let until = self.world.now + millis(limit);
         let changes = self.world.changes;
@@ -462,7 +468,8 @@ impl Cluster {
         while plans(self) && self.step(until) {}
     }
 
-    /// Handles the next event, if it's due by `until`. Otherwise, sets the clock to `until` and returns `false`.
+    /// Handles the next event, if it's due by `until`. Otherwise, sets the clock to `until` and
+    /// returns `false`.
     fn step(&mut self, until: u64) -> bool {
         if self.world.broken.is_some() {
             return false;
@@ -576,7 +583,8 @@ impl Cluster {
         }
     }
 
-    /// Gives the checks the view of the current leader: its term, its received reports and its sessions.
+    /// Gives the checks the view of the current leader: its term, its received reports and its
+    /// sessions.
     fn update_view(&mut self) {
         let leader = self.leader();
         let current_leader =

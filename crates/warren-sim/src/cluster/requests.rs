@@ -1,5 +1,5 @@
-//! How simulated nodes report requests and the metrics of their tasks, and how leaders judge them. This only happens
-//! during rollouts that are analysed.
+//! How simulated nodes report requests and the metrics of their tasks, and how leaders judge them.
+//! This only happens during rollouts that are analysed.
 
 use super::message::ToLeader;
 use super::{Cluster, ClusterEvent};
@@ -11,7 +11,8 @@ use warren_core::spec::READ_EVERY;
 use warren_core::time::millis;
 
 impl Cluster {
-    /// Sets the number of requests per second to each service with published ports. The default is 100.
+    /// Sets the number of requests per second to each service with published ports. The default
+    /// is 100.
     pub fn set_requests(&mut self, per_second: f64) {
         self.world.requests.per_second = per_second;
     }
@@ -55,8 +56,8 @@ impl Cluster {
         })
     }
 
-    /// Ends a cell: leaders judge what they have heard, and proxies report what they have counted. If a rollout has
-    /// started, they first report their history.
+    /// Ends a cell: leaders judge what they have heard, and proxies report what they have counted.
+    /// If a rollout has started, they first report their history.
     pub(super) fn end_cell(&mut self) {
         self.is_counting = false;
         for manager in 0..self.managers.len() {

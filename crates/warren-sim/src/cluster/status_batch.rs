@@ -1,4 +1,5 @@
-//! Task changes that agents report. The leader batches them briefly and writes them to the log together.
+//! Task changes that agents report. The leader batches them briefly and writes them to the log
+//! together.
 
 use super::Cluster;
 use super::entry::Origin;

@@ -1,4 +1,5 @@
-//! Stands in for the copying that releases and rollouts wait for. Tests play that of their own transfers.
+//! Stands in for the copying that releases and rollouts wait for. Tests play that of their own
+//! transfers.
 
 use std::collections::BTreeSet;
 use warren_core::State;
@@ -6,7 +7,8 @@ use warren_core::command::Command;
 use warren_core::leader::transfers::{advance, due};
 use warren_core::objects::transfer::{CopyReport, TransferPhase, TransferStep};
 
-/// The next step of each such transfer. Copying takes one round of planning, and fails for a volume named `huge`.
+/// The next step of each such transfer. Copying takes one round of planning, and fails for a volume
+/// named `huge`.
 pub(super) fn next_steps(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut running = BTreeSet::new();

@@ -171,8 +171,8 @@ fn number<N: FromStr>(text: &str) -> Result<N, String> {
     text.parse().map_err(|_| format!("{text:?} is not a number"))
 }
 
-/// Parses a canary step: `25`, or `25:2m` with a hold time, or `25:2m:captain` with an approval by that role, or
-/// by `anyone`.
+/// Parses a canary step: `25`, or `25:2m` with a hold time, or `25:2m:captain` with an approval by
+/// that role, or by `anyone`.
 fn step(text: &str) -> Result<Step, String> {
     let mut parts = text.split(':');
     let share = parts.next().unwrap_or_default().parse()?;

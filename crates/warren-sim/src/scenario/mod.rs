@@ -1,6 +1,6 @@
-//! Scenarios: the commands of an operator and their output, in virtual time. In the text of a scenario, lines that
-//! start with `> ` are commands, and lines that start with `#` are comments. All other lines are the output of the
-//! commands, which [`play`] regenerates.
+//! Scenarios: the commands of an operator and their output, in virtual time. In the text of a
+//! scenario, lines that start with `> ` are commands, and lines that start with `#` are comments.
+//! All other lines are the output of the commands, which [`play`] regenerates.
 //!
 //! ```text
 //! > cluster 3
@@ -13,14 +13,16 @@
 //! > dns 1000
 //! ```
 //!
-//! `requests 10` sets the number of requests per second to each service with published ports. Proxies only count them
-//! during rollouts, because that takes long. After `remember`, they always count them, as real ones do. `fail web 2 20`
-//! makes the task in slot 2 fail 20 % of its requests. All metrics are good until a fault, such as
-//! `metric:v2:memory=95%`. `client /boom 30` adds 30 requests per second to one path, and between `mute` and `unmute`,
-//! no proxy's counts reach the leader.
+//! `requests 10` sets the number of requests per second to each service with published ports.
+//! Proxies only count them during rollouts, because that takes long. After `remember`, they always
+//! count them, as real ones do. `fail web 2 20` makes the task in slot 2 fail 20 % of its requests.
+//! All metrics are good until a fault, such as `metric:v2:memory=95%`. `client /boom 30` adds 30
+//! requests per second to one path, and between `mute` and `unmute`, no proxy's counts reach the
+//! leader.
 //!
-//! `fault` affects the tasks of a revision that start later, and `turn` the running ones too. `sicken web 2
-//! never-ready:v1` affects only the task of v1 in slot 2, until `cure`. Each node has 64 CPUs for `--reserve-cpus`.
+//! `fault` affects the tasks of a revision that start later, and `turn` the running ones too.
+//! `sicken web 2 never-ready:v1` affects only the task of v1 in slot 2, until `cure`. Each node has
+//! 64 CPUs for `--reserve-cpus`.
 
 mod flags;
 mod show;
@@ -80,7 +82,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 /// How often `wait` checks the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A scenario in progress, for tests that choose their next command by what has happened. A clone continues on its own.
+/// A scenario in progress, for tests that choose their next command by what has happened. A clone
+/// continues on its own.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     seed: u64,
@@ -208,8 +211,8 @@ impl Scenario {
         in_slot.map(|task| task.id).last().ok_or_else(|| "no task runs in that slot".to_owned())
     }
 
-    /// Advances virtual time until the service's rollout reaches a phase, an outcome, `step N` or a `verdict`, or until
-    /// its new revision has `traffic` or `all traffic`.
+    /// Advances virtual time until the service's rollout reaches a phase, an outcome, `step N` or a
+    /// `verdict`, or until its new revision has `traffic` or `all traffic`.
     fn wait(&mut self, name: &str, until: &str) -> Result<(), String> {
         let started = self.cluster.elapsed();
         while self.cluster.broken().is_none() {

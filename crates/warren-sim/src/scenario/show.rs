@@ -32,7 +32,8 @@ pub(super) fn has_reached(cluster: &Cluster, service: &Service, until: &str) -> 
         return service.rollout.is_none() && service.queued.is_none() && wait_count == 0;
     }
 
-    // These milestones also count as reached once the rollout has an outcome, because it may skip them.
+    // These milestones also count as reached once the rollout has an outcome, because it may skip
+    // them.
     if matches!(until, "traffic" | "all traffic" | "verdict")
         && let Some(latest) = service.latest_rollout()
     {

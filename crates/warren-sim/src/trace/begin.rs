@@ -1,4 +1,5 @@
-//! Creates the model before the update: the stable revision without a rollout, under its real number.
+//! Creates the model before the update: the stable revision without a rollout, under its real
+//! number.
 
 use super::{NODES_MAX, Simulation, TASKS_MAX};
 use crate::cluster::Cluster;
@@ -45,7 +46,8 @@ impl Simulation {
         self.begin_at(RevisionNumber(1), RevisionNumber(1))
     }
 
-    /// Creates revisions without tasks up to the last revision number, then starts the stable revision.
+    /// Creates revisions without tasks up to the last revision number, then starts the stable
+    /// revision.
     fn begin_at(
         &self,
         stable: RevisionNumber,
@@ -132,8 +134,8 @@ fn with_other_image(spec: &ServiceSpec, content: &str) -> ServiceSpec {
     spec
 }
 
-/// Returns the same specification without secrets and configs, which a model does not support. Different files still
-/// give a different revision.
+/// Returns the same specification without secrets and configs, which a model does not support.
+/// Different files still give a different revision.
 fn without_files(mut spec: ServiceSpec) -> ServiceSpec {
     for check in &mut spec.update.analysis.metrics.checks {
         check.secret = None;

@@ -1,5 +1,5 @@
-//! The simulation of a rollout. [`Simulation::play`] runs it in a model of the cluster until it ends, and returns what
-//! an operator would see.
+//! The simulation of a rollout. [`Simulation::play`] runs it in a model of the cluster until it
+//! ends, and returns what an operator would see.
 
 mod begin;
 mod risk;
@@ -22,13 +22,17 @@ use warren_core::spec::{
 };
 use warren_core::units::Weight;
 
-/// The maximum number of scenes kept. A user can read this many, and a rollout of 100 steps has half as many.
+/// The maximum number of scenes kept. A user can read this many, and a rollout of 100 steps has
+/// half as many.
 const SCENES_MAX: usize = 1_000;
-/// The maximum number of nodes in a model. This is enough to simulate the loss of a third, and takes only seconds.
+/// The maximum number of nodes in a model. This is enough to simulate the loss of a third, and
+/// takes only seconds.
 pub const NODES_MAX: u32 = 100;
-/// The maximum number of tasks in a model. The invariants are checked for all of them after every log entry.
+/// The maximum number of tasks in a model. The invariants are checked for all of them after every
+/// log entry.
 pub const TASKS_MAX: u32 = 500;
-/// The maximum number of log entries in a model. A rollout of [`TASKS_MAX`] tasks needs less than a tenth of them.
+/// The maximum number of log entries in a model. A rollout of [`TASKS_MAX`] tasks needs less than a
+/// tenth of them.
 const ENTRIES_MAX: u64 = 200_000;
 /// How long a rollout that waits for a user must be idle before the simulation ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -40,7 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Simulation {
     /// The specification that currently runs.
     pub stable: ServiceSpec,
-    /// The requested specification. If its template is the same, the simulation uses a different version of it.
+    /// The requested specification. If its template is the same, the simulation uses a different
+    /// version of it.
     pub next: ServiceSpec,
     /// The analysis templates that the specifications use.
     pub templates: Vec<AnalysisTemplate>,
@@ -139,7 +144,8 @@ impl Simulation {
     /// Simulates the rollout.
     ///
     /// # Errors
-    /// The service does not start in the model, or the update is refused. The text gives the reason.
+    /// The service does not start in the model, or the update is refused. The text gives the
+    /// reason.
     pub fn play(&self) -> Result<Trace, String> {
         let (mut cluster, service) = self.begin()?;
         let (initial_faults, timed_faults): (Vec<_>, Vec<_>) =

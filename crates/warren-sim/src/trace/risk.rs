@@ -1,4 +1,5 @@
-//! The effect of a rollout on clients: the fraction of DNS answers that point to a task that isn't serving.
+//! The effect of a rollout on clients: the fraction of DNS answers that point to a task that isn't
+//! serving.
 
 use crate::cluster::Cluster;
 use crate::world::Answers;
@@ -14,7 +15,8 @@ const WHOLE: u64 = 1_000_000;
 /// The effect of a simulated rollout on clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Risk {
-    /// The lost traffic as a duration. Half of the traffic lost for four seconds counts as two seconds.
+    /// The lost traffic as a duration. Half of the traffic lost for four seconds counts as two
+    /// seconds.
     pub lost: Duration,
     /// The largest fraction of the traffic that was lost at one moment.
     pub worst: Weight,

@@ -62,7 +62,8 @@ fn a_bad_version_rolls_back_and_a_recreate_is_downtime() {
     assert!(trace.risk.lost > Duration::from_millis(500), "{:?}", trace.risk);
 }
 
-/// Simulates a version that crashes, and returns the time from its first failure until only the old one runs.
+/// Simulates a version that crashes, and returns the time from its first failure until only the old
+/// one runs.
 fn rolled_back_within(played: &Simulation) -> Duration {
     let course = played.play().unwrap();
     assert_eq!(outcome(&course), Some(Outcome::RolledBack), "{course:?}");
@@ -70,8 +71,8 @@ fn rolled_back_within(played: &Simulation) -> Duration {
     course.lasted - failed.unwrap().after
 }
 
-/// The clock of the model is virtual, so these times are the same on every machine. Canary and blue-green still have
-/// all old tasks. A rolling update has to start them again.
+/// The clock of the model is virtual, so these times are the same on every machine. Canary and
+/// blue-green still have all old tasks. A rolling update has to start them again.
 // req: B34 D27 E11
 #[test]
 fn a_rollback_takes_seconds() {
@@ -86,7 +87,8 @@ fn a_rollback_takes_seconds() {
     }
 }
 
-/// A few tasks of a large service may fail. A version with no working task is still rolled back at once.
+/// A few tasks of a large service may fail. A version with no working task is still rolled back at
+/// once.
 #[test]
 fn a_bad_version_of_a_large_service_does_not_wait_for_a_deadline() {
     for strategy in [Strategy::Rolling, Strategy::Canary, Strategy::BlueGreen] {

@@ -1,4 +1,5 @@
-//! The containers of simulated nodes. After its start, a container changes according to its [`Behaviour`].
+//! The containers of simulated nodes. After its start, a container changes according to its
+//! [`Behaviour`].
 
 use super::World;
 use super::state::{BehaviourFault, Change, Container, Mounted, NodeEvent, ensure};
@@ -76,7 +77,8 @@ impl World {
         }
     }
 
-    /// Stops the running containers of a node behind its agent's back. Only their readiness probes notice at once.
+    /// Stops the running containers of a node behind its agent's back. Only their readiness probes
+    /// notice at once.
     pub(super) fn interrupt_containers(&mut self, node: NodeId) {
         let mut runs = BTreeMap::new();
         for (task, container) in &mut self.containers {
@@ -182,7 +184,8 @@ impl World {
         self.behaviours.insert(revision, BehaviourFault { how, percent });
     }
 
-    /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do so at once.
+    /// Sets the behaviour of new and running tasks of a revision. Running tasks that should fail do
+    /// so at once.
     pub(crate) fn set_behaviour(&mut self, revision: RevisionNumber, how: Behaviour) {
         self.behave(revision, how, 100);
 
@@ -194,7 +197,8 @@ impl World {
         }
     }
 
-    /// Sets the behaviour of one task, which it keeps through restarts. Its replacement behaves like its revision.
+    /// Sets the behaviour of one task, which it keeps through restarts. Its replacement behaves
+    /// like its revision.
     pub(crate) fn set_task_behaviour(&mut self, task: TaskId, how: Behaviour) {
         let Some(container) = self.containers.get_mut(&task) else { return };
         container.how = how;

@@ -1,5 +1,5 @@
-//! Images that convert their mounts. A container does so at its `start` or its `stop`, if `CONVERTS_AT` says so. With
-//! `CONNECTS_OUT`, its node sees it talk to others.
+//! Images that convert their mounts. A container does so at its `start` or its `stop`, if
+//! `CONVERTS_AT` says so. With `CONNECTS_OUT`, its node sees it talk to others.
 //!
 //! Checks I22 to I24: no hazard happens unless a user has accepted it.
 
@@ -108,7 +108,8 @@ impl World {
         Ok(())
     }
 
-    /// Remembers the consent of a committed command, and checks that it has interrupted no migration without one.
+    /// Remembers the consent of a committed command, and checks that it has interrupted no
+    /// migration without one.
     pub(super) fn track_consent(&mut self, before: &State, command: &Command) -> Checked {
         let is_request = matches!(
             command.inner(),

@@ -158,7 +158,8 @@ impl World {
         self.changes += 1;
     }
 
-    /// Shuts down a node's container runtime, which stops its containers first, as Docker does without live restore.
+    /// Shuts down a node's container runtime, which stops its containers first, as Docker does
+    /// without live restore.
     pub(crate) fn stop_runtime(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.runtime_down = true;

@@ -1,5 +1,5 @@
-//! The metrics of simulated tasks. In a model, tasks report all metrics themselves, including those that real ones
-//! serve under other names, and those that a server knows.
+//! The metrics of simulated tasks. In a model, tasks report all metrics themselves, including those
+//! that real ones serve under other names, and those that a server knows.
 
 use super::World;
 use std::collections::BTreeMap;
@@ -95,8 +95,8 @@ fn series_of(check: &MetricCheck) -> Option<String> {
     }
 }
 
-/// A value that passes its thresholds in every step of a rollout. New versions are healthy unless a fault says
-/// otherwise.
+/// A value that passes its thresholds in every step of a rollout. New versions are healthy unless a
+/// fault says otherwise.
 fn healthy_value(rollout: &Rollout, name: &MetricName) -> f64 {
     let metrics = &rollout.settings.analysis.metrics;
     let steps = rollout.steps.iter().map(|step| &step.analyze).chain([&StepAnalysis::Off]);

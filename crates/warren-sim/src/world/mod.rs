@@ -1,8 +1,9 @@
-//! The part of a simulated cluster that is the same for any number of managers: the clock, the committed state, and the
-//! nodes with their containers and DNS servers. Its checks see every committed entry from the point of view of the
-//! leader that wrote it.
+//! The part of a simulated cluster that is the same for any number of managers: the clock, the
+//! committed state, and the nodes with their containers and DNS servers. Its checks see every
+//! committed entry from the point of view of the leader that wrote it.
 //!
-//! `state` defines the data. Each of the other modules adds the methods of one subject to [`World`].
+//! `state` defines the data. Each of the other modules adds the methods of one subject to
+//! [`World`].
 
 mod check;
 mod container;

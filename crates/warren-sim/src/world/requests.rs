@@ -1,5 +1,6 @@
-//! The requests of clients to published ports, and what the proxies of simulated nodes count. As on a real node, core's
-//! [`Route`](warren_core::traffic::route::Route) chooses the task for each request.
+//! The requests of clients to published ports, and what the proxies of simulated nodes count. As on
+//! a real node, core's [`Route`](warren_core::traffic::route::Route) chooses the task for each
+//! request.
 
 use super::World;
 use super::state::{PAGES, Page, PageHistory, Requests, ResponseFault};
@@ -187,7 +188,8 @@ impl World {
         }
     }
 
-    /// Remembers when a page has worked, as if all proxies shared one filter. `status` is 0 for a success.
+    /// Remembers when a page has worked, as if all proxies shared one filter. `status` is 0 for a
+    /// success.
     fn note_outcome(&mut self, path: &Arc<str>, status: u16) -> Option<Relapse> {
         let now = self.now;
         if status == 0 {
@@ -220,7 +222,8 @@ impl World {
         route.choose(draw, &caller, |_| true, |_| 0).copied()
     }
 
-    /// Passes a request of the one persistent client through the node's filter. All other clients only come once.
+    /// Passes a request of the one persistent client through the node's filter. All other clients
+    /// only come once.
     fn is_repeat(
         &mut self,
         node: NodeId,

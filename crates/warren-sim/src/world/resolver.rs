@@ -17,8 +17,8 @@ impl World {
         self.changes += 1;
     }
 
-    /// Renews the traffic lease after a leader acknowledged a heartbeat that was sent at `sent`. `epoch` was the
-    /// committed traffic epoch at that time.
+    /// Renews the traffic lease after a leader acknowledged a heartbeat that was sent at `sent`.
+    /// `epoch` was the committed traffic epoch at that time.
     pub(crate) fn renew_lease(&mut self, id: NodeId, sent: u64, epoch: u64) {
         let end = sent + millis(TRAFFIC_LEASE);
         let Some(resolver) = self.nodes.get_mut(&id).map(|node| &mut node.resolver) else { return };
@@ -29,7 +29,8 @@ impl World {
         let was_cut_off = resolver.is_cut_off(TRAFFIC_LEASE, self.now);
         resolver.confirmed = resolver.confirmed.max(sent);
         if was_cut_off {
-            // The leader has stopped waiting for this DNS server, so its cached answers do not count.
+            // The leader has stopped waiting for this DNS server, so its cached answers do not
+            // count.
             resolver.expires.clear();
             resolver.switch_to(Arc::clone(&resolver.received), self.now);
             self.changes += 1;

@@ -1,8 +1,9 @@
-//! The smoke tests of simulated nodes. A container listens from when it's first ready. Its pages load unless its
-//! environment sets `FRONT_PAGE_STATUS`: faults of requests stand for the pages that the smoke test doesn't see.
-//! `BACKEND_STATUS` sets the status of all other services' pages, as PHP-FPM does behind a web server. The
-//! status `slow` is a 200 that takes seconds. `OLDER_STATUS` sets that of earlier revisions once it has run, as a
-//! migration does. With `NEVER_RECONNECTS`, pages fail once another service has a younger task.
+//! The smoke tests of simulated nodes. A container listens from when it's first ready. Its pages
+//! load unless its environment sets `FRONT_PAGE_STATUS`: faults of requests stand for the pages
+//! that the smoke test doesn't see. `BACKEND_STATUS` sets the status of all other services' pages,
+//! as PHP-FPM does behind a web server. The status `slow` is a 200 that takes seconds.
+//! `OLDER_STATUS` sets that of earlier revisions once it has run, as a migration does. With
+//! `NEVER_RECONNECTS`, pages fail once another service has a younger task.
 
 use super::World;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use warren_core::objects::task::Task;
 use warren_core::smoke::{Loaded, Outcome, PortRule, Report, Sockets, Speed};
 
 impl World {
-    /// Makes an attempt for each task of a node that needs one. Returns whether any of those listens.
+    /// Makes an attempt for each task of a node that needs one. Returns whether any of those
+    /// listens.
     pub(super) fn smoke_test(&mut self, id: NodeId) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let worker = &mut node.worker;

@@ -1,4 +1,5 @@
-//! The volumes of simulated nodes. Their data outlives containers and power failures, but not the loss of a disk.
+//! The volumes of simulated nodes. Their data outlives containers and power failures, but not the
+//! loss of a disk.
 
 use super::World;
 use super::state::{Checked, DataState, Place, ensure};
@@ -36,7 +37,8 @@ impl World {
         for name in mounted.names {
             let place = Place { node, copy: mounted.copies.get(&name).copied() };
 
-            // A node that's cut off may still start a task that the cluster has replaced, on a copy that it has too.
+            // A node that's cut off may still start a task that the cluster has replaced, on a copy
+            // that it has too.
             let is_live = self.state.task(task).is_some_and(|task| task.is_live());
             let is_current = self.state.volume(&name).is_some_and(|volume| {
                 volume.node == Some(node) && volume.current.id() == place.copy
@@ -71,7 +73,8 @@ impl World {
         Ok(())
     }
 
-    /// Follows what a committed command means for the data, and checks that nothing that's needed is being deleted.
+    /// Follows what a committed command means for the data, and checks that nothing that's needed
+    /// is being deleted.
     pub(super) fn track_data(&mut self, command: &Command) -> Checked {
         if let Command::ChangeVolume { name, change: VolumeChange::Forgotten, .. } = command {
             self.give_up(name);
@@ -112,7 +115,8 @@ impl World {
         }
     }
 
-    /// Empties the disks of a node without power. Data that the cluster does not know of yet need not be found.
+    /// Empties the disks of a node without power. Data that the cluster does not know of yet need
+    /// not be found.
     pub(crate) fn lose_disks(&mut self, id: NodeId) {
         let state = &self.state;
         for (name, data) in &mut self.data {

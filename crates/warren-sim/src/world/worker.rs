@@ -1,5 +1,5 @@
-//! The tasks of a simulated node. As on a real node, core's [`converge`] decides what to start and stop. Here, a step
-//! takes a random time, and only a missing image or volume makes it fail.
+//! The tasks of a simulated node. As on a real node, core's [`converge`] decides what to start and
+//! stop. Here, a step takes a random time, and only a missing image or volume makes it fail.
 
 use super::World;
 use super::state::{Job, NodeEvent};

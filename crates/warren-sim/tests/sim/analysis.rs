@@ -34,8 +34,8 @@ fn a_canary_is_judged_at_every_step() {
     }
 }
 
-/// If a version gets most of the traffic on a single node, each block yields little evidence. So the step ends before
-/// the judge is sure. The next leader waits as well.
+/// If a version gets most of the traffic on a single node, each block yields little evidence. So
+/// the step ends before the judge is sure. The next leader waits as well.
 #[test]
 fn a_step_does_not_end_while_there_are_signs_of_a_fault() {
     let seen = play(
@@ -63,8 +63,9 @@ fn failing_or_slow_version_is_rolled_back_promptly() {
     }
 }
 
-/// Cold caches make a good version slow at first, so the latency of a new task only holds the step for its first two
-/// minutes. Afterwards, the judge needs about ten seconds to find a version that is still as slow.
+/// Cold caches make a good version slow at first, so the latency of a new task only holds the step
+/// for its first two minutes. Afterwards, the judge needs about ten seconds to find a version that
+/// is still as slow.
 #[test]
 fn a_version_that_is_slow_only_at_first_is_not_rolled_back() {
     let canary = "--strategy canary --canary-steps 10:2m,100:1m --min-ready 30s";
@@ -179,8 +180,8 @@ fn a_new_leader_continues_to_count_the_measurements() {
     assert!(seen.contains("error_rate failed 2 measurements"), "{seen}");
 }
 
-/// Users who match the rule may fail for reasons of their own. `analysis-sticky-users.txt` does the same with sticky
-/// users.
+/// Users who match the rule may fail for reasons of their own. `analysis-sticky-users.txt` does the
+/// same with sticky users.
 #[test]
 fn users_selected_by_a_match_rule_cannot_fail_a_version() {
     let canary = "--strategy canary --canary-steps 10,100 --canary-window 1m";

@@ -1,7 +1,8 @@
 //! The autoscaler against a fluid model of load, and in the simulated cluster.
 //!
-//! In the model, the real observer, planner and state machine run one service. Load is counted in tasks: 1.0 is what
-//! one task can serve. A task is ready after 10s, its CPU stops at 100%, and its node reads it every 10s.
+//! In the model, the real observer, planner and state machine run one service. Load is counted in
+//! tasks: 1.0 is what one task can serve. A task is ready after 10s, its CPU stops at 100%, and its
+//! node reads it every 10s.
 
 use crate::history::{by, secs};
 use serde_json::{Value, json};
@@ -200,7 +201,8 @@ impl Model {
     }
 }
 
-/// The means of seconds of overload, thousands of task-seconds, and flaps: steps up within 5m of a step down.
+/// The means of seconds of overload, thousands of task-seconds, and flaps: steps up within 5m of a
+/// step down.
 fn measure(targets: &Value, seconds: u32, load: fn(f64) -> f64) -> [f64; 3] {
     let seeds = if seconds > 10_000 { 1 } else { 20 };
     let mut sums = [0.0; 3];
@@ -223,8 +225,8 @@ fn measure(targets: &Value, seconds: u32, load: fn(f64) -> f64) -> [f64; 3] {
     sums.map(|sum| sum / seeds as f64)
 }
 
-/// The expected figures come from an independent model of this rule. With Kubernetes' default rule on CPU, that model
-/// has 133s of overload after the step.
+/// The expected figures come from an independent model of this rule. With Kubernetes' default rule
+/// on CPU, that model has 133s of overload after the step.
 #[test]
 fn overload_and_cost_match_the_design() {
     type Scenario = (&'static str, u32, fn(f64) -> f64, [[f64; 2]; 2]);

@@ -20,8 +20,8 @@ fn settings() -> UpdateSettings {
     UpdateSettings { min_ready: secs(1), ..UpdateSettings::default() }
 }
 
-/// What happens while the node is away: nothing, a rollout, a rollout that's still in progress when it returns, or a
-/// leader change.
+/// What happens while the node is away: nothing, a rollout, a rollout that's still in progress when
+/// it returns, or a leader change.
 fn meanwhile(cluster: &mut Cluster, seed: u64) {
     cluster.advance(secs(60));
     if seed.is_multiple_of(3) {

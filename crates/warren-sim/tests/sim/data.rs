@@ -1,4 +1,5 @@
-//! Releases of images that convert data. The simulator itself checks that no older image gets that data (I22).
+//! Releases of images that convert data. The simulator itself checks that no older image gets that
+//! data (I22).
 
 use crate::history::{by, secs};
 use crate::managers::draw_plain;
@@ -37,7 +38,8 @@ fn release(tag: u32, manifests: &[Value]) -> Command {
     deploy(manifests.iter().map(|manifest| member(manifest.clone(), tag, &[])).collect())
 }
 
-/// Releases version 1 of the manifests, and then starts to release a version 2 that behaves like this.
+/// Releases version 1 of the manifests, and then starts to release a version 2 that behaves like
+/// this.
 fn updating(manifests: &[Value], how: Behaviour, seed: u64) -> Cluster {
     let mut cluster = Cluster::with_managers(3, 4, seed);
     cluster.request(release(1, manifests)).unwrap();

@@ -1,8 +1,8 @@
-//! Tries each steering command against each kind of closed gate, under every strategy that has it. The new version must
-//! stay behind the gate unless the command waives exactly that one.
+//! Tries each steering command against each kind of closed gate, under every strategy that has it.
+//! The new version must stay behind the gate unless the command waives exactly that one.
 //!
-//! The simulator's invariants check approvals, hooks and freezes throughout. What each command achieves is the golden
-//! table `test/data/outcomes/gates.txt`.
+//! The simulator's invariants check approvals, hooks and freezes throughout. What each command
+//! achieves is the golden table `test/data/outcomes/gates.txt`.
 
 use crate::history::secs;
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
-//! Random histories of an app with data. They mix releases, jobs, transfers, commands for single services and outages
-//! of Docker. The simulator itself checks that no hazard happens unless it was accepted (I22 to I24).
+//! Random histories of an app with data. They mix releases, jobs, transfers, commands for single
+//! services and outages of Docker. The simulator itself checks that no hazard happens unless it was
+//! accepted (I22 to I24).
 
 use crate::history::{by, find_blame, one_of, secs};
 use crate::releases::{change, deploy, last, member, rollback};
@@ -298,7 +299,8 @@ impl History {
     }
 }
 
-/// Runs histories, and fails with the first few that break an invariant or `check`. Returns the hazards that they met.
+/// Runs histories, and fails with the first few that break an invariant or `check`. Returns the
+/// hazards that they met.
 fn search(
     has_bad_images: bool,
     check: impl Fn(&mut History) -> Result<(), String>,

@@ -1,4 +1,5 @@
-//! Random histories: checks every invariant after every step, and the liveness properties at the end.
+//! Random histories: checks every invariant after every step, and the liveness properties at the
+//! end.
 
 use crate::history::{self, Ended, Op};
 use crate::managers;
@@ -100,8 +101,8 @@ fn promise(broken: &str) -> String {
     broken.split(':').next().unwrap_or_default().to_owned()
 }
 
-/// `WARREN_SIM_SEED` picks one history, and `WARREN_SIM_STEPS` runs until that many steps are done. With
-/// `WARREN_SIM_MANAGERS`, both apply to the multi-manager test, and this one runs nothing.
+/// `WARREN_SIM_SEED` picks one history, and `WARREN_SIM_STEPS` runs until that many steps are done.
+/// With `WARREN_SIM_MANAGERS`, both apply to the multi-manager test, and this one runs nothing.
 // req: A27 B31 B43 C32 C34
 #[test]
 fn random_histories_preserve_all_invariants() {
@@ -115,7 +116,8 @@ fn random_histories_preserve_all_invariants() {
     }
 }
 
-/// Histories with reboots and outages of Docker, in which no version has a fault of its own, so none may be blamed.
+/// Histories with reboots and outages of Docker, in which no version has a fault of its own, so
+/// none may be blamed.
 #[test]
 fn infrastructure_never_fails_a_healthy_release() {
     if number("WARREN_SIM_MANAGERS").is_none() {
@@ -128,8 +130,9 @@ fn infrastructure_never_fails_a_healthy_release() {
     }
 }
 
-/// Random histories with several managers, leader changes, and failing messages and disks. `WARREN_SIM_MANAGERS`
-/// sets the number of managers. The default is three, or five in one of five histories.
+/// Random histories with several managers, leader changes, and failing messages and disks.
+/// `WARREN_SIM_MANAGERS` sets the number of managers. The default is three, or five in one of five
+/// histories.
 #[test]
 fn random_histories_with_several_managers_preserve_all_invariants() {
     let managers = number("WARREN_SIM_MANAGERS");

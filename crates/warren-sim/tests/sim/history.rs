@@ -52,7 +52,8 @@ pub(crate) enum Op {
     Turn(u64, Behaviour),
     /// One of the running tasks gets a fault of its own.
     Sicken(u64, Behaviour),
-    /// Another service reserves this many of each node's 64 CPUs. Each task of `web` reserves [`CPUS_PER_TASK`].
+    /// Another service reserves this many of each node's 64 CPUs. Each task of `web` reserves
+    /// [`CPUS_PER_TASK`].
     Fill(u32),
     Fault(Fault),
     Inject(ClusterFault),
@@ -137,7 +138,8 @@ fn add_outage(rng: &mut SplitMix, ops: &mut Vec<Op>) {
     ops.push(Op::Wait(secs(10)));
 }
 
-/// Adds sick tasks, failing requests and full nodes to half of the histories, and time for them to do harm.
+/// Adds sick tasks, failing requests and full nodes to half of the histories, and time for them to
+/// do harm.
 fn add_trouble(rng: &mut SplitMix, ops: &mut Vec<Op>) {
     if rng.one_in(2) {
         return;
@@ -325,8 +327,8 @@ pub(crate) fn live(managers: usize, seed: u64, ops: &[Op]) -> Ended {
     Ended { broken, steps: cluster.steps(), tale }
 }
 
-/// Describes the first time that Warren found fault with a version. A missed progress deadline isn't that: it also
-/// follows if no node has room.
+/// Describes the first time that Warren found fault with a version. A missed progress deadline
+/// isn't that: it also follows if no node has room.
 pub(crate) fn find_blame(cluster: &Cluster) -> Option<String> {
     let services = cluster.state().services();
     for rollout in services.flat_map(|service| service.past.iter().chain(&service.rollout)) {
@@ -376,7 +378,8 @@ pub(crate) fn perform(cluster: &mut Cluster, op: &Op) {
             }
         }
         Op::Behave(number, how) => {
-            // Nothing replaces a flapping task, so it would go on while its revision counts as healthy.
+            // Nothing replaces a flapping task, so it would go on while its revision counts as
+            // healthy.
             if matches!(cluster.behaviour(revision(number)), Behaviour::Flap { .. }) {
                 cluster.set_behaviour(revision(number), *how);
             }
@@ -421,8 +424,8 @@ pub(crate) fn perform(cluster: &mut Cluster, op: &Op) {
     }
 }
 
-/// A service with `replicas` tasks. With one or three, it has a published port, so the requests to new versions are
-/// analysed.
+/// A service with `replicas` tasks. With one or three, it has a published port, so the requests to
+/// new versions are analysed.
 pub(crate) fn create(replicas: u32, update: &UpdateSettings) -> Command {
     let is_published = matches!(replicas, 1 | 3);
     let publish = if is_published { vec!["8080:80".parse().unwrap()] } else { Vec::new() };
@@ -492,8 +495,8 @@ pub(crate) fn command(service: &Service, freeze: Option<&Freeze>, op: &Op) -> Op
     })
 }
 
-/// Ends all faults and gives rollouts the user input that they wait for. Checks L1 and L2 (every rollout terminates)
-/// and I17 (nothing is then left to plan, and the cluster has converged).
+/// Ends all faults and gives rollouts the user input that they wait for. Checks L1 and L2 (every
+/// rollout terminates) and I17 (nothing is then left to plan, and the cluster has converged).
 pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
     cluster.heal();
     cluster.cure_tasks();
@@ -531,7 +534,8 @@ pub(crate) fn settle(cluster: &mut Cluster) -> Result<(), String> {
     if is_calm(cluster) { cluster.converged() } else { Ok(()) }
 }
 
-/// The user's action for a rollout that's waiting for one. Rollouts that never finish on their own are rolled back.
+/// The user's action for a rollout that's waiting for one. Rollouts that never finish on their own
+/// are rolled back.
 pub(crate) fn user_action(live: &Rollout, service: &Service, round: u32) -> Option<Command> {
     let steer =
         |steer| Some(Command::SteerRollout { service: service.id, rollout: None, steer, by: by() });

@@ -1,7 +1,9 @@
-//! Random histories of managers that lose their logs and are replaced: no acknowledged write is lost.
+//! Random histories of managers that lose their logs and are replaced: no acknowledged write is
+//! lost.
 //!
-//! Raft is abstracted here: an election or a write is decided instantly, among the managers that can reach each other
-//! at that moment. The production code decides who may start, who may vote and who should be a voter.
+//! Raft is abstracted here: an election or a write is decided instantly, among the managers that
+//! can reach each other at that moment. The production code decides who may start, who may vote and
+//! who should be a voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use warren_core::cluster::data_loss::{self, Found, Known};
@@ -29,7 +31,8 @@ enum Entry {
     Members(Members),
 }
 
-/// The Raft membership. During a change (joint consensus) there are two sets of voters, and each needs a majority.
+/// The Raft membership. During a change (joint consensus) there are two sets of voters, and each
+/// needs a majority.
 #[derive(Clone, Debug)]
 struct Members {
     voters: Vec<BTreeSet<NodeId>>,
@@ -205,7 +208,8 @@ impl World {
         Ok(())
     }
 
-    /// The leader appends an entry. Returns whether it was committed; if not, there's no leader any more.
+    /// The leader appends an entry. Returns whether it was committed; if not, there's no leader any
+    /// more.
     fn append(&mut self, entry: Entry) -> bool {
         let Some((term, leader)) = self.leader else { return false };
         let Some(mut disk) = self.disk(leader).cloned() else { return false };
@@ -363,7 +367,8 @@ impl World {
     }
 }
 
-/// Runs the history for a seed. Returns the number of acknowledged writes, or one that a leader lacked.
+/// Runs the history for a seed. Returns the number of acknowledged writes, or one that a leader
+/// lacked.
 fn live(seed: u64, careful: bool) -> Result<usize, u64> {
     let mut world = World::new(seed, careful);
     for _ in 0..STEPS {
@@ -372,8 +377,8 @@ fn live(seed: u64, careful: bool) -> Result<usize, u64> {
     Ok(world.acknowledged.len())
 }
 
-/// Replaces a permanently lost manager, in steps. Returns the lowest number of disks that had an acknowledged write.
-/// With one disk, the loss of another manager loses the write.
+/// Replaces a permanently lost manager, in steps. Returns the lowest number of disks that had an
+/// acknowledged write. With one disk, the loss of another manager loses the write.
 fn replace(steps: [fn(&mut World); 2]) -> usize {
     let mut world = World::new(1, true);
     world.managers.get_mut(&LOST).unwrap().up = false;

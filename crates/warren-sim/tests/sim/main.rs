@@ -1,5 +1,5 @@
-//! Rollouts in a simulated cluster: random histories that are checked at every step, and golden scenarios of operator
-//! sessions.
+//! Rollouts in a simulated cluster: random histories that are checked at every step, and golden
+//! scenarios of operator sessions.
 
 #![expect(clippy::disallowed_methods, reason = "tests read their files and their settings")]
 #![expect(clippy::print_stderr, reason = "tests say how much they did")]

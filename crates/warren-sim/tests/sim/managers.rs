@@ -1,4 +1,5 @@
-//! One random history with several managers: user actions, and faults in managers, agents and disks.
+//! One random history with several managers: user actions, and faults in managers, agents and
+//! disks.
 
 use crate::history::{self, Op, live, one_of, secs};
 use std::time::Duration;
@@ -6,8 +7,8 @@ use warren_core::spec::{Order, Quantity, UpdateSettings};
 use warren_core::split_mix::SplitMix;
 use warren_sim::{ClusterFault, FaultTrigger};
 
-/// The number of managers for a seed: `WARREN_SIM_MANAGERS` if it's set, otherwise three, or five for one in five
-/// seeds.
+/// The number of managers for a seed: `WARREN_SIM_MANAGERS` if it's set, otherwise three, or five
+/// for one in five seeds.
 pub(crate) fn managers(seed: u64) -> usize {
     let said = std::env::var("WARREN_SIM_MANAGERS").ok().and_then(|text| text.parse().ok());
     let drawn = if seed.is_multiple_of(5) { 5 } else { 3 };
@@ -109,8 +110,9 @@ fn assert_invariants_hold(ops: &[Op]) {
     }
 }
 
-/// Regression test with three managers: the leader's machine was lost while tasks were draining. The next leader, still
-/// waiting to hear from the lost node, stopped them before it had told any resolver.
+/// Regression test with three managers: the leader's machine was lost while tasks were draining.
+/// The next leader, still waiting to hear from the lost node, stopped them before it had told any
+/// resolver.
 #[test]
 fn tasks_draining_during_failover_stop_only_once_resolvers_know() {
     let update = UpdateSettings { min_ready: secs(1), ..UpdateSettings::default() };
@@ -118,9 +120,9 @@ fn tasks_draining_during_failover_stop_only_once_resolvers_know() {
     assert_invariants_hold(&drained_into(update, vec![lost]));
 }
 
-/// Found by seed 163: a rollout had just started when all managers and one machine went down. The next leader assumed
-/// that the long-TTL answers from before the rollout had expired, although resolvers only learned of the rollout from
-/// that leader.
+/// Found by seed 163: a rollout had just started when all managers and one machine went down. The
+/// next leader assumed that the long-TTL answers from before the rollout had expired, although
+/// resolvers only learned of the rollout from that leader.
 #[test]
 fn long_ttl_applies_until_a_new_leader_has_published_the_rollout() {
     let update = UpdateSettings {
@@ -135,8 +137,8 @@ fn long_ttl_applies_until_a_new_leader_has_published_the_rollout() {
     assert_invariants_hold(&drained_into(update, vec![lost, crash]));
 }
 
-/// A heartbeat acknowledgement doesn't renew the traffic lease of a node whose view is behind. Its resolver is then cut
-/// off, so tasks don't have to wait for it forever.
+/// A heartbeat acknowledgement doesn't renew the traffic lease of a node whose view is behind. Its
+/// resolver is then cut off, so tasks don't have to wait for it forever.
 #[test]
 fn node_with_delayed_traffic_views_loses_its_traffic_lease() {
     let update = UpdateSettings { min_ready: secs(1), ..UpdateSettings::default() };
@@ -145,7 +147,8 @@ fn node_with_delayed_traffic_views_loses_its_traffic_lease() {
     assert_invariants_hold(&all);
 }
 
-/// A node that was presumed lost returns after its tasks were replaced, while they're still in DNS caches.
+/// A node that was presumed lost returns after its tasks were replaced, while they're still in DNS
+/// caches.
 #[test]
 fn tasks_of_a_returning_node_keep_running_until_dns_caches_expire() {
     for length in [10, 12, 20] {

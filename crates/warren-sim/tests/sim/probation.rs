@@ -88,7 +88,8 @@ impl App {
         self.cluster.state().service_named(&name.parse().unwrap()).unwrap()
     }
 
-    /// Checks that `seconds` after the release began, only old tasks are wanted, and that it fails for this reason.
+    /// Checks that `seconds` after the release began, only old tasks are wanted, and that it fails
+    /// for this reason.
     #[track_caller]
     fn is_rolled_back_within(&mut self, seconds: u64, reason: &str) {
         self.cluster.advance(self.released_at + secs(seconds) - self.cluster.elapsed());

@@ -1,4 +1,5 @@
-//! Each profile has the thresholds of its source document, and every one of them can fail a version.
+//! Each profile has the thresholds of its source document, and every one of them can fail a
+//! version.
 
 use warren_core::analysis::checks::{Sample, Verdict, assess, rules};
 use warren_core::spec::{ProfileName, profile};
@@ -12,8 +13,8 @@ fn roll_out(name: ProfileName, flags: &str, faults: &str, then: &str) -> String 
     ))
 }
 
-/// Values beyond all thresholds of a profile. Where requests would show a difference between the versions, both are
-/// bad.
+/// Values beyond all thresholds of a profile. Where requests would show a difference between the
+/// versions, both are bad.
 const fn all_bad(name: ProfileName) -> &'static str {
     match name {
         ProfileName::Default => "errors:v1=10% errors:v2=10%",
@@ -37,8 +38,8 @@ const fn all_bad(name: ProfileName) -> &'static str {
     }
 }
 
-/// Shows that a measurement fails at every threshold. With `observe`, the rollout continues, so one run has all of
-/// them. `limits` are copied from the source document, never from the profile.
+/// Shows that a measurement fails at every threshold. With `observe`, the rollout continues, so one
+/// run has all of them. `limits` are copied from the source document, never from the profile.
 fn fails_at_every_threshold(name: ProfileName, limits: &[(&str, &str)]) {
     let approve = match name {
         ProfileName::Enterprise => "> wait web gating\n> approve web good --role release-captain\n",
@@ -182,8 +183,8 @@ fn version_beyond_one_threshold_is_rolled_back() {
     }
 }
 
-/// Its steps take their normal time, and nobody has to resume the rollout. Only the enterprise profile asks for
-/// statistical proof.
+/// Its steps take their normal time, and nobody has to resume the rollout. Only the enterprise
+/// profile asks for statistical proof.
 #[test]
 fn a_service_that_nobody_uses_can_be_updated_with_each_profile() {
     for name in ProfileName::ALL.into_iter().filter(|name| *name != ProfileName::Enterprise) {

@@ -32,7 +32,8 @@ pub(crate) fn member(mut manifest: Value, image: u32, after: &[(&str, Condition)
     }
 }
 
-/// A database, a migration, a web server and a worker, with these image tags. The migration of 13 fails.
+/// A database, a migration, a web server and a worker, with these image tags. The migration of 13
+/// fails.
 fn shop(db: u32, app: u32) -> Vec<Member> {
     let stop_first = json!({ "order": "stop-first", "max_surge": "0", "max_unavailable": "1" });
     let migrated = [("migrate", Condition::Completed)];

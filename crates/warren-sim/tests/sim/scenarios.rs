@@ -1,6 +1,6 @@
 //! Golden tests of the scenarios in `test/data/scenarios`, which contain the last reviewed output.
-//! `UPDATE_EXPECT=1 cargo test -p warren-sim --test sim scenarios` regenerates them; review the diff before you keep
-//! it.
+//! `UPDATE_EXPECT=1 cargo test -p warren-sim --test sim scenarios` regenerates them; review the
+//! diff before you keep it.
 
 use std::path::{Path, PathBuf};
 use warren_sim::play;
@@ -27,7 +27,8 @@ fn scenarios_match_their_golden_output() {
     }
 }
 
-// Regression test: `blue.NAME` resolved to nothing for a second while the old tasks were being stopped.
+// Regression test: `blue.NAME` resolved to nothing for a second while the old tasks were being
+// stopped.
 #[test]
 fn the_name_of_the_old_revision_is_never_without_an_answer() {
     let text = play(

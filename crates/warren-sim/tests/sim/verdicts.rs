@@ -1,8 +1,8 @@
-//! Releases whose verdict an on-call engineer wouldn't argue about, with default settings. Unless a case says
-//! otherwise, three tasks get 20 requests per second, and 0.1% of them fail.
+//! Releases whose verdict an on-call engineer wouldn't argue about, with default settings. Unless a
+//! case says otherwise, three tasks get 20 requests per second, and 0.1% of them fail.
 //!
-//! `make test` plays each case with a few seeds. `test/run verdicts` plays 20, requires 19 right verdicts, and prints
-//! the table for `docs/reference/statistics.md`.
+//! `make test` plays each case with a few seeds. `test/run verdicts` plays 20, requires 19 right
+//! verdicts, and prints the table for `docs/reference/statistics.md`.
 
 use Expect::{Accept, Flag, Pause, RollBack};
 use warren_sim::play_with_seed;
@@ -17,7 +17,8 @@ const EVER: u64 = 1_800;
 /// Five minutes of requests before the update, which the proxies remember.
 const HISTORY: &str = "remember; advance 5m";
 
-/// The right verdict. Times are seconds from the new version's first request, or from the last `now` of the case.
+/// The right verdict. Times are seconds from the new version's first request, or from the last
+/// `now` of the case.
 #[derive(Clone, Copy)]
 enum Expect {
     Accept(u64),
@@ -28,8 +29,8 @@ enum Expect {
     Pause,
 }
 
-/// A name, the strategies, the verdict, and the scenario. In it, `update` is the update command, and commands are
-/// separated by semicolons.
+/// A name, the strategies, the verdict, and the scenario. In it, `update` is the update command,
+/// and commands are separated by semicolons.
 type Case = (&'static str, &'static [&'static str], Expect, &'static str);
 
 #[rustfmt::skip]
@@ -108,7 +109,8 @@ const SICK: &[Case] = &[
         "fault errors:v2=100%; update; wait web traffic; mute; advance 10m; unmute; now"),
 ];
 
-/// Written after the rules above passed. Four of them found faults at first; see `docs/reference/statistics.md`.
+/// Written after the rules above passed. Four of them found faults at first; see
+/// `docs/reference/statistics.md`.
 #[rustfmt::skip]
 const UNSEEN: &[Case] = &[
     ("one task, fails 5%", &["rolling", "canary"], RollBack(EVER, "failed"), "scale web 1; advance 1m; fault errors:v2=5%; update"),
@@ -196,7 +198,8 @@ fn median(values: impl Iterator<Item = u64>) -> Option<u64> {
     values.get(values.len() / 2).copied()
 }
 
-/// Plays the cases, and prints a table row for each. Returns a wrong release of each case that has too many.
+/// Plays the cases, and prints a table row for each. Returns a wrong release of each case that has
+/// too many.
 #[expect(clippy::print_stdout, reason = "the table is for the reference")]
 fn play(cases: &[Case]) -> Vec<String> {
     let seeds: u64 =

@@ -270,7 +270,8 @@ fn restore_never_discards_what_a_command_has_written() {
     let bad_release = || release(2, with_volume(web(&env)), &[]);
     let undo = |cluster: &Cluster| Some(service(cluster, "web").rollout.as_ref()?.data.undo);
 
-    // Whenever it's requested, it's either refused, over before the snapshot, or the end of the snapshot.
+    // Whenever it's requested, it's either refused, over before the snapshot, or the end of the
+    // snapshot.
     let mut has_refused = false;
     for delay_ms in (0..12_000).step_by(250) {
         let mut cluster = live(with_volume(web(&json!({}))), &[], 1);

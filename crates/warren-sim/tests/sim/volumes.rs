@@ -1,4 +1,5 @@
-//! Random histories of services with volumes: nodes are lost and return, and operators abandon data.
+//! Random histories of services with volumes: nodes are lost and return, and operators abandon
+//! data.
 
 use crate::history::{self, Op, by, one_of, perform, secs};
 use std::collections::BTreeSet;
@@ -247,8 +248,8 @@ fn transfers_keep_the_current_data_whatever_fails() {
             cluster.submit(command);
         }
 
-        // A failed restore of a forgotten volume leaves it missing, until the user gives up again. Such a record
-        // has no service. Forgetting the others too would hide a loss of their data.
+        // A failed restore of a forgotten volume leaves it missing, until the user gives up again.
+        // Such a record has no service. Forgetting the others too would hide a loss of their data.
         cluster.advance(secs(60));
         for name in names(&cluster) {
             if cluster.state().volume(&name).is_some_and(|volume| volume.service.is_none()) {

@@ -89,7 +89,8 @@ pub(crate) fn history(whole: &v1::History) -> Vec<Html> {
     charts
 }
 
-/// Leaves out the steps before a new service or node existed, which would squeeze its data into the right edge.
+/// Leaves out the steps before a new service or node existed, which would squeeze its data into the
+/// right edge.
 fn without_empty_start(history: &v1::History) -> v1::History {
     let empty_count = history.points.iter().take_while(|point| is_empty(point)).count();
 

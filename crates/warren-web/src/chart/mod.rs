@@ -1,4 +1,5 @@
-//! Line charts with one series per version, plus the threshold. Series never differ by colour alone.
+//! Line charts with one series per version, plus the threshold. Series never differ by colour
+//! alone.
 
 mod history;
 
@@ -11,7 +12,8 @@ use warren_view::comparison::{CURRENT_MS, ComparedMetric, METRICS, has_requests,
 use warren_view::format::{duration, now_unix_ms};
 use warren_wire::v1;
 
-/// The size of the plot, in SVG user units. The axis labels are outside of it, and the stylesheet scales both.
+/// The size of the plot, in SVG user units. The axis labels are outside of it, and the stylesheet
+/// scales both.
 const WIDTH: f64 = 240.0;
 const HEIGHT: f64 = 80.0;
 /// The width of a step's label, in the same units.
@@ -63,14 +65,16 @@ struct Line {
     values: Vec<Option<f64>>,
 }
 
-/// Charts of the traffic of the last half hour, with the versions, thresholds and steps of `rollout`. `samples` has the
-/// oldest first. Empty with fewer than two samples, or without requests.
+/// Charts of the traffic of the last half hour, with the versions, thresholds and steps of
+/// `rollout`. `samples` has the oldest first. Empty with fewer than two samples, or without
+/// requests.
 pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> Html {
     if samples.len() < 2 || !has_requests(samples) {
         return Html::default();
     }
 
-    // Charts end at the latest sample, so that they don't change on every reload. If that is stale, they end now.
+    // Charts end at the latest sample, so that they don't change on every reload. If that is stale,
+    // they end now.
     let newest_ago_ms = samples.last().map(|sample| sample.ago_ms);
     let end_ago_ms = newest_ago_ms.filter(|ago| *ago < CURRENT_MS).unwrap_or_default();
     let ago_ms: Vec<u64> =
@@ -98,7 +102,8 @@ pub(crate) fn traffic(samples: &[v1::TrafficSample], rollout: &v1::Rollout) -> H
     html! { @for chart in &charts { (chart.draw(&chart.legend())) } }
 }
 
-/// The rollout's changes of the traffic weight, relative to the end of the chart, which was `end_ms` ago.
+/// The rollout's changes of the traffic weight, relative to the end of the chart, which was
+/// `end_ms` ago.
 fn weight_changes(rollout: &v1::Rollout, end_ms: u64) -> Vec<Step<'_>> {
     let age = age_ms(rollout);
     let shifts = rollout.timeline.iter().filter(|moment| moment.action == "shifted");
@@ -116,7 +121,8 @@ fn charted_versions(
 ) -> BTreeMap<u32, &'static str> {
     let mut versions = BTreeMap::new();
     if rollout.from_version == 0 {
-        // Outside a rollout, omitting earlier versions would hide their incidents, and show steady traffic as growth.
+        // Outside a rollout, omitting earlier versions would hide their incidents, and show steady
+        // traffic as growth.
         for traffic in samples.iter().flat_map(|sample| &sample.versions) {
             versions.insert(traffic.version, "old");
         }
@@ -151,7 +157,8 @@ pub(crate) fn age_ms(rollout: &v1::Rollout) -> u64 {
 }
 
 impl Chart<'_> {
-    /// Renders the chart. The `legend` repeats what matters, so the graphic isn't needed to read it.
+    /// Renders the chart. The `legend` repeats what matters, so the graphic isn't needed to read
+    /// it.
     fn draw(&self, legend: &Html) -> Html {
         let values = self.lines.iter().flat_map(|line| line.values.iter().flatten().copied());
         let y_max = round_up(values.chain(self.limit).fold(0.0, f64::max));
@@ -217,8 +224,8 @@ impl Chart<'_> {
         }
     }
 
-    /// Splits a series into connected segments. There's a gap wherever the version had no requests, and wherever nobody
-    /// counted them.
+    /// Splits a series into connected segments. There's a gap wherever the version had no requests,
+    /// and wherever nobody counted them.
     fn segments(&self, line: &Line) -> Vec<Vec<Point>> {
         let mut segments = Vec::new();
         let mut current: Vec<Point> = Vec::new();
@@ -240,7 +247,8 @@ impl Chart<'_> {
     }
 }
 
-/// Rounds up to 1, 2, 4, 6 or 8 times a power of ten, so that the middle of the axis is a round number too.
+/// Rounds up to 1, 2, 4, 6 or 8 times a power of ten, so that the middle of the axis is a round
+/// number too.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     let mut tops = [1.0, 2.0, 4.0, 6.0, 8.0, 10.0].into_iter().map(|factor| factor * power);

@@ -14,9 +14,11 @@ use maud::{Html, html};
 use warren_view::format::images;
 use warren_wire::v1::{self, StepProgress};
 
-/// The field with the release that the visitor was shown, so that a deploy in the meantime doesn't change the target.
+/// The field with the release that the visitor was shown, so that a deploy in the meantime doesn't
+/// change the target.
 const TARGET: &str = "to";
-/// The field with the app's last release when the form was rendered, so that a later one isn't undone unseen.
+/// The field with the app's last release when the form was rendered, so that a later one isn't
+/// undone unseen.
 const LAST: &str = "last";
 
 /// The button, if the app has an earlier release.

@@ -106,7 +106,8 @@ async fn app_view(
 
 /// Whether the app works, why not, and where visitors find it.
 fn headline(app: &v1::App, members: &[v1::Service], problems: &[v1::Problem]) -> Html {
-    // Show the state of the worst service. Stopped and idle ones come last, and "Running" wins over a job's "Completed".
+    // Show the state of the worst service. Stopped and idle ones come last, and "Running" wins over
+    // a job's "Completed".
     const WORST_FIRST: [&str; 5] = ["failed", "suspicious", "running", "fine", "ended"];
     let states = members.iter().map(|service| services::state(service, problems));
     let rank = |state: &services::ServiceState| {

@@ -71,8 +71,8 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// Fetches the entries added since the last load. The first load reads the latest page, and scans the whole retained
-/// log only if too few of those match.
+/// Fetches the entries added since the last load. The first load reads the latest page, and scans
+/// the whole retained log only if too few of those match.
 async fn fetch_new(
     api: &Api,
     filter: Filter<'_>,
@@ -179,7 +179,8 @@ mod tests {
         }
     }
 
-    /// A visit to a cluster with `count` entries. Only the seventh is by a person. Entry 8 was deleted.
+    /// A visit to a cluster with `count` entries. Only the seventh is by a person. Entry 8 was
+    /// deleted.
     fn visit(query: &str, count: &Arc<AtomicU64>) -> Visit {
         let count = Arc::clone(count);
         let api = fake_cluster::api(move |_, request| {

@@ -127,8 +127,8 @@ mod tests {
     use std::time::Duration;
     use warren_wire::request::Message;
 
-    /// A visit to a cluster in which service web is started after index 5 and stopped after 7. It keeps the events
-    /// after index 4.
+    /// A visit to a cluster in which service web is started after index 5 and stopped after 7. It
+    /// keeps the events after index 4.
     fn visit(query: &str) -> Visit {
         let api = fake_cluster::api(|call, request| {
             assert_eq!(call, "WatchEvents");

@@ -1,4 +1,5 @@
-//! The history of a service: its rollouts with their results, and its versions, each with a button to return to it.
+//! The history of a service: its rollouts with their results, and its versions, each with a button
+//! to return to it.
 
 use super::actions;
 use super::rollout::class;

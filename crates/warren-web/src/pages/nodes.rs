@@ -152,8 +152,8 @@ mod tests {
     use warren_wire::request::Message;
     use warren_wire::v1::{NodeStatus, TaskPhase};
 
-    /// The page of a cluster with two nodes. Service web has two tasks on the first, and one that has ended on the
-    /// second.
+    /// The page of a cluster with two nodes. Service web has two tasks on the first, and one that
+    /// has ended on the second.
     async fn shown(query: &str) -> String {
         let api = fake_cluster::api(|call, request| {
             if call == "ListNodes" {

@@ -1,4 +1,5 @@
-//! The search field above a list. It also works without JavaScript: the browser opens the same page with a query.
+//! The search field above a list. It also works without JavaScript: the browser opens the same page
+//! with a query.
 
 use crate::visit::Visit;
 use maud::{Html, html};

@@ -96,7 +96,8 @@ pub(super) fn state(service: &v1::Service, problems: &[v1::Problem]) -> ServiceS
     ServiceState { label: label.to_owned(), class, tasks }
 }
 
-/// Services with their state, traffic and resource use, one row each. Sort them by app first: each gets a heading.
+/// Services with their state, traffic and resource use, one row each. Sort them by app first: each
+/// gets a heading.
 pub(super) fn table(services: &[v1::Service], problems: &[v1::Problem]) -> Html {
     if services.is_empty() {
         return html! { p { "There are no services here." } };

@@ -1,4 +1,5 @@
-//! The history on the pages of apps, services and nodes: an hour, a day or a week of charts, and what happened then.
+//! The history on the pages of apps, services and nodes: an hour, a day or a week of charts, and
+//! what happened then.
 
 use crate::api::{Api, read};
 use crate::chart;
@@ -28,10 +29,12 @@ const SERVICES_SHOWN: usize = 8;
 const REQUESTS_SHOWN: u32 = 20;
 /// How long a node may take to send those, so that one that hangs doesn't hold up the page.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a page keeps its history. Reading it asks every node, and pages reload after each event.
+/// How long a page keeps its history. Reading it asks every node, and pages reload after each
+/// event.
 const CACHE_TTL: Duration = Duration::from_secs(15);
 
-/// Reads and caches the history of one page. If that fails, the page says so, and still shows everything else.
+/// Reads and caches the history of one page. If that fails, the page says so, and still shows
+/// everything else.
 #[derive(Default)]
 pub(super) struct Trends(Mutex<Option<Cached>>);
 
@@ -124,7 +127,8 @@ fn heading(visit: &Visit, shown: Period) -> Html {
     }
 }
 
-/// The last day's crashes. Once a task is back they're no problem, but they're what somebody comes to look for.
+/// The last day's crashes. Once a task is back they're no problem, but they're what somebody comes
+/// to look for.
 fn crashes(histories: &[v1::History], service_count: usize) -> Html {
     let marks = histories.iter().flat_map(|history| &history.marks);
     let is_crash =

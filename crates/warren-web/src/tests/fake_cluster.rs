@@ -10,7 +10,8 @@ use tower::util::BoxCloneSyncService;
 /// A call's response, as encoded messages.
 pub(crate) type Answer = Result<Vec<Vec<u8>>, Status>;
 
-/// An API whose calls are handled by `handle`, which gets the method name (`ListNodes`) and the encoded request.
+/// An API whose calls are handled by `handle`, which gets the method name (`ListNodes`) and the
+/// encoded request.
 pub(crate) fn api<F>(handle: F) -> Api
 where
     F: Fn(&str, &[u8]) -> Answer + Clone + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! The shop's history: `web` ran out of memory after an update, and a node recorded nothing for a while.
+//! The shop's history: `web` ran out of memory after an update, and a node recorded nothing for a
+//! while.
 
 use super::shop::NOON_MS;
 use warren_wire::v1::{self, MarkKind};

@@ -23,8 +23,8 @@ pub(crate) fn service(rollout: Option<v1::Rollout>, status: ServiceStatus) -> v1
     v1::Service { spec, rollout, status: status.into(), ..Default::default() }
 }
 
-/// The pages with golden files in `tests/golden`, so that every change gets reviewed. `UPDATE_EXPECT=1` regenerates
-/// them.
+/// The pages with golden files in `tests/golden`, so that every change gets reviewed.
+/// `UPDATE_EXPECT=1` regenerates them.
 const PAGES: [(&str, &str); 24] = [
     ("attention", ""),
     ("apps", "apps"),
@@ -53,7 +53,8 @@ const PAGES: [(&str, &str); 24] = [
 ];
 /// Where the page-specific content starts.
 const MAIN: &str = r#"<main id="main" tabindex="-1">"#;
-/// Size budget for a page with its stylesheet and script: about a second on a slow mobile connection.
+/// Size budget for a page with its stylesheet and script: about a second on a slow mobile
+/// connection.
 const PAGE_BYTES_MAX: usize = 100_000;
 
 /// A test client with a session.

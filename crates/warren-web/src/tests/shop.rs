@@ -1,4 +1,5 @@
-//! The cluster of a small shop, for tests of all pages: a canary is in progress, a service crashes, and a node is down.
+//! The cluster of a small shop, for tests of all pages: a canary is in progress, a service crashes,
+//! and a node is down.
 
 use crate::caller::tests::caller;
 use crate::fixture::canary;

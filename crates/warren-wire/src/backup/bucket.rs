@@ -11,9 +11,11 @@ use warren_core::objects::restic::{ResticAction, ResticOrder};
 use warren_core::spec::{FieldError, Image};
 use zeroize::Zeroizing;
 
-/// The backup file in a snapshot of [`Repository::Cluster`]. Its passphrase is that repository's password.
+/// The backup file in a snapshot of [`Repository::Cluster`]. Its passphrase is that repository's
+/// password.
 pub const STATE_FILE: &str = "state";
-/// The directory with the blobs of pushed images, both in such a snapshot and in a manager's data directory.
+/// The directory with the blobs of pushed images, both in such a snapshot and in a manager's data
+/// directory.
 pub const IMAGES_DIRECTORY: &str = "images";
 
 /// The length of a key. Workers know HMACs under it, so it has to withstand offline guessing.

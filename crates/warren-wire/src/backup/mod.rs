@@ -1,11 +1,12 @@
-//! The backup file format: a plaintext header, followed by the restore data, encrypted with a passphrase.
+//! The backup file format: a plaintext header, followed by the restore data, encrypted with a
+//! passphrase.
 //!
 //! ```text
 //! WARRENBK | format, 2 bytes | length of the header, 4 | header, JSON | sealed | SHA-256 of all before
 //! ```
-//! Numbers are little-endian. The digest distinguishes a corrupt file from a wrong passphrase. The AEAD tag also
-//! authenticates the header. The sealed part contains the cluster's seal key as 64 hex digits, the manager's key, and
-//! the state.
+//! Numbers are little-endian. The digest distinguishes a corrupt file from a wrong passphrase. The
+//! AEAD tag also authenticates the header. The sealed part contains the cluster's seal key as 64
+//! hex digits, the manager's key, and the state.
 
 mod bucket;
 
@@ -26,7 +27,8 @@ const PREFIX_BYTES: usize = 14;
 /// Maximum header size. A normal one is a few hundred bytes.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
-/// Maximum file size, enough for a state with millions of tasks. The whole file is held in memory while it's encrypted.
+/// Maximum file size, enough for a state with millions of tasks. The whole file is held in memory
+/// while it's encrypted.
 pub const FILE_BYTES_MAX: usize = 1 << 30;
 
 /// Minimum passphrase length. Anything shorter can be brute-forced.
@@ -83,13 +85,14 @@ pub struct Kdf {
     pub salt: String,
 }
 
-/// The parameters of RFC 9106 §4 for machines with little memory: 64 MiB and three passes. They take a third of a
-/// second.
+/// The parameters of RFC 9106 §4 for machines with little memory: 64 MiB and three passes. They
+/// take a third of a second.
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
 
-/// Upper bounds on the parameters that a file may request, so that a forged one can't exhaust memory or CPU time.
+/// Upper bounds on the parameters that a file may request, so that a forged one can't exhaust
+/// memory or CPU time.
 const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 16;
 const LANES_MAX: u32 = 16;
@@ -140,8 +143,8 @@ impl Kdf {
 pub struct Contents {
     /// The key that decrypts the CA's key and the secrets in the state.
     pub seal_key: SealKey,
-    /// The key of the manager that made the backup, PEM. Nodes recognise managers by their keys, so the restored
-    /// manager needs the same key.
+    /// The key of the manager that made the backup, PEM. Nodes recognise managers by their keys, so
+    /// the restored manager needs the same key.
     pub node_key: Zeroizing<String>,
     /// The state, encoded as in the managers' log.
     pub state: Zeroizing<Vec<u8>>,
@@ -303,7 +306,8 @@ impl<'a> Backup<'a> {
         if file.len() > FILE_BYTES_MAX {
             return Err(BackupError::TooLarge(file.len() as u64));
         }
-        // Compare only as much of the magic as there is, so that a truncated backup is reported as short.
+        // Compare only as much of the magic as there is, so that a truncated backup is reported as
+        // short.
         if !file.starts_with(&MAGIC[..file.len().min(MAGIC.len())]) || file.is_empty() {
             return Err(BackupError::Foreign);
         }

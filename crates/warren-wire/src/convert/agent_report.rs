@@ -1,5 +1,6 @@
-//! The messages that an agent sends to a manager: in its session, after the Hello, and in its responses to requests. A
-//! worker may be compromised, so every message is checked against limits here before it is used.
+//! The messages that an agent sends to a manager: in its session, after the Hello, and in its
+//! responses to requests. A worker may be compromised, so every message is checked against limits
+//! here before it is used.
 
 use super::history::{SUBJECTS_MAX, sanitize_request};
 use super::{
@@ -22,8 +23,8 @@ use warren_core::paths::Paths;
 use warren_core::spec::{FieldError, PinnedImage, ServiceName};
 use warren_core::time::ClusterTime;
 
-/// The maximum number of task statuses in one message, enough for all tasks of a node with containers. An agent with
-/// more tasks sends more messages.
+/// The maximum number of task statuses in one message, enough for all tasks of a node with
+/// containers. An agent with more tasks sends more messages.
 pub const STATUSES_MAX: usize = 256;
 /// The maximum number of drained tasks in one message: more than a usual update drains at once.
 pub const DRAINED_MAX: usize = 1_000;
@@ -40,7 +41,8 @@ pub const PROBLEMS_MAX: usize = 16;
 const HISTORY_COST: u32 = 20;
 /// The maximum length of a reason from a node.
 const REASON_BYTES_MAX: usize = 512;
-/// The maximum length of the error message for a request to a node. It may quote a registry's response.
+/// The maximum length of the error message for a request to a node. It may quote a registry's
+/// response.
 pub const ERROR_BYTES_MAX: usize = 4096;
 /// The maximum length of a text reply.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
@@ -93,7 +95,8 @@ pub enum AgentReport {
     TrafficApplied {
         /// Its epoch.
         epoch: u64,
-        /// Tasks that have left the traffic data and have no more clients on this node, at most [`DRAINED_MAX`].
+        /// Tasks that have left the traffic data and have no more clients on this node, at most
+        /// [`DRAINED_MAX`].
         drained: Vec<TaskId>,
     },
     /// The requests of one service that the node's proxy has forwarded.

@@ -63,7 +63,8 @@ pub fn render(hazards: &[Hazard]) -> Vec<v1::Hazard> {
     hazards.iter().map(render).collect()
 }
 
-/// Renders the hazards of a refusal, which has little room. If there are many, one entry stands for each kind.
+/// Renders the hazards of a refusal, which has little room. If there are many, one entry stands for
+/// each kind.
 pub(crate) fn summarize(hazards: &[Hazard]) -> Vec<v1::Hazard> {
     if hazards.len() <= DESCRIBED_MAX {
         return render(hazards);

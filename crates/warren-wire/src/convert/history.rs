@@ -8,7 +8,8 @@ use warren_core::history::{Cell, Faults, Period, Point};
 use warren_core::time::{WallTime, millis};
 use warren_core::units::Bytes;
 
-/// The maximum number of subjects in one request, which keeps a step of a node's reply below 64 KiB.
+/// The maximum number of subjects in one request, which keeps a step of a node's reply below 64
+/// KiB.
 pub const SUBJECTS_MAX: usize = 16;
 /// The maximum number of logged requests in one report of a proxy.
 pub const REPORTED_MAX: usize = 1_000;
@@ -87,8 +88,8 @@ pub fn render_point(point: &Point) -> v1::HistoryPoint {
     }
 }
 
-/// Shortens a request's texts, and makes them safe to print. Most come from an anonymous client. The result has no
-/// node, because only the leader may say which one reported it.
+/// Shortens a request's texts, and makes them safe to print. Most come from an anonymous client.
+/// The result has no node, because only the leader may say which one reported it.
 #[must_use]
 pub fn sanitize_request(request: &v1::LoggedRequest) -> v1::LoggedRequest {
     let word = |text: &str| sanitize(text, WORD_BYTES_MAX);

@@ -1,5 +1,5 @@
-//! Converts API messages to the model and back. Parsing is strict: an error names the refused field, and a parsed value
-//! is valid. Rendering a value and parsing it again round-trips.
+//! Converts API messages to the model and back. Parsing is strict: an error names the refused
+//! field, and a parsed value is valid. Rendering a value and parsing it again round-trips.
 
 pub mod agent_report;
 pub mod assignment;
@@ -51,7 +51,8 @@ where
     if value.is_empty() { Ok(None) } else { text(field, value).map(Some) }
 }
 
-/// Parses each item of the list `field`. An error names the item by its position, as in `ports[0].container`.
+/// Parses each item of the list `field`. An error names the item by its position, as in
+/// `ports[0].container`.
 pub(crate) fn each<M, T, C: FromIterator<T>>(
     field: &str,
     items: impl IntoIterator<Item = M>,
@@ -72,8 +73,8 @@ pub(crate) fn at_most(field: &str, count: usize, what: &str, max: usize) -> Resu
 /// Parses labels that a user may set.
 ///
 /// # Errors
-/// A key has invalid characters or Warren's prefix, a value is too long or contains a NUL, or there are too many
-/// labels.
+/// A key has invalid characters or Warren's prefix, a value is too long or contains a NUL, or there
+/// are too many labels.
 pub fn labels(
     field: &str,
     labels: BTreeMap<String, String>,
@@ -117,8 +118,8 @@ pub(crate) fn port(field: &str, number: u32) -> Result<u16, FieldError> {
     }
 }
 
-/// Sanitizes human-readable text from a node, and truncates it to `max` bytes. Invisible characters become spaces,
-/// since they could forge log lines or control an administrator's terminal.
+/// Sanitizes human-readable text from a node, and truncates it to `max` bytes. Invisible characters
+/// become spaces, since they could forge log lines or control an administrator's terminal.
 #[must_use]
 pub fn sanitize(text: &str, max: usize) -> String {
     let start = &text[..text.floor_char_boundary(max)];
@@ -136,7 +137,8 @@ pub fn validate_text(field: &str, text: &str, max: usize) -> Result<(), FieldErr
     safe_text::check(text).map_err(|hidden| FieldError::new(field, hidden))
 }
 
-/// Parses a value of a proto enum. The sender may be newer and use values that this version does not know.
+/// Parses a value of a proto enum. The sender may be newer and use values that this version does
+/// not know.
 ///
 /// # Errors
 /// The number is such a value.

@@ -15,8 +15,8 @@ use warren_core::units::{Bytes, MilliCpu};
 /// The maximum length of a text from a node: its key, its platform or a version.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The maximum number of CPUs that a node may report: 10,000, far more than any machine has, so that sums over all
-/// nodes do not overflow.
+/// The maximum number of CPUs that a node may report: 10,000, far more than any machine has, so
+/// that sums over all nodes do not overflow.
 const CPU_MILLI_MAX: u32 = 10_000_000;
 /// The maximum memory that a node may report: 1 PiB.
 const MEMORY_BYTES_MAX: u64 = 1 << 50;

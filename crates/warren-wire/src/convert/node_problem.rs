@@ -1,4 +1,5 @@
-//! The problems of a node. Workers and data planes may be compromised, so parsing bounds and sanitizes their texts.
+//! The problems of a node. Workers and data planes may be compromised, so parsing bounds and
+//! sanitizes their texts.
 
 use super::{optional, sanitize, text};
 use crate::v1;
@@ -28,7 +29,8 @@ pub fn render(problem: &NodeProblem) -> v1::NodeProblem {
     message
 }
 
-/// Parses a problem. A kind that this version doesn't know becomes `Other`, so that people still see its text.
+/// Parses a problem. A kind that this version doesn't know becomes `Other`, so that people still
+/// see its text.
 ///
 /// # Errors
 /// Its service, peer, port or protocol isn't one.

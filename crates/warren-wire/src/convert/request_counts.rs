@@ -1,4 +1,5 @@
-//! The requests that a node's proxy has counted. A worker may be compromised, so every number has a limit.
+//! The requests that a node's proxy has counted. A worker may be compromised, so every number has a
+//! limit.
 
 use super::{at_most, each, text};
 use crate::internal;
@@ -16,11 +17,11 @@ use warren_core::analysis::request_counts::{
 use warren_core::id::{RevisionNumber, TaskId};
 use warren_core::spec::FieldError;
 
-/// The maximum number of services on which a node reports: 1,000 with a rollout, and 100 whose live traffic somebody
-/// watches.
+/// The maximum number of services on which a node reports: 1,000 with a rollout, and 100 whose live
+/// traffic somebody watches.
 pub const SERVICES_MAX: usize = 1_100;
-/// The maximum number of tasks and their endpoints in one message. Each takes up to 2.2 KiB, and a message from a node
-/// has at most 1 MiB.
+/// The maximum number of tasks and their endpoints in one message. Each takes up to 2.2 KiB, and a
+/// message from a node has at most 1 MiB.
 pub const TASKS_MAX: usize = 400;
 /// The maximum time that one report covers: many times the usual two seconds.
 const SPAN_MAX: Duration = Duration::from_secs(60);
@@ -82,8 +83,8 @@ pub fn render_history(history: &History) -> internal::RequestHistory {
     internal::RequestHistory { cells: cells.collect(), latencies: history.latencies().to_vec() }
 }
 
-/// Splits the counts of a service into messages with at most [`TASKS_MAX`] tasks. The leader adds up those that come
-/// right after each other. A history has no tasks, and stays one message.
+/// Splits the counts of a service into messages with at most [`TASKS_MAX`] tasks. The leader adds
+/// up those that come right after each other. A history has no tasks, and stays one message.
 #[must_use]
 pub fn split(mut counts: internal::RequestCounts) -> Vec<internal::RequestCounts> {
     if counts.history.is_some() {
@@ -108,8 +109,8 @@ pub fn split(mut counts: internal::RequestCounts) -> Vec<internal::RequestCounts
     parts
 }
 
-/// Checks a data plane's counts or history, before its node passes it on. The leader ends the session of a node that
-/// sends anything else.
+/// Checks a data plane's counts or history, before its node passes it on. The leader ends the
+/// session of a node that sends anything else.
 ///
 /// # Errors
 /// The first field that breaks a rule.

@@ -1,5 +1,5 @@
-//! Converts between the spec's messages and core's types. Both have the manifest as their serde form, so there is no
-//! code for any single field.
+//! Converts between the spec's messages and core's types. Both have the manifest as their serde
+//! form, so there is no code for any single field.
 
 use crate::v1;
 use serde::Serialize;
@@ -18,8 +18,8 @@ pub fn render<M: DeserializeOwned>(value: &impl Serialize) -> M {
     read(value).expect("the spec's messages have the shape of the manifest")
 }
 
-/// Converts a message from a manager, which has every default filled in, to core's type. Requests need
-/// `warren_manifest` instead.
+/// Converts a message from a manager, which has every default filled in, to core's type. Requests
+/// need `warren_manifest` instead.
 ///
 /// # Errors
 /// It has a value that this version doesn't know.
@@ -28,7 +28,8 @@ pub fn read<T: DeserializeOwned>(message: &impl Serialize) -> Result<T, FieldErr
     json.map_err(|error| FieldError::new("spec", error))
 }
 
-/// The spec in a response, without the keys of hooks. Callers who may not deploy don't see the paths of URLs either.
+/// The spec in a response, without the keys of hooks. Callers who may not deploy don't see the
+/// paths of URLs either.
 #[must_use]
 pub fn redacted(spec: &ServiceSpec, may_deploy: bool) -> v1::ServiceSpec {
     let mut spec = spec.clone();

@@ -1,5 +1,5 @@
-//! The metrics that nodes scrape from their tasks. A worker may be compromised and a task can expose anything, so
-//! everything is bounded.
+//! The metrics that nodes scrape from their tasks. A worker may be compromised and a task can
+//! expose anything, so everything is bounded.
 
 use super::{at_most, each, sanitize, text};
 use crate::internal;
@@ -11,8 +11,8 @@ use warren_core::analysis::checks::{
 use warren_core::id::TaskId;
 use warren_core::spec::FieldError;
 
-/// The maximum number of services whose tasks are scraped at the same time, as many as may have a rollout that is
-/// analysed.
+/// The maximum number of services whose tasks are scraped at the same time, as many as may have a
+/// rollout that is analysed.
 pub const QUERIES_MAX: usize = 1_000;
 /// The maximum length of a series or label name. Real applications' names are about 50 bytes.
 const NAME_BYTES_MAX: usize = 200;
@@ -22,8 +22,9 @@ const VALUE_BYTES_MAX: usize = 500;
 const LABELS_MAX: usize = 30;
 /// The maximum length of a problem's text, as for other texts from a node.
 const PROBLEM_BYTES_MAX: usize = 512;
-/// The size budget for one task's series in its message: 1.3 KB for each of 200 series, or about 20 usual labels. A
-/// message from a node has at most 1 MiB, and the leader keeps all labels in its memory.
+/// The size budget for one task's series in its message: 1.3 KB for each of 200 series, or about 20
+/// usual labels. A message from a node has at most 1 MiB, and the leader keeps all labels in its
+/// memory.
 const SERIES_BYTES_MAX: usize = 256 * 1024;
 
 /// Converts a node's scrape configuration to its message.
@@ -71,8 +72,9 @@ pub fn parse_scrapes(scrapes: &[internal::Scrape]) -> Result<Vec<Scrape>, FieldE
     })
 }
 
-/// Converts the metrics of a task to their message. A metric is left out if there is no room for all its series, or if
-/// the leader would refuse one of them, because a sum of the others would be wrong. The problem then names the metric.
+/// Converts the metrics of a task to their message. A metric is left out if there is no room for
+/// all its series, or if the leader would refuse one of them, because a sum of the others would be
+/// wrong. The problem then names the metric.
 #[must_use]
 pub fn render(metrics: &TaskMetrics) -> internal::TaskMetrics {
     let mut by_name: BTreeMap<&str, internal::TaskMetrics> = BTreeMap::new();
@@ -187,7 +189,8 @@ mod tests {
         assert_eq!(refused.field, "series[0].name");
     }
 
-    /// This many series of a metric, each with this many labels, whose names and values have this length.
+    /// This many series of a metric, each with this many labels, whose names and values have this
+    /// length.
     fn wide(name: &str, (series, labels, bytes): (usize, usize, usize)) -> Vec<(Series, f64)> {
         let label = |i: usize| (format!("l{i:0bytes$}"), "x".repeat(bytes));
         let series = (0..series).map(|i| {

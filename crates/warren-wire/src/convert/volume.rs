@@ -55,7 +55,8 @@ pub fn parse_about_paths<T: DeserializeOwned>(encoded: &[u8]) -> Result<T, Field
     decode("about_paths", encoded)
 }
 
-/// Makes a node's texts safe to store and show, and drops those beyond the `item_count` of its order.
+/// Makes a node's texts safe to store and show, and drops those beyond the `item_count` of its
+/// order.
 #[must_use]
 pub fn sanitize_exchanged(exchanged: Exchanged, item_count: usize) -> Exchanged {
     let clean = |text: String| sanitize(&text, PROBLEM_BYTES_MAX);

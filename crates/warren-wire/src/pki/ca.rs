@@ -15,8 +15,8 @@ use zeroize::Zeroizing;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
-/// The default lifetime of a node's certificate. If nobody removes the node, a stolen key is useful for at most this
-/// long.
+/// The default lifetime of a node's certificate. If nobody removes the node, a stolen key is useful
+/// for at most this long.
 pub const CERTIFICATE_LIFETIME: Duration = DAY.saturating_mul(90);
 
 /// The CA's lifetime. It outlives every machine, and an operator rotates it manually.
@@ -34,8 +34,8 @@ pub struct Subject {
     pub manager: bool,
 }
 
-/// A certificate signing request (CSR) with a valid signature, which proves that the key's owner created it, whoever
-/// sent it.
+/// A certificate signing request (CSR) with a valid signature, which proves that the key's owner
+/// created it, whoever sent it.
 pub struct CertificateRequest {
     params: CertificateSigningRequestParams,
 }
@@ -137,8 +137,8 @@ impl Authority {
         &self.key
     }
 
-    /// Signs a certificate (PEM) for the key in the CSR `request`, valid for `lifetime`. Everything else in the CSR is
-    /// ignored.
+    /// Signs a certificate (PEM) for the key in the CSR `request`, valid for `lifetime`. Everything
+    /// else in the CSR is ignored.
     ///
     /// # Errors
     /// The certificate cannot be created.
@@ -186,8 +186,8 @@ fn common_name(name: &str) -> DistinguishedName {
     distinguished
 }
 
-/// A random serial number of 16 bytes. Its first bit is 0, since RFC 5280 §4.1.2.2 requires a positive number of at
-/// most 20 bytes.
+/// A random serial number of 16 bytes. Its first bit is 0, since RFC 5280 §4.1.2.2 requires a
+/// positive number of at most 20 bytes.
 fn serial() -> Result<SerialNumber, TrustError> {
     let mut bytes = random::<16>()?;
     bytes[0] &= 0x7f;

@@ -1,4 +1,5 @@
-//! The content of certificates: the names and the key of a node, the signer, and the validity period.
+//! The content of certificates: the names and the key of a node, the signer, and the validity
+//! period.
 
 use super::{Fingerprint, TrustError};
 use rustls::pki_types::CertificateDer;
@@ -42,16 +43,17 @@ impl Validity {
         (self.from + CLOCK_SKEW).min(self.to)
     }
 
-    /// When the node renews the certificate: after half its lifetime, plus up to 30% of it as jitter. The node's own
-    /// `spread` sets the jitter, so that nodes that joined together don't renew together.
+    /// When the node renews the certificate: after half its lifetime, plus up to 30% of it as
+    /// jitter. The node's own `spread` sets the jitter, so that nodes that joined together don't
+    /// renew together.
     #[must_use]
     pub fn renewal(&self, spread: u8) -> SystemTime {
         let lifetime = self.to.duration_since(self.issued_at()).unwrap_or_default();
         self.issued_at() + lifetime / 2 + lifetime * 3 / 10 * u32::from(spread) / 255
     }
 
-    /// The time until the renewal. It is zero if the certificate is not valid yet, because a clock was ahead when it
-    /// was created.
+    /// The time until the renewal. It is zero if the certificate is not valid yet, because a clock
+    /// was ahead when it was created.
     #[must_use]
     pub fn until_renewal(&self, spread: u8, now: SystemTime) -> Duration {
         if now < self.from {

@@ -1,5 +1,5 @@
-//! The client side of TLS between nodes. The client verifies the server by its pinned key or, on first contact, by the
-//! hash of the CA's certificate.
+//! The client side of TLS between nodes. The client verifies the server by its pinned key or, on
+//! first contact, by the hash of the CA's certificate.
 
 use super::certificate::{MANAGER_NAME, key_of};
 use super::tls::{Credentials, HANDSHAKE_TIMEOUT, PROTOCOL};
@@ -17,8 +17,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// The timeout of [`check_alive`], including the connection. It allows for one lost packet, and it ends before the
-/// leader asks again.
+/// The timeout of [`check_alive`], including the connection. It allows for one lost packet, and it
+/// ends before the leader asks again.
 pub const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens a connection to an address on behalf of the caller. It must not wait for the other end.
@@ -42,8 +42,8 @@ impl Via {
     }
 }
 
-/// Connects to `address`, where the peer must have one of `keys`, and returns the peer's key. Presents `own` as the
-/// client certificate, if given.
+/// Connects to `address`, where the peer must have one of `keys`, and returns the peer's key.
+/// Presents `own` as the client certificate, if given.
 ///
 /// # Errors
 /// The handshake doesn't complete within [`HANDSHAKE_TIMEOUT`], or the peer has a different key.
@@ -59,8 +59,9 @@ pub async fn connect_by_key(
     Ok((key, stream))
 }
 
-/// Checks that the node with `key` is alive at `address`. It must complete a TLS handshake. A TCP connection is not
-/// enough, since the kernel accepts it even if the process hangs. After the handshake, the connection is closed.
+/// Checks that the node with `key` is alive at `address`. It must complete a TLS handshake. A TCP
+/// connection is not enough, since the kernel accepts it even if the process hangs. After the
+/// handshake, the connection is closed.
 ///
 /// # Errors
 /// The handshake doesn't complete within [`ALIVE_TIMEOUT`], or the peer has a different key.
@@ -75,8 +76,8 @@ pub async fn check_alive(
     connected.map_err(|_| no_response(address, ALIVE_TIMEOUT))?.map(drop)
 }
 
-/// Connects to the manager at `address` and returns its CA's certificate (PEM), which must have this `hash`. No data is
-/// sent after the handshake.
+/// Connects to the manager at `address` and returns its CA's certificate (PEM), which must have
+/// this `hash`. No data is sent after the handshake.
 ///
 /// # Errors
 /// The address is unreachable, or the peer isn't a manager of that cluster.

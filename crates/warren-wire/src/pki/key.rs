@@ -7,7 +7,8 @@ use std::fmt;
 use std::str::FromStr;
 use zeroize::Zeroizing;
 
-/// The SHA-256 hash of a public key (its SubjectPublicKeyInfo, RFC 5280 §4.1). It identifies a node.
+/// The SHA-256 hash of a public key (its SubjectPublicKeyInfo, RFC 5280 §4.1). It identifies a
+/// node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
@@ -88,7 +89,8 @@ impl NodeKey {
         Fingerprint::of(&self.pair.subject_public_key_info())
     }
 
-    /// Creates a CSR signed by this key (PKCS #10, DER). The CA decides what the certificate contains.
+    /// Creates a CSR signed by this key (PKCS #10, DER). The CA decides what the certificate
+    /// contains.
     ///
     /// # Errors
     /// The CSR can't be created.

@@ -1,9 +1,9 @@
 //! Node identity: keys, certificates, join tokens, and mTLS between nodes.
 //!
-//! A cluster has one [`Authority`]. A node generates its own [`NodeKey`] and never sends it to anyone. To join, it
-//! presents a [`JoinToken`] and a CSR, and gets a certificate for its key. The certificate says that the cluster knows
-//! the key, which node holds it, and whether that node may act as a manager. The node's permissions are in the
-//! cluster's state.
+//! A cluster has one [`Authority`]. A node generates its own [`NodeKey`] and never sends it to
+//! anyone. To join, it presents a [`JoinToken`] and a CSR, and gets a certificate for its key. The
+//! certificate says that the cluster knows the key, which node holds it, and whether that node may
+//! act as a manager. The node's permissions are in the cluster's state.
 
 mod ca;
 mod certificate;
@@ -58,9 +58,11 @@ impl TrustError {
     }
 }
 
-/// Installs ring as the crypto provider of the process. Call it first in `main`. A second call changes nothing.
+/// Installs ring as the crypto provider of the process. Call it first in `main`. A second call
+/// changes nothing.
 pub fn install_provider() {
-    // An error means that a provider is already installed. It is the same one, since only one is linked in.
+    // An error means that a provider is already installed. It is the same one, since only one is
+    // linked in.
     let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 

@@ -1,5 +1,5 @@
-//! Sealed data: AEAD encryption with XChaCha20-Poly1305 under the cluster's seal key. Nonces are 192 random bits, so
-//! they don't repeat even without a counter.
+//! Sealed data: AEAD encryption with XChaCha20-Poly1305 under the cluster's seal key. Nonces are
+//! 192 random bits, so they don't repeat even without a counter.
 
 use super::{TrustError, hex, random, sha256, unhex};
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
@@ -15,7 +15,8 @@ const NONCE_BYTES: usize = 24;
 /// Encrypted data.
 pub type Sealed = Vec<u8>;
 
-/// The key that encrypts a cluster's CA key and secrets. It's stored on the managers' disks, but never in the log.
+/// The key that encrypts a cluster's CA key and secrets. It's stored on the managers' disks, but
+/// never in the log.
 #[derive(Clone)]
 pub struct SealKey(Zeroizing<[u8; 32]>);
 
@@ -51,7 +52,8 @@ impl SealKey {
         Zeroizing::new(hex(self.0.as_slice()))
     }
 
-    /// Encrypts `plain` with `purpose` as the associated data. Only [`Self::open`] with the same purpose decrypts it.
+    /// Encrypts `plain` with `purpose` as the associated data. Only [`Self::open`] with the same
+    /// purpose decrypts it.
     ///
     /// # Errors
     /// The OS random number generator failed.
@@ -75,7 +77,8 @@ impl SealKey {
         plain.map(Zeroizing::new).map_err(|_| TrustError::Sealed)
     }
 
-    /// The ID of the key in the data that it sealed. It reveals nothing about the key, which has 256 random bits.
+    /// The ID of the key in the data that it sealed. It reveals nothing about the key, which has
+    /// 256 random bits.
     fn id(&self) -> [u8; SEAL_ID_BYTES] {
         let hash = sha256(self.0.as_slice());
         std::array::from_fn(|at| hash[at])
@@ -86,10 +89,11 @@ impl SealKey {
     }
 }
 
-/// A manager's seal keys: the current one and, while the cluster's secrets are being re-encrypted, the previous one.
-/// Clones share the keys.
+/// A manager's seal keys: the current one and, while the cluster's secrets are being re-encrypted,
+/// the previous one. Clones share the keys.
 ///
-/// Sealed data starts with the ID of its key (the first [`SEAL_ID_BYTES`] of the key's SHA-256 hash).
+/// Sealed data starts with the ID of its key (the first [`SEAL_ID_BYTES`] of the key's SHA-256
+/// hash).
 #[derive(Clone, Debug)]
 pub struct SealKeys(Arc<RwLock<Vec<SealKey>>>);
 
@@ -100,7 +104,8 @@ impl SealKeys {
         Self(Arc::new(RwLock::new(vec![key])))
     }
 
-    /// Parses the output of [`Self::to_text`]. `None` if a line is not a key, or if there is no line.
+    /// Parses the output of [`Self::to_text`]. `None` if a line is not a key, or if there is no
+    /// line.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let keys: Vec<SealKey> = text.lines().map(SealKey::parse).collect::<Option<_>>()?;

@@ -22,7 +22,8 @@ pub struct SiteCertificate {
     pub validity: Validity,
     /// The issuer's common name or organization, for display. `None` if it has neither.
     pub issuer: Option<String>,
-    /// Whether a CA has signed it, but it comes alone. Public CAs always sign with an intermediate certificate.
+    /// Whether a CA has signed it, but it comes alone. Public CAs always sign with an intermediate
+    /// certificate.
     pub lacks_intermediate: bool,
     /// The DNS names, such as `shop.example` or `*.shop.example`.
     names: Vec<String>,
@@ -61,7 +62,8 @@ impl SiteCertificate {
         let issuer = issuer_of(leaf.contents());
         let lacks_intermediate = chain.len() == 1 && !is_self_issued(leaf.contents());
 
-        // Load the pair as a server would, only to check that the key is usable and matches the certificate.
+        // Load the pair as a server would, only to check that the key is usable and matches the
+        // certificate.
         let key = Zeroizing::new(pem::encode(key));
         let key_der = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|error| refuse(&format!("its private key: {error}")))?;

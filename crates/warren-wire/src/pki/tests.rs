@@ -220,8 +220,9 @@ async fn clock_skew_and_foreign_ports_have_clear_errors() {
     assert!(error.contains("cannot be reached"), "{error}");
 }
 
-/// Keeps a paused clock from running ahead of real time. The kernel may deliver a TCP segment a little later, and the
-/// clock would meanwhile jump to the next timeout. A stall of any length still counts as only one step.
+/// Keeps a paused clock from running ahead of real time. The kernel may deliver a TCP segment a
+/// little later, and the clock would meanwhile jump to the next timeout. A stall of any length
+/// still counts as only one step.
 #[expect(clippy::disallowed_methods, reason = "a paused clock waits for blocking tasks")]
 async fn pace_clock() {
     const STEP: Duration = Duration::from_millis(5);
@@ -231,7 +232,8 @@ async fn pace_clock() {
     }
 }
 
-/// An address that refuses connections, and the socket that keeps other processes from getting its port.
+/// An address that refuses connections, and the socket that keeps other processes from getting its
+/// port.
 fn closed_port() -> (String, TcpSocket) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -250,7 +252,8 @@ async fn liveness_check_requires_the_nodes_own_key() {
     let now = SystemTime::now();
     let (own, worker) = (site.node("n1", false, now), site.node("n3", false, now));
     check_alive(&site.serve(&worker).await, key_of(&worker), &own).await.unwrap();
-    // Whoever holds the CA key can forge a certificate for any name, but doesn't have the node's key.
+    // Whoever holds the CA key can forge a certificate for any name, but doesn't have the node's
+    // key.
     let posing = site.node("n3", true, now);
     assert!(check_alive(&site.serve(&posing).await, key_of(&worker), &own).await.is_err());
     // Conversely, the key is accepted whoever signed its certificate, and even if that has expired.

@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 /// The ALPN protocol. gRPC needs HTTP/2.
 pub(super) const PROTOCOL: &[u8] = b"h2";
 
-/// The timeout for a handshake. A loaded machine far away needs a second, and idle connections must not stay open.
+/// The timeout for a handshake. A loaded machine far away needs a second, and idle connections must
+/// not stay open.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node's certificate and key, and the CA that it trusts.
@@ -113,8 +114,8 @@ pub struct ClientAuth<'a> {
     pub is_node: IsNode,
 }
 
-/// Builds a TLS acceptor with this certificate. A client certificate is optional, but clients without one may do almost
-/// nothing. If `clients` is `None`, the server doesn't request one.
+/// Builds a TLS acceptor with this certificate. A client certificate is optional, but clients
+/// without one may do almost nothing. If `clients` is `None`, the server doesn't request one.
 ///
 /// # Errors
 /// The CA's certificate cannot be used.

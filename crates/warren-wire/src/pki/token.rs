@@ -1,6 +1,6 @@
-//! Tokens: `WRN-1-<SHA-256 of the CA's certificate>-<secret>` for joining machines, and the same with `WRA-1-` for API
-//! clients. The hash pins the cluster that the holder should trust. The secret authenticates the holder to the cluster,
-//! which stores only its hash.
+//! Tokens: `WRN-1-<SHA-256 of the CA's certificate>-<secret>` for joining machines, and the same
+//! with `WRA-1-` for API clients. The hash pins the cluster that the holder should trust. The
+//! secret authenticates the holder to the cluster, which stores only its hash.
 
 use super::{TrustError, hex, random, unhex};
 use sha2::{Digest, Sha256};
@@ -48,7 +48,8 @@ impl TokenSecret {
         Zeroizing::new(hex(self.0.as_slice()))
     }
 
-    /// The SHA-256 hash of the secret, which the cluster stores. A secret of 128 random bits needs no slow hash.
+    /// The SHA-256 hash of the secret, which the cluster stores. A secret of 128 random bits needs
+    /// no slow hash.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_slice()).into()
@@ -84,7 +85,8 @@ macro_rules! tokens {
         $($(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub struct $name {
-            /// The SHA-256 hash of the CA's certificate, which stops others from impersonating the cluster.
+            /// The SHA-256 hash of the CA's certificate, which stops others from impersonating the
+            /// cluster.
             pub authority: [u8; 32],
             /// The secret that authenticates the holder.
             pub secret: TokenSecret,

@@ -1,5 +1,6 @@
-//! Certificate verifiers. Between nodes, trust is by pinned key rather than by issuer: the cluster's state says which
-//! key belongs to which node (ADR-0021). Only a client that doesn't know any keys yet relies on the CA.
+//! Certificate verifiers. Between nodes, trust is by pinned key rather than by issuer: the
+//! cluster's state says which key belongs to which node (ADR-0021). Only a client that doesn't know
+//! any keys yet relies on the CA.
 
 use super::certificate::{MANAGER_NAME, key_of};
 use super::{Fingerprint, TrustError, hex, provider, sha256};
@@ -43,8 +44,8 @@ pub(super) fn accept_servers(keys: BTreeSet<Fingerprint>) -> Arc<dyn ServerCertV
     })))
 }
 
-/// Accepts a manager whose certificate is signed by the CA with this hash, and stores the CA's certificate in
-/// `verified_ca`.
+/// Accepts a manager whose certificate is signed by the CA with this hash, and stores the CA's
+/// certificate in `verified_ca`.
 pub(super) fn accept_managers(
     hash: [u8; 32],
     verified_ca: Arc<Mutex<Option<CertificateDer<'static>>>>,
@@ -118,8 +119,8 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Accepts clients without a certificate, nodes of the cluster by their keys, and every client with a valid certificate
-/// of the CA. So a removed node can connect and learn that it was removed.
+/// Accepts clients without a certificate, nodes of the cluster by their keys, and every client with
+/// a valid certificate of the CA. So a removed node can connect and learn that it was removed.
 ///
 /// # Errors
 /// The CA's certificate cannot be used.

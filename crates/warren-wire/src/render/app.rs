@@ -77,7 +77,8 @@ impl Sources<'_> {
         release.steps.iter().filter_map(wait).collect()
     }
 
-    /// Renders a release. If it's the last one of its app, `problems` are those of the app's services.
+    /// Renders a release. If it's the last one of its app, `problems` are those of the app's
+    /// services.
     #[must_use]
     pub fn release(&self, release: &Release, problems: &[Problem]) -> v1::Release {
         let phase = ReleasePhase::of(self.state, self.report, release);

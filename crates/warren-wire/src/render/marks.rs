@@ -69,7 +69,8 @@ impl Marks {
         }
     }
 
-    /// Adds the crashes and OOM kills that nodes have recorded for `service`, or without one for a whole machine.
+    /// Adds the crashes and OOM kills that nodes have recorded for `service`, or without one for a
+    /// whole machine.
     pub fn add_faults(&mut self, service: Option<&Service>, nodes: &[Option<Cells>]) {
         for streak in history::streaks(self.period, nodes) {
             let is_oom = streak.faults.oom_kills > 0;

@@ -1,4 +1,5 @@
-//! Builds the API's messages from the replicated state, the observed state and the planner's report.
+//! Builds the API's messages from the replicated state, the observed state and the planner's
+//! report.
 
 mod app;
 pub mod marks;
@@ -43,13 +44,14 @@ pub struct Sources<'a> {
     pub now: ClusterTime,
     /// Whether this manager is the leader. Only the leader knows which tasks are ready.
     pub is_leader: bool,
-    /// Whether the caller may deploy. Other callers see neither hooks' URL paths, which may be secret, nor their
-    /// responses.
+    /// Whether the caller may deploy. Other callers see neither hooks' URL paths, which may be
+    /// secret, nor their responses.
     pub may_deploy: bool,
 }
 
 impl Sources<'_> {
-    /// Renders a service. If the planner has not seen its last change yet, the status is derived from its tasks.
+    /// Renders a service. If the planner has not seen its last change yet, the status is derived
+    /// from its tasks.
     #[must_use]
     pub fn service(&self, service: &Service) -> v1::Service {
         let last_report = self.report.services.get(&service.id);
@@ -165,8 +167,8 @@ impl Sources<'_> {
         let template = revision.map(|revision| &revision.template);
         let node = self.state.node(task.node);
 
-        // Show progress ahead of the log, but not an exit. Until that's committed, the task still holds its volumes, so
-        // a client that waits for it would be refused its next command.
+        // Show progress ahead of the log, but not an exit. Until that's committed, the task still
+        // holds its volumes, so a client that waits for it would be refused its next command.
         let reported_status = self.observed.tasks.get(&task.id);
         let phase = match reported_status {
             Some(status) if task.is_live() && !status.phase.is_final() => {
@@ -353,9 +355,9 @@ fn host_ports(template: &Template) -> Vec<v1::Port> {
     template.ports.iter().filter(|port| port.host.is_some()).map(spec::render).collect()
 }
 
-/// The failure of a task that Warren then stopped in a rollback. Its node would have restarted it and only reports it
-/// as stopped, but the rollout recorded its slot's failure. The exit code alone proves nothing, because many processes
-/// also exit with an error when asked to stop.
+/// The failure of a task that Warren then stopped in a rollback. Its node would have restarted it
+/// and only reports it as stopped, but the rollout recorded its slot's failure. The exit code alone
+/// proves nothing, because many processes also exit with an error when asked to stop.
 fn crash<'a>(service: &'a Service, task: &Task) -> Option<&'a str> {
     if task.phase != TaskPhase::Stopped {
         return None;
@@ -385,7 +387,8 @@ fn is_normal_stop(code: i32, stop_signal: Option<Signal>) -> bool {
     let died_of = |signal: u8| code == 128 + i32::from(signal);
     let died_of_stop_signal = match stop_signal {
         Some(signal) => died_of(signal.number()),
-        // Only the node knows the image's stop signal, which is usually SIGINT or SIGQUIT if it has one.
+        // Only the node knows the image's stop signal, which is usually SIGINT or SIGQUIT if it has
+        // one.
         None => died_of(SIGINT) || died_of(SIGQUIT) || died_of(Signal::TERM.number()),
     };
     code == 0 || died_of_stop_signal || died_of(SIGKILL)
@@ -414,7 +417,8 @@ const fn health(healthy: Option<bool>) -> TaskHealth {
     }
 }
 
-/// An image's name. Each build of a project is pushed under the same one, so those include their digest.
+/// An image's name. Each build of a project is pushed under the same one, so those include their
+/// digest.
 fn image_name(image: &Image, pinned: Option<&PinnedImage>) -> String {
     match pinned {
         Some(digest) if image.is_pushed() => format!("{image}@{digest}"),

@@ -51,7 +51,8 @@ impl Sources<'_> {
         })
     }
 
-    /// The rollout `id`, even if it's only queued, never started, or others have started since. Absent if it's unknown.
+    /// The rollout `id`, even if it's only queued, never started, or others have started since.
+    /// Absent if it's unknown.
     #[must_use]
     pub fn named_rollout(&self, service: &Service, id: RolloutId) -> Option<v1::Rollout> {
         if service.latest_rollout().is_some_and(|latest| latest.id == id) {
@@ -208,7 +209,8 @@ impl Sources<'_> {
             return Some(self.describe_wait(service, wait));
         }
 
-        // The plan may be older than the pause. Without a hold, clients would take that for `failure_action: pause`.
+        // The plan may be older than the pause. Without a hold, clients would take that for
+        // `failure_action: pause`.
         if rollout.phase.is_back() {
             return None;
         }
@@ -238,8 +240,8 @@ impl Sources<'_> {
         reports.find(|report| !report.smoke.is_clear())
     }
 
-    /// The evidence from requests to the new revision so far. The leader's in-memory evidence is newer than what's
-    /// stored.
+    /// The evidence from requests to the new revision so far. The leader's in-memory evidence is
+    /// newer than what's stored.
     fn evidence<'r>(&'r self, rollout: &'r Rollout) -> Option<&'r Evidence> {
         let is_active = rollout.end.is_none() && rollout.abort.is_none();
         match self.observed.judgements.get(&rollout.id) {
@@ -306,7 +308,8 @@ impl Sources<'_> {
         unacked(self.observed, service.split.epoch).map(|node| self.state.host(node)).collect()
     }
 
-    /// The text of a wait at this moment. The remaining hold time also shrinks between two runs of the planner.
+    /// The text of a wait at this moment. The remaining hold time also shrinks between two runs of
+    /// the planner.
     pub(super) fn describe_wait(&self, service: &Service, wait: &RolloutWait) -> String {
         match (wait, service.rollout.as_deref()) {
             (RolloutWait::Hold { phase, .. }, Some(live)) if live.phase == *phase => {
@@ -318,8 +321,8 @@ impl Sources<'_> {
         }
     }
 
-    /// The new revision's current traffic weight. Without a traffic split, it's the revision's share of the ready
-    /// tasks, which only the leader knows.
+    /// The new revision's current traffic weight. Without a traffic split, it's the revision's
+    /// share of the ready tasks, which only the leader knows.
     fn weight(&self, service: &Service, rollout: &Rollout) -> Option<Weight> {
         if let Some(end) = &rollout.end {
             if end.outcome == Outcome::Completed {

@@ -122,7 +122,8 @@ fn a_task_shows_the_furthest_phase_that_is_known() {
     assert_eq!((quiet.image.as_str(), quiet.health()), ("web:v1", TaskHealth::Unspecified));
     let ahead = scene.task(&scene.heard(TaskPhase::Starting, false, "pulling 40 %"));
     assert_eq!((ahead.phase(), ahead.detail.as_str()), (v1::TaskPhase::Starting, "pulling 40 %"));
-    // An observed status alone doesn't make a task ready: it serves once its running phase is committed.
+    // An observed status alone doesn't make a task ready: it serves once its running phase is
+    // committed.
     assert!(!scene.task(&scene.heard(TaskPhase::Running, true, "")).ready());
 }
 

@@ -74,7 +74,8 @@ fn request_metric(rule: &Rule) -> String {
     if rule.check.source == MetricSource::Proxy { rule.check.query.clone() } else { String::new() }
 }
 
-/// The source's kind and its query, on one line. The server's URL is left out because its path may contain a secret.
+/// The source's kind and its query, on one line. The server's URL is left out because its path may
+/// contain a secret.
 fn query(rule: &Rule) -> String {
     let source = rule.check.source.to_string();
     let kind = source.split('=').next().unwrap_or_default();

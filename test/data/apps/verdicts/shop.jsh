@@ -1,6 +1,7 @@
 #!/usr/bin/java --source 17
-// A healthy JVM service for tests/e2e/traffic/verdicts.rs. Each request computes, so it's many times slower until the JIT
-// compiler has seen enough of them. Production JVMs take that long because of their size; this one raises the thresholds.
+// A healthy JVM service for tests/e2e/traffic/verdicts.rs. Each request computes, so it's many
+// times slower until the JIT compiler has seen enough of them. Production JVMs take that long
+// because of their size; this one raises the thresholds.
 
 import com.sun.net.httpserver.HttpServer;
 import java.net.InetSocketAddress;

@@ -107,7 +107,8 @@ fn sizes(binary: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The bytes of code and data that cargo has compiled for `warren-web`. `None` if they are not beside the binary.
+/// The bytes of code and data that cargo has compiled for `warren-web`. `None` if they are not
+/// beside the binary.
 fn code_of_the_dashboard(binary: &Path) -> anyhow::Result<Option<u64>> {
     let dir = binary.parent().context("a binary has a parent directory")?.join("deps");
     let is_library = |entry: &DirEntry| {

@@ -1,5 +1,5 @@
-//! etcd for comparison: one member or several, with its default settings, on the same disk. It is the version installed
-//! on this machine.
+//! etcd for comparison: one member or several, with its default settings, on the same disk. It is
+//! the version installed on this machine.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -30,7 +30,8 @@ pub(crate) struct Put {
     value: Vec<u8>,
 }
 
-/// The response to a `Put`, with no fields because none are needed. It also serves as an empty request.
+/// The response to a `Put`, with no fields because none are needed. It also serves as an empty
+/// request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PutDone {}
 

@@ -1,5 +1,5 @@
-//! Measures how long writes fail when the leader of three real managers is killed or stopped. A client writes
-//! continuously meanwhile.
+//! Measures how long writes fail when the leader of three real managers is killed or stopped. A
+//! client writes continuously meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,8 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until writes succeed and every manager has caught up with the leader. Returns the index of the leader.
+/// Waits until writes succeed and every manager has caught up with the leader. Returns the index of
+/// the leader.
 async fn steady(managers: &Managers, writer: &Writer) -> anyhow::Result<usize> {
     writer.acknowledged_after(Instant::now()).await?;
     let leader = managers.leader().await?;

@@ -1,5 +1,5 @@
-//! `make bench`: compares Warren with similar tools on this machine, in one run. Compare the ratios: the absolute
-//! figures depend on the machine.
+//! `make bench`: compares Warren with similar tools on this machine, in one run. Compare the
+//! ratios: the absolute figures depend on the machine.
 
 mod dashboard;
 mod etcd;
@@ -50,8 +50,8 @@ const ALL: [&str; 20] = [
     "scale-5000",
 ];
 
-/// Without arguments, `bench` runs all parts. `bench switch rolling` runs only these two. `bench judge-tables` is a
-/// separate command with its own arguments.
+/// Without arguments, `bench` runs all parts. `bench switch rolling` runs only these two.
+/// `bench judge-tables` is a separate command with its own arguments.
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let wanted: Vec<String> = std::env::args().skip(1).collect();

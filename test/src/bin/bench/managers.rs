@@ -15,13 +15,14 @@ pub(crate) struct Managers {
 }
 
 impl Managers {
-    /// Starts a manager that creates the cluster, with `pool` for its nodes. Two more managers then join and vote.
+    /// Starts a manager that creates the cluster, with `pool` for its nodes. Two more managers then
+    /// join and vote.
     pub(crate) async fn start(pool: Option<&str>) -> anyhow::Result<Self> {
         Ok(Self::start_timed(pool).await?.0)
     }
 
-    /// Like `start`, but also returns how long the second and third manager took from their start until they could
-    /// vote.
+    /// Like `start`, but also returns how long the second and third manager took from their start
+    /// until they could vote.
     pub(crate) async fn start_timed(pool: Option<&str>) -> anyhow::Result<(Self, Vec<Duration>)> {
         let first = Node::stopped(Runtime::Process, &["--hostname", "m1"])?;
         let mut first = match pool {

@@ -1,5 +1,5 @@
-//! Three managers with additional workers. Measures how long joins take, what each process costs, what an idle cluster
-//! writes, and how long tasks are missing after their node was killed.
+//! Three managers with additional workers. Measures how long joins take, what each process costs,
+//! what an idle cluster writes, and how long tasks are missing after their node was killed.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,8 @@ const KILLS: usize = 3;
 /// The wait after the joins. By then, the log entries that a join causes later have been written.
 const SETTLED: Duration = Duration::from_secs(30);
 const WATCHED: Duration = Duration::from_secs(60);
-/// The timeout for replacing the tasks of a killed node. It is longer than the leader waits for a silent node.
+/// The timeout for replacing the tasks of a killed node. It is longer than the leader waits for a
+/// silent node.
 const REPLACED_WITHIN: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run() -> anyhow::Result<()> {

@@ -1,6 +1,7 @@
-//! Creates, updates and rolls back 12 tasks with Warren, Swarm and Nomad, each on a fresh machine with its own Docker
-//! engine. All three check health every second, replace four tasks at a time, and watch each new one for a second.
-//! There's no traffic, so Warren has no requests to judge. A step lasts until the tool's own CLI returns.
+//! Creates, updates and rolls back 12 tasks with Warren, Swarm and Nomad, each on a fresh machine
+//! with its own Docker engine. All three check health every second, replace four tasks at a time,
+//! and watch each new one for a second. There's no traffic, so Warren has no requests to judge. A
+//! step lasts until the tool's own CLI returns.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -21,7 +22,8 @@ const TOLERANCE: f64 = 1.15;
 /// Single runs vary by as much as the tolerance, so medians are compared.
 const RUNS: usize = 3;
 
-/// Builds `web:v1` and `web:v2`, and variants with a `HEALTHCHECK`, which is Swarm's only kind of health check.
+/// Builds `web:v1` and `web:v2`, and variants with a `HEALTHCHECK`, which is Swarm's only kind of
+/// health check.
 const IMAGES: &str = r#"for v in v1 v2; do
     tar -c -C "${WEB%/*}" --transform 's/.*/web/' "${WEB##*/}" |
         docker import -c 'ENTRYPOINT ["/web"]' -c "ENV VERSION=$v" - web:$v
@@ -51,7 +53,8 @@ const NOMAD: [&str; 3] = [
     "nomad job revert web 0",
 ];
 
-/// Without this, Nomad would probe for clouds and Consul, and refuse to place 12 tasks on a small machine.
+/// Without this, Nomad would probe for clouds and Consul, and refuse to place 12 tasks on a small
+/// machine.
 const NOMAD_AGENT: &str = r#"disable_update_check = true
 client {
   cpu_total_compute = 8000
@@ -99,7 +102,8 @@ job "web" {
   }
 }"#;
 
-/// The seconds of each step, and the memory that the orchestrator adds to the engine, with 12 tasks.
+/// The seconds of each step, and the memory that the orchestrator adds to the engine, with 12
+/// tasks.
 struct Measured {
     seconds: [f64; 3],
     mib: f64,
@@ -113,8 +117,8 @@ impl Measured {
     }
 }
 
-/// Fails if a step has regressed against either peer. Ratios from one run carry over between machines far better than
-/// times do.
+/// Fails if a step has regressed against either peer. Ratios from one run carry over between
+/// machines far better than times do.
 pub(crate) async fn run() -> anyhow::Result<()> {
     let has_nomad = Command::new("nomad").arg("version").output().is_ok();
     let (mut warrens, mut swarms, mut nomads) = (Vec::new(), Vec::new(), Vec::new());
@@ -146,8 +150,8 @@ async fn fresh() -> anyhow::Result<Testbed> {
     Ok(bed)
 }
 
-/// Swarm is part of `dockerd`, so its memory is what that has grown by. This includes the engine's own share of 12
-/// containers.
+/// Swarm is part of `dockerd`, so its memory is what that has grown by. This includes the engine's
+/// own share of 12 containers.
 fn swarm(machine: &Machine) -> anyhow::Result<Measured> {
     let before = proportional_mib(machine, "dockerd")?;
     sh(machine, &format!("docker swarm init --advertise-addr {}", machine.address))?;
@@ -188,7 +192,8 @@ fn measure(
     Ok(Measured { seconds: [created, timed(steps[1])?, timed(steps[2])?], mib })
 }
 
-/// Prints the rows for one peer, and describes each step that exceeds its baseline by more than [`TOLERANCE`].
+/// Prints the rows for one peer, and describes each step that exceeds its baseline by more than
+/// [`TOLERANCE`].
 fn compare(ours: &Measured, peer: &str, theirs: &Measured, baseline: [f64; 3]) -> Vec<String> {
     let mut regressions = Vec::new();
     for (index, step) in STEPS.iter().enumerate() {

@@ -34,8 +34,8 @@ pub(crate) fn cpu_seconds(pid: &str) -> anyhow::Result<f64> {
     Ok(ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
 }
 
-/// Lowers the priority of all threads of this process, and of the threads that they start. Processes that already run
-/// keep their priority.
+/// Lowers the priority of all threads of this process, and of the threads that they start.
+/// Processes that already run keep their priority.
 pub(crate) fn give_way(by: u32) -> anyhow::Result<()> {
     let threads = std::fs::read_dir("/proc/self/task")?;
     let threads = threads.map(|thread| Ok(thread?.file_name())).collect::<anyhow::Result<Vec<_>>>();
@@ -79,7 +79,8 @@ pub(crate) fn conditions() -> String {
     )
 }
 
-/// The type of the file system that contains `dir`. Results from an in-memory file system are meaningless.
+/// The type of the file system that contains `dir`. Results from an in-memory file system are
+/// meaningless.
 fn file_system(dir: &Path) -> String {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let mounts = mounts.lines().filter_map(|line| {

@@ -1,4 +1,5 @@
-//! Measures the disk alone: appends to a preallocated file, each flushed before the next. No store can be faster.
+//! Measures the disk alone: appends to a preallocated file, each flushed before the next. No store
+//! can be faster.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -17,15 +17,16 @@ const RUNS: usize = 3;
 /// Far longer than a run, so that no rollout completes before its rollback.
 const HOLD_MS: u64 = 600_000;
 
-/// The strategies, each with the promised time until the new version's last response. After a partial rolling update,
-/// old tasks have to start again.
+/// The strategies, each with the promised time until the new version's last response. After a
+/// partial rolling update, old tasks have to start again.
 const CASES: [(DeploymentStrategy, &str, &str); 3] = [
     (DeploymentStrategy::Canary, "a canary with half of the traffic", "< 10 s"),
     (DeploymentStrategy::BlueGreen, "blue-green after the switch", "< 10 s"),
     (DeploymentStrategy::Rolling, "a rolling update", "< 60 s"),
 ];
 
-/// The seconds from the command to the new version's last response, and until only the old version runs.
+/// The seconds from the command to the new version's last response, and until only the old version
+/// runs.
 struct Times {
     served: f64,
     alone: f64,

@@ -1,5 +1,6 @@
-//! Compares a rolling update under load with `docker service update`. Both replace the same tasks on the same engine,
-//! with the same health check and as many at a time, and start the new task first. Also measures rollbacks.
+//! Compares a rolling update under load with `docker service update`. Both replace the same tasks
+//! on the same engine, with the same health check and as many at a time, and start the new task
+//! first. Also measures rollbacks.
 
 use std::time::Instant;
 
@@ -59,7 +60,8 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same service in a swarm of the same engine, with its clients. `None` if the engine belongs to another swarm.
+/// The same service in a swarm of the same engine, with its clients. `None` if the engine belongs
+/// to another swarm.
 async fn peer(image: &str) -> anyhow::Result<Option<(Load, Swarm)>> {
     let Some(swarm) = Swarm::make().await? else {
         say("| (the engine is in a swarm already: rolling updates are not compared) | | | | |");
@@ -104,8 +106,8 @@ async fn warren(
     version: &'static str,
     parallelism: u32,
 ) -> anyhow::Result<(f64, f64)> {
-    // As with Swarm, a task counts as soon as it is healthy, and parallelism is the only limit. With the analysis on,
-    // the first new task would be tried alone for 20s.
+    // As with Swarm, a task counts as soon as it is healthy, and parallelism is the only limit.
+    // With the analysis on, the first new task would be tried alone for 20s.
     let config = Settings {
         analysis: Some("off".to_owned()),
         parallelism: Some(parallelism),

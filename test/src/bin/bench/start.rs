@@ -1,4 +1,5 @@
-//! Measures the time from a create command to ready tasks, and compares it with `docker run` of the same image.
+//! Measures the time from a create command to ready tasks, and compares it with `docker run` of the
+//! same image.
 
 use std::process::Stdio;
 use std::time::Instant;

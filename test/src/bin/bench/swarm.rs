@@ -28,15 +28,16 @@ impl Swarm {
         }
         let networks = docker("network ls --format {{.Name}}").await?;
         let had_gateway = networks.lines().any(|name| name == GATEWAY);
-        // The value must exist before the swarm does, so that an interrupted benchmark leaves nothing behind.
+        // The value must exist before the swarm does, so that an interrupted benchmark leaves
+        // nothing behind.
         let swarm = Self { had_gateway };
         docker("swarm init --advertise-addr 127.0.0.1 --listen-addr 127.0.0.1").await?;
         docker(&format!("network create --driver overlay --attachable {NAME}-net")).await?;
         Ok(Some(swarm))
     }
 
-    /// Creates a service with `replicas` tasks that all pass their health checks, and clients in a container next to
-    /// it.
+    /// Creates a service with `replicas` tasks that all pass their health checks, and clients in a
+    /// container next to it.
     pub(crate) async fn create(&self, image: &str, replicas: usize) -> anyhow::Result<Load> {
         let image = id_of(image).await?;
         docker(&format!(
@@ -51,8 +52,8 @@ impl Swarm {
         Load::start_from(&Resolver::Container(process.parse()?), "", &[NAME]).await
     }
 
-    /// Updates the service to another image. Returns the time until every task runs the new image and no old task is
-    /// left.
+    /// Updates the service to another image. Returns the time until every task runs the new image
+    /// and no old task is left.
     pub(crate) async fn update(
         &self,
         image: &str,
@@ -108,8 +109,8 @@ impl Drop for Swarm {
     }
 }
 
-/// An image's ID. Given only a name, Docker queries a registry before starting each task, which dominates the time when
-/// no registry is reachable.
+/// An image's ID. Given only a name, Docker queries a registry before starting each task, which
+/// dominates the time when no registry is reachable.
 async fn id_of(image: &str) -> anyhow::Result<String> {
     docker(&format!("image inspect --format {{{{.Id}}}} {image}")).await
 }

@@ -1,5 +1,6 @@
-//! Measures how fast traffic moves to another version. The time starts with the log entry that moves the traffic. It
-//! ends with the last DNS answer of the old split, or with the last request to the old version.
+//! Measures how fast traffic moves to another version. The time starts with the log entry that
+//! moves the traffic. It ends with the last DNS answer of the old split, or with the last request
+//! to the old version.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -24,8 +25,8 @@ const SERVICES_EVERYWHERE: usize = 10;
 const ROUNDS_EVERYWHERE: usize = 3;
 /// How many services have running clients at a time.
 const AT_A_TIME: usize = 5;
-/// How long a version must be without requests. This is one second more than a DNS record can be cached during a
-/// rollout.
+/// How long a version must be without requests. This is one second more than a DNS record can be
+/// cached during a rollout.
 const QUIET_REQUESTS: Duration = Duration::from_secs(2);
 const TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -93,8 +94,8 @@ pub(crate) async fn everywhere() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A blue-green update with both revisions at full size and an approval before the switch. After the switch there is
-/// enough time to roll back.
+/// A blue-green update with both revisions at full size and an approval before the switch. After
+/// the switch there is enough time to roll back.
 pub(crate) fn change(round: usize) -> Change {
     let mut gate = steps(&[(0, 0)]);
     gate[0].approve = Some(ApprovalRule { roles: vec![], min: Some(1) });
@@ -118,7 +119,8 @@ async fn switch_over(node: &Node, web: &Web) -> anyhow::Result<Duration> {
     Ok(last.saturating_duration_since(proposed))
 }
 
-/// Measures the time from the rollback call to the last DNS answer that names the version being replaced.
+/// Measures the time from the rollback call to the last DNS answer that names the version being
+/// replaced.
 async fn switch_back(node: &Node, web: &Web) -> anyhow::Result<Duration> {
     let watch = web.watch(node, web.service().await?.version).await?;
     let asked = Instant::now();
@@ -127,8 +129,8 @@ async fn switch_back(node: &Node, web: &Web) -> anyhow::Result<Duration> {
     Ok(last.saturating_duration_since(asked))
 }
 
-/// Measures the time from `asked` to the last request that `version` served. It ends after the version was without
-/// requests for long enough.
+/// Measures the time from `asked` to the last request that `version` served. It ends after the
+/// version was without requests for long enough.
 async fn last_request(
     load: Load,
     name: &str,

@@ -1,4 +1,5 @@
-//! Copies volumes between the two followers of three managers, and compares that with rsync over SSH.
+//! Copies volumes between the two followers of three managers, and compares that with rsync over
+//! SSH.
 
 use crate::process::{peak_mib, pid, resident_mib};
 use crate::{Figure, Unit, row};

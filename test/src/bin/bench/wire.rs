@@ -1,5 +1,5 @@
-//! Measures how fast containers on two machines reach each other: through Warren's routes and tunnels, and through
-//! plain routes between the same virtual interfaces.
+//! Measures how fast containers on two machines reach each other: through Warren's routes and
+//! tunnels, and through plain routes between the same virtual interfaces.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use warren_test::testbed::{Namespace, Plan, Testbed, or_skip};
 
 use crate::{Figure, Unit, row};
 
-/// The size of one run, and the number of runs. The best run counts, because the rest of the machine disturbed it
-/// least.
+/// The size of one run, and the number of runs. The best run counts, because the rest of the
+/// machine disturbed it least.
 const BYTES: usize = 256 << 20;
 const RUNS: usize = 5;
 
@@ -123,7 +123,8 @@ fn better(one: Figures, other: Figures) -> Figures {
     }
 }
 
-/// Adds or removes manual routes, without any firewall rules. They show what the virtual interfaces can do.
+/// Adds or removes manual routes, without any firewall rules. They show what the virtual interfaces
+/// can do.
 fn route_by_hand(bed: &Testbed, verb: &str) -> anyhow::Result<()> {
     for (from, to) in [(0, 1), (1, 0)] {
         let machine = &bed.machine(from).namespace;

@@ -1,4 +1,5 @@
-//! A client that writes through the managers continuously, and records when each write was acknowledged.
+//! A client that writes through the managers continuously, and records when each write was
+//! acknowledged.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,8 +25,8 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(120);
 pub(crate) struct Writer {
     /// When each acknowledged call started, and when it was acknowledged.
     seen: Arc<Mutex<Vec<(Instant, Instant)>>>,
-    /// The client has its own thread. Thousands of simulated nodes that look for the next leader would otherwise delay
-    /// it.
+    /// The client has its own thread. Thousands of simulated nodes that look for the next leader
+    /// would otherwise delay it.
     thread: Option<Runtime>,
 }
 

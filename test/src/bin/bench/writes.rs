@@ -1,4 +1,5 @@
-//! Measures durable writes through the API, from one client and from many. Compares them with etcd and the disk alone.
+//! Measures durable writes through the API, from one client and from many. Compares them with etcd
+//! and the disk alone.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +19,8 @@ use crate::{Figure, Unit, median, raw, row, say};
 
 const TIME: Duration = Duration::from_secs(3);
 const RUNS: usize = 3;
-/// The numbers of clients. One client waits for the disk each time. The writes of many clients are committed together.
+/// The numbers of clients. One client waits for the disk each time. The writes of many clients are
+/// committed together.
 const CLIENTS: [u32; 2] = [1, 64];
 
 pub(crate) async fn run() -> anyhow::Result<()> {
@@ -51,7 +53,8 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Compares three managers with three etcd members. On both sides, every client talks to the leader.
+/// Compares three managers with three etcd members. On both sides, every client talks to the
+/// leader.
 pub(crate) async fn replicated() -> anyhow::Result<()> {
     let dir = TempDir::new()?;
     let members = Etcd::start_members(dir.path(), 3).await?;
@@ -101,7 +104,8 @@ async fn warren(node: &Node, clients: u32) -> anyhow::Result<f64> {
         let mut nodes = NodesClient::new(connect(&socket).await?);
         let id = id.clone();
         loops.push(async move |count: u32| {
-            // One key with 200 bytes, as for etcd. The response has all labels, so a key per client would add to it.
+            // One key with 200 bytes, as for etcd. The response has all labels, so a key per client
+            // would add to it.
             let set = BTreeMap::from([("bench".to_owned(), format!("{client:0100}{count:0100}"))]);
             let asked = LabelNodeRequest { node_id: id.clone(), set, ..Default::default() };
             nodes.label_node(asked).await?;

@@ -1,7 +1,9 @@
-//! `make demo`: one node, one service, one crash and five rollouts. It explains each step and removes everything at the
-//! end, even after Ctrl-C. With `--stay`, the node and its dashboard run until then.
+//! `make demo`: one node, one service, one crash and five rollouts. It explains each step and
+//! removes everything at the end, even after Ctrl-C. With `--stay`, the node and its dashboard run
+//! until then.
 //!
-//! A line that starts with `$` is a command that you could type yourself. The demo runs it with the same binary.
+//! A line that starts with `$` is a command that you could type yourself. The demo runs it with the
+//! same binary.
 
 mod rollouts;
 

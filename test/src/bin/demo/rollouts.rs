@@ -1,5 +1,5 @@
-//! The rollouts of the demo: a canary, two bad versions, a blue-green switch and a rollback. Clients send requests
-//! continuously meanwhile.
+//! The rollouts of the demo: a canary, two bad versions, a blue-green switch and a rollback.
+//! Clients send requests continuously meanwhile.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +13,8 @@ use warren_wire::v1::RolloutOutcome;
 
 use crate::{STEP_TIME_MAX, say, step};
 
-/// The number of DNS queries per measurement of the split, enough that a weight of 10% shows as about 10%.
+/// The number of DNS queries per measurement of the split, enough that a weight of 10% shows as
+/// about 10%.
 const QUESTIONS: u32 = 300;
 /// The time between two measurements of an unchanged split.
 const LOOK: Duration = Duration::from_secs(2);
@@ -66,7 +67,8 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     count(&load)
 }
 
-/// Rolls out a canary whose fault only shows in its responses. Warren compares them with the old version's.
+/// Rolls out a canary whose fault only shows in its responses. Warren compares them with the old
+/// version's.
 async fn fail_requests(node: &Node, web: &Web, image: &str) -> anyhow::Result<()> {
     let publish = format!("{PORT}:http");
     type_in(node, &["service", "update", "web", "--publish", &publish], 0).await?;
@@ -110,7 +112,8 @@ async fn type_in(node: &Node, arguments: &[&str], code: i32) -> anyhow::Result<(
     Ok(())
 }
 
-/// Prints the split seen in DNS answers, whenever the rollout progresses and periodically in between.
+/// Prints the split seen in DNS answers, whenever the rollout progresses and periodically in
+/// between.
 async fn follow(node: &Node, web: &Web) -> anyhow::Result<()> {
     let mut shown: Option<(String, Instant)> = None;
     wait::until("the canary is over", STEP_TIME_MAX * 2, async || {

@@ -1,9 +1,12 @@
-//! Fuzz targets that are also ordinary unit tests, so they can reach private parsers and can't go stale.
+//! Fuzz targets that are also ordinary unit tests, so they can reach private parsers and can't go
+//! stale.
 //!
-//! A target is a test named `fuzz_NAME` that calls [`check`]. Under `make test` it replays `test/suites/fuzz/corpus/NAME.txt`.
-//! `make fuzz` builds the same test with coverage instrumentation and hands it to libFuzzer.
+//! A target is a test named `fuzz_NAME` that calls [`check`]. Under `make test` it replays
+//! `test/suites/fuzz/corpus/NAME.txt`. `make fuzz` builds the same test with coverage
+//! instrumentation and hands it to libFuzzer.
 //!
-//! A corpus has one input per line, escaped like a Rust byte string, which keeps it in one reviewable file.
+//! A corpus has one input per line, escaped like a Rust byte string, which keeps it in one
+//! reviewable file.
 
 #[cfg(feature = "libfuzzer")]
 mod libfuzzer;
@@ -11,8 +14,9 @@ mod libfuzzer;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-/// Calls `target` with every input in the corpus `name`, or with libFuzzer's inputs under `make fuzz`. A target reports
-/// a bug by panicking, and returns whether the parser accepted the input.
+/// Calls `target` with every input in the corpus `name`, or with libFuzzer's inputs under
+/// `make fuzz`. A target reports a bug by panicking, and returns whether the parser accepted the
+/// input.
 ///
 /// # Panics
 /// If `target` does, if the corpus is missing or malformed, or if the parser accepts none of it.

@@ -65,11 +65,12 @@ fn fuzz(command: &str, mut target: Target<'_>) {
     assert_eq!(status, 0, "libFuzzer failed");
 }
 
-/// A panic can't unwind out of this function, so it aborts the process, and libFuzzer saves the input.
+/// A panic can't unwind out of this function, so it aborts the process, and libFuzzer saves the
+/// input.
 extern "C" fn test_one_input(data: *const u8, length: usize) -> c_int {
     let target = TARGET.get().expect("libFuzzer calls back on the thread that started it");
-    // SAFETY: `fuzz` keeps the target alive and otherwise unused while `TARGET` is set, and libFuzzer passes a non-null
-    // buffer of `length` bytes.
+    // SAFETY: `fuzz` keeps the target alive and otherwise unused while `TARGET` is set, and
+    // libFuzzer passes a non-null buffer of `length` bytes.
     unsafe { target.cast::<Target<'_>>().as_mut()(std::slice::from_raw_parts(data, length)) };
     0
 }

@@ -6,7 +6,8 @@ use anyhow::ensure;
 use warren_test::fleet::SOON;
 use warren_test::{testbed, wait};
 
-/// It has a bind mount, a named volume and an anonymous one. RabbitMQ files its data under its hostname.
+/// It has a bind mount, a named volume and an anonymous one. RabbitMQ files its data under its
+/// hostname.
 const COMPOSE: &str = "
 name: blog
 services:

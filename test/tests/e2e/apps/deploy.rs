@@ -112,7 +112,8 @@ async fn shop_comes_back_from_its_bucket_after_every_node_is_lost() {
 }
 
 impl Shop {
-    /// The images are those of `test/data/images` under the guide's names, and the route has no certificate.
+    /// The images are those of `test/data/images` under the guide's names, and the route has no
+    /// certificate.
     async fn follow_guide(managers: usize) -> anyhow::Result<Self> {
         let mut images = Vec::new();
         for name in ["nginx:1.27", "postgres:17", "redis:7", "shop:base"] {

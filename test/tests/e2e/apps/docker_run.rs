@@ -1,4 +1,5 @@
-//! Starts the same image with Warren and with `docker run`, and requires a documented reason for every difference.
+//! Starts the same image with Warren and with `docker run`, and requires a documented reason for
+//! every difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,10 +113,11 @@ const OPTIONS: [(&str, &str); 18] = [
     ("runtime=runc", "--runtime=runc"),
     ("resources.pids=99", "--pids-limit=99"),
 ];
-/// This would mask the effects of the others. `--privileged` isn't compared: an engine that lacks any capability, as
-/// one in a container may, can't start such a container.
+/// This would mask the effects of the others. `--privileged` isn't compared: an engine that lacks
+/// any capability, as one in a container may, can't start such a container.
 const HOST_OPTIONS: [(&str, &str); 1] = [("pid=host", "--pid=host")];
-/// Prints the effect of each option. A task also has Warren's own name server, search domain and hostnames.
+/// Prints the effect of each option. A task also has Warren's own name server, search domain and
+/// hostnames.
 const EFFECTS: &str = r#"
 cat /proc/sys/kernel/hostname /proc/sys/kernel/domainname /proc/sys/net/core/somaxconn
 id; ulimit -Sn; ulimit -Hn; [ -t 0 ] && echo tty
@@ -150,7 +152,8 @@ async fn compare_options(fleet: &Fleet) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A container's settings in `docker inspect` that aren't empty, and the view from inside once its server is PID 1.
+/// A container's settings in `docker inspect` that aren't empty, and the view from inside once its
+/// server is PID 1.
 async fn describe(fleet: &Fleet, container: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let inside = wait::until("the entrypoint has finished", SOON, async || {
         let inside = docker(fleet, 0, &["exec", container, "sh", "-c", PROBE])?;

@@ -53,7 +53,8 @@ async fn run() -> anyhow::Result<()> {
     })
     .await?;
 
-    // Current engines have stricter firewall rules. Every task reaches every other one all the same.
+    // Current engines have stricter firewall rules. Every task reaches every other one all the
+    // same.
     let servers = tasks(node, "pushed").await?;
     let addresses: Vec<_> = servers
         .iter()

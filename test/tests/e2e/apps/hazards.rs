@@ -26,7 +26,8 @@ const UNACCEPTED: i32 = 2;
 #[derive(Clone, Copy)]
 struct Version {
     tag: &'static str,
-    /// The value of `READY`. Unless it's `yes`, tasks start but never become healthy, as in a long migration.
+    /// The value of `READY`. Unless it's `yes`, tasks start but never become healthy, as in a long
+    /// migration.
     ready: &'static str,
     volume: &'static str,
 }
@@ -49,7 +50,8 @@ enum Entry {
     Source,
 }
 
-/// An app only keeps ten releases, so its rollbacks come first. A source refuses other changes, so it comes last.
+/// An app only keeps ten releases, so its rollbacks come first. A source refuses other changes, so
+/// it comes last.
 const ENTRIES: [Entry; 11] = [
     Entry::AppRollback,
     Entry::DashboardAppRollback,
@@ -246,7 +248,8 @@ impl Site {
         add_source(&self.project, &mut self.repository, "site --adopt").await
     }
 
-    /// Asks for [`START`], and accepts the hazards in the comma-separated list. Returns the refusal, if there is one.
+    /// Asks for [`START`], and accepts the hazards in the comma-separated list. Returns the
+    /// refusal, if there is one.
     async fn go_back(&self, entry: Entry, accept: &str) -> anyhow::Result<Option<String>> {
         let names = accept.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
         let command = match entry {
@@ -391,7 +394,8 @@ async fn draining_the_node_of_an_in_place_app_needs_consent() {
             project.says(UNACCEPTED, &drain, "--accept stops-service:one-db").await?;
         }
 
-        // These nodes share a filesystem, so the path is taken on the other one. `apps::recovery` has a real move.
+        // These nodes share a filesystem, so the path is taken on the other one. `apps::recovery`
+        // has a real move.
         project.says(1, "warren node drain m1 --move-volumes", "it isn't empty").await?;
         ensure!(!project.expect(0, "warren node ls").await?.contains("drain"));
 
@@ -410,7 +414,8 @@ async fn second_database_on_the_same_directory_needs_consent() {
         let project = Project::new(&fleet, &[("one/compose.yaml", IN_PLACE)])?;
         project.expect(0, "cd one && warren deploy --in-place").await?;
 
-        // A second path through a symlink is refused outright. The first case below follows its advice.
+        // A second path through a symlink is refused outright. The first case below follows its
+        // advice.
         let linked = "mkdir linked && cd linked && cp ../one/compose.yaml . && ln -s ../one/data && warren deploy --in-place";
         project.says(1, linked, "A symlink makes them the same").await?;
 

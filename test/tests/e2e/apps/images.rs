@@ -1,4 +1,5 @@
-//! Real programs find each other by their short names, whichever resolver they use, and fail visibly.
+//! Real programs find each other by their short names, whichever resolver they use, and fail
+//! visibly.
 
 use anyhow::ensure;
 use warren_test::cluster::Node;

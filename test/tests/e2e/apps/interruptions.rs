@@ -1,4 +1,5 @@
-//! Containers that exit with 0 because something other than Warren stopped them, as databases do at a reboot.
+//! Containers that exit with 0 because something other than Warren stopped them, as databases do at
+//! a reboot.
 
 use anyhow::{Context as _, ensure};
 use warren_test::fleet::{Fleet, SOON};
@@ -8,7 +9,8 @@ use super::project::Project;
 use super::{docker, fleet_with};
 use crate::node::tasks;
 
-/// No service has `restart`. `setup` is done after one run, and the jobs never finish by themselves.
+/// No service has `restart`. `setup` is done after one run, and the jobs never finish by
+/// themselves.
 const PROJECT: &str = "
 name: blog
 services:

@@ -1,4 +1,5 @@
-//! Two apps with the same service names on two machines: names, the firewall, data and scoped tokens.
+//! Two apps with the same service names on two machines: names, the firewall, data and scoped
+//! tokens.
 
 use anyhow::{Context as _, ensure};
 use warren_test::fleet::Fleet;

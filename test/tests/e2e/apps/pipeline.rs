@@ -1,5 +1,5 @@
-//! The pipeline of `docs/guides/gitops.md` under load: a signed image, a commit that deploys green, a commit that
-//! switches traffic, and `git revert` as the rollback.
+//! The pipeline of `docs/guides/gitops.md` under load: a signed image, a commit that deploys green,
+//! a commit that switches traffic, and `git revert` as the rollback.
 
 use std::time::Duration;
 

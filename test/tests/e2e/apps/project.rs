@@ -29,7 +29,8 @@ impl Project {
         Ok(project)
     }
 
-    /// The directory of a user who has logged in with a new token. `flags` are those of `warren token create`.
+    /// The directory of a user who has logged in with a new token. `flags` are those of
+    /// `warren token create`.
     pub(super) async fn logged_in(fleet: &Fleet, name: &str, flags: &str) -> anyhow::Result<Self> {
         let mut user = Self::new(fleet, &[])?;
         let token = user.expect(0, &format!("warren token create {name} {flags} --quiet")).await?;
@@ -41,7 +42,8 @@ impl Project {
         Ok(user)
     }
 
-    /// A home directory on a machine that isn't a node. `make platforms` names a client-only build for it.
+    /// A home directory on a machine that isn't a node. `make platforms` names a client-only build
+    /// for it.
     pub(super) fn on_laptop() -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let config = directory.path().join(".config").display().to_string();

@@ -1,4 +1,5 @@
-//! Pushes images from an old engine and from current ones with both image stores, and runs them on all three.
+//! Pushes images from an old engine and from current ones with both image stores, and runs them on
+//! all three.
 
 use anyhow::{Context as _, ensure};
 use warren_test::fleet::Fleet;
@@ -105,7 +106,8 @@ async fn fill() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A follower makes room by deleting the layers of removed images, and a new image may reuse one of those.
+/// A follower makes room by deleting the layers of removed images, and a new image may reuse one of
+/// those.
 #[tokio::test]
 async fn follower_keeps_a_reused_layer_when_it_makes_room() {
     let test = concat!(module_path!(), "::follower_keeps_a_reused_layer_when_it_makes_room");

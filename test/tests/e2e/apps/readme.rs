@@ -1,4 +1,5 @@
-//! Types the README's commands on a laptop, against servers that only let SSH in, Pebble and SeaweedFS.
+//! Types the README's commands on a laptop, against servers that only let SSH in, Pebble and
+//! SeaweedFS.
 
 use super::bucket::{Bucket, RESTIC};
 use super::ssh::Servers;
@@ -27,7 +28,8 @@ async fn follow_the_readme() -> anyhow::Result<()> {
     let images = [Image::build(RESTIC).await?, Image::web("v1", layers.path())?];
 
     let mut servers = Servers::boot(3).await?;
-    // `load` points the laptop's Docker at that server, so each one gets the tag, and the laptop then builds on m1.
+    // `load` points the laptop's Docker at that server, so each one gets the tag, and the laptop
+    // then builds on m1.
     for name in ["m3", "m2", "m1"] {
         servers.load(name, &images).await?;
         servers.laptop.expect(0, &format!("docker tag {RESTIC} {RESTIC_IMAGE}")).await?;

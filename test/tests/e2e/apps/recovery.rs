@@ -1,4 +1,5 @@
-//! The two commands of the guide to disaster recovery, from a laptop, on servers with systemd, ufw and an S3 bucket.
+//! The two commands of the guide to disaster recovery, from a laptop, on servers with systemd, ufw
+//! and an S3 bucket.
 
 use super::bucket::{Bucket, RESTIC};
 use super::project::Project;
@@ -184,7 +185,8 @@ async fn restore_a_cluster() -> anyhow::Result<()> {
     };
     laptop.says(1, &restore("m2")?, "still running").await?;
 
-    // A drill gets the data, but can't touch the bucket. Warren can't know whether the port used to be public.
+    // A drill gets the data, but can't touch the bucket. Warren can't know whether the port used to
+    // be public.
     let drill = format!("{} --drill", restore("m3")?);
     laptop.says(1, &drill, "sudo ufw allow 8080/tcp").await?;
     for host in ["m2", "m3"] {

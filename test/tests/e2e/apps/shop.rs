@@ -1,8 +1,8 @@
-//! A Django shop behind nginx, with PostgreSQL, Redis and a worker, on three machines that pull from a private
-//! registry.
+//! A Django shop behind nginx, with PostgreSQL, Redis and a worker, on three machines that pull
+//! from a private registry.
 //!
-//! The cluster has Warren's default waits. With the default settings too, the healthy update waits for 600 requests,
-//! which takes three to ten minutes, so only the nightly variant does that.
+//! The cluster has Warren's default waits. With the default settings too, the healthy update waits
+//! for 600 requests, which takes three to ten minutes, so only the nightly variant does that.
 
 use std::time::Duration;
 
@@ -166,7 +166,8 @@ impl Shop {
                 serde_json::from_str(&page).with_context(|| format!("{status}: {page}"))?;
             let (status, _) = site.get(page["script"].as_str().context("a script")?).await?;
             if status != 200 {
-                // The old files go with the last old task, which may have been between the page and its script.
+                // The old files go with the last old task, which may have been between the page and
+                // its script.
                 let tasks = tasks(self.node(), "web").await?;
                 let serves = |task: &Value| task["version"] == 1 && task["desired"] == "run";
                 let is_gone = page["version"] == "v1" && !tasks.iter().any(serves);
@@ -175,7 +176,8 @@ impl Shop {
         }
     }
 
-    /// PostgreSQL only shuts down in time if it gets its image's stop signal, because Django's connections are open.
+    /// PostgreSQL only shuts down in time if it gets its image's stop signal, because Django's
+    /// connections are open.
     async fn update_database(&self) -> anyhow::Result<()> {
         let node = self.node();
         let update = node.command(&["service", "update", "db", "--env=TZ=UTC"]).await?;

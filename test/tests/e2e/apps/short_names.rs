@@ -34,7 +34,8 @@ async fn split() -> anyhow::Result<()> {
         .concat())
         .await?;
     reaches(node, "holding", ["active", "canary"]).await?;
-    // 10% of 1,000 has a standard deviation of 9.5, so this range misses once in several million runs.
+    // 10% of 1,000 has a standard deviation of 9.5, so this range misses once in several million
+    // runs.
     let counts = answered_by_v2(web, 1000).await?;
     ensure!(counts.iter().all(|count| (55..=155).contains(count)), "TCP and UDP: {counts:?}");
     node.ok(&["service", "rollback", "web"]).await?;
@@ -62,7 +63,8 @@ async fn split() -> anyhow::Result<()> {
 async fn v2_answers(percent: u32, web: SocketAddr) -> anyhow::Result<()> {
     let [tcp, _] = answered_by_v2(web, 100).await?;
     ensure!(tcp == percent, "{tcp} of 100 TCP connections reached v2");
-    // A UDP socket may reuse the port of an older flow, and those are moved just after the rules change.
+    // A UDP socket may reuse the port of an older flow, and those are moved just after the rules
+    // change.
     wait::until("UDP flows to move", SOON, async || {
         let counts = answered_by_v2(web, 100).await?;
         ensure!(counts == [percent; 2], "TCP and UDP: {counts:?}");
@@ -94,7 +96,8 @@ async fn reaches(node: &Node, phase: &str, states: [&str; 2]) -> anyhow::Result<
 /// How many of `count` new TCP connections and UDP flows reach v2. All must be answered.
 async fn answered_by_v2(web: SocketAddr, count: u32) -> anyhow::Result<[u32; 2]> {
     let (mut tcp, mut udp) = (0, 0);
-    // Holding the sockets keeps their ports from being reused, and with them their conntrack entries.
+    // Holding the sockets keeps their ports from being reused, and with them their conntrack
+    // entries.
     let mut sockets = Vec::new();
     for _ in 0..count {
         tcp += u32::from(http::get(web, "/").await?.1.contains(r#""v2""#));

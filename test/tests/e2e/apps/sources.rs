@@ -1,4 +1,5 @@
-//! A source over SSH on three managers: polls, drift, holds, a change of leader, and hostile repositories.
+//! A source over SSH on three managers: polls, drift, holds, a change of leader, and hostile
+//! repositories.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -59,7 +60,8 @@ impl Shop {
         .await
     }
 
-    /// Checks that the head of the branch is refused for this reason, and then returns to the commit before it.
+    /// Checks that the head of the branch is refused for this reason, and then returns to the
+    /// commit before it.
     async fn refuses(&self, why: &str) -> anyhow::Result<()> {
         self.project.says(1, SYNC, why).await?;
         self.project.says(0, "warren status", why).await?;
@@ -102,7 +104,8 @@ async fn follow() -> anyhow::Result<()> {
     .await?;
     shop.reaches("synced", &reverted).await?;
 
-    // A rollback by hand holds the commit, also against a commit that only scales it and a new leader.
+    // A rollback by hand holds the commit, also against a commit that only scales it and a new
+    // leader.
     let regretted = shop.commit("env: {COLOUR: red}\n")?;
     shop.reaches("synced", &regretted).await?;
     shop.project.expect(0, "warren service rollback web").await?;

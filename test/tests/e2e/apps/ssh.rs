@@ -1,4 +1,5 @@
-//! From a laptop to the shop of the compose guide, on three servers that only let SSH in. See `test/helpers/boot-server`.
+//! From a laptop to the shop of the compose guide, on three servers that only let SSH in. See
+//! `test/helpers/boot-server`.
 
 use super::example;
 use super::project::Project;
@@ -135,7 +136,8 @@ impl Servers {
         })
     }
 
-    /// Gives a server images that it would pull. The laptop builds with the engine of the server that got some last.
+    /// Gives a server images that it would pull. The laptop builds with the engine of the server
+    /// that got some last.
     pub(super) async fn load(&mut self, name: &str, images: &[Image]) -> anyhow::Result<()> {
         let socket = self.laptop.path(&format!("{name}.sock")).display().to_string();
         let forward = format!("ssh -fN -L {socket}:/run/docker.sock root@{name} >/dev/null 2>&1");
@@ -152,7 +154,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Publishes the binary under test as a release, which a client without the node's code downloads.
+    /// Publishes the binary under test as a release, which a client without the node's code
+    /// downloads.
     pub(super) async fn publish_release(&mut self) -> anyhow::Result<()> {
         let name =
             format!("warren-{}-linux-{}.tar.gz", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
@@ -227,7 +230,8 @@ async fn serve_the_shop() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the guide's project, and gives the servers the images that they'd pull. The laptop builds with m1's engine.
+/// Writes the guide's project, and gives the servers the images that they'd pull. The laptop builds
+/// with m1's engine.
 async fn prepare_project(servers: &mut Servers, images: &[Image]) -> anyhow::Result<()> {
     for name in ["m2", "m3"] {
         servers.load(name, &images[..3]).await?;

@@ -9,7 +9,8 @@ use warren_test::testbed::{self, Engines, Plan};
 use super::project::Project;
 use super::{docker, load_images};
 
-/// `db` and the job `dump` share a tag in the registry. `web` has an image that only the node knows.
+/// `db` and the job `dump` share a tag in the registry. `web` has an image that only the node
+/// knows.
 const COMPOSE: &str = "
 name: shop
 x-idle: &idle {command: sleep 1d, stop_grace_period: 0s}

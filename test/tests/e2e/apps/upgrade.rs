@@ -42,7 +42,8 @@ impl Shop {
         laptop.write("compose.yaml", COMPOSE)?;
         laptop.expect(0, "warren deploy --route web=shop.example").await?;
 
-        // The kernel ignores trailing bytes, so this is another build even if `next` is the binary under test.
+        // The kernel ignores trailing bytes, so this is another build even if `next` is the binary
+        // under test.
         laptop.expect(0, &format!("cp '{}' next; echo >>next", next.display())).await?;
 
         let machines = servers.bed.machines().iter();

@@ -1,4 +1,5 @@
-//! Runs the steps of the example workflow against the README's setup, with only what `token create` prints.
+//! Runs the steps of the example workflow against the README's setup, with only what `token create`
+//! prints.
 
 use super::project::Project;
 use super::ssh::Servers;
@@ -8,7 +9,8 @@ use warren_test::http::Site;
 use warren_test::images::Image;
 use warren_test::{testbed, tree};
 
-/// A GitHub runner: an empty home directory, no Warren, no SSH key, and the repository's variables and secrets.
+/// A GitHub runner: an empty home directory, no Warren, no SSH key, and the repository's variables
+/// and secrets.
 struct Runner {
     machine: Project,
     steps: Vec<Value>,
@@ -114,7 +116,8 @@ async fn deploy_from_ci() -> anyhow::Result<()> {
     runner.machine.says(1, &roll_back, "can't return to a version that").await
 }
 
-/// `said` is the output of `token create`. The runner shares only Docker with the laptop, and its release.
+/// `said` is the output of `token create`. The runner shares only Docker with the laptop, and its
+/// release.
 fn new_runner(laptop: &Project, said: &str) -> anyhow::Result<Runner> {
     let script = std::fs::read_to_string(tree::root().join("cmd/warren/packaging/install.sh"))?;
     laptop.write("install.sh", &script.replace("@VERSION@", env!("CARGO_PKG_VERSION")))?;

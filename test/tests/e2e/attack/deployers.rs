@@ -1,4 +1,5 @@
-//! Deployers without the `host` permission can't reach the node, whatever they put in a service spec.
+//! Deployers without the `host` permission can't reach the node, whatever they put in a service
+//! spec.
 
 use anyhow::{Context as _, ensure};
 use futures::stream;
@@ -185,7 +186,8 @@ async fn by_processes() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A service that an administrator gave access to the node cannot be changed, entered or deleted by others.
+/// A service that an administrator gave access to the node cannot be changed, entered or deleted by
+/// others.
 async fn takes_nothing_over(node: &Node, eve: &Person, image: &str) -> anyhow::Result<()> {
     let config = node.command_with_input(&["config", "create", "agent.sh"], "true").await?;
     ensure!(config.code == Some(0), "{config:?}");
@@ -228,7 +230,8 @@ async fn takes_nothing_over(node: &Node, eve: &Person, image: &str) -> anyhow::R
     mine.user = "root".to_owned();
     ann.update(mine).await?;
 
-    // Once it has given that access up, she still can't choose the node on which a rollback would bring it back.
+    // Once it has given that access up, she still can't choose the node on which a rollback would
+    // bring it back.
     let mut harmless = spec("agent", image);
     let asked = v1::UpdateServiceRequest {
         service_id: "agent".to_owned(),
@@ -262,7 +265,8 @@ async fn by_containers() -> anyhow::Result<()> {
     for (field, evil) in reaching(&own, false) {
         is_refused(eve.create(evil).await, field)?;
     }
-    // The engine API takes image names in the URL, where a name like this would be a path traversal.
+    // The engine API takes image names in the URL, where a name like this would be a path
+    // traversal.
     for name in ["../containers/json", "web/../../containers/x", "web?force=1", "https://a/b"] {
         let done = eve.create(spec("own", name)).await;
         ensure!(

@@ -1,5 +1,6 @@
-//! Attacks on real nodes by anonymous clients, users with a role, and holders of a worker's certificate or a removed
-//! manager's data. Each test performs the attack and checks that the cluster is unaffected.
+//! Attacks on real nodes by anonymous clients, users with a role, and holders of a worker's
+//! certificate or a removed manager's data. Each test performs the attack and checks that the
+//! cluster is unaffected.
 
 mod deployers;
 mod layers;

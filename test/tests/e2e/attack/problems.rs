@@ -1,4 +1,5 @@
-//! A token that's limited to some apps learns nothing about other apps or the nodes from the list of problems.
+//! A token that's limited to some apps learns nothing about other apps or the nodes from the list
+//! of problems.
 
 use std::net::TcpListener;
 use std::time::Duration;

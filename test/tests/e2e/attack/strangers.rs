@@ -1,4 +1,5 @@
-//! Unauthenticated clients: floods, idle connections and bogus tokens cost a manager little and lock nobody out.
+//! Unauthenticated clients: floods, idle connections and bogus tokens cost a manager little and
+//! lock nobody out.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -31,7 +32,8 @@ const SOON: Duration = Duration::from_secs(60);
 const AT_ONCE: Duration = Duration::from_secs(4);
 /// More than `warren-manager`'s per-address connection limit.
 const MANY: usize = 300;
-/// An upper bound on a manager's memory growth under attack: 200 requests of 64 KiB, plus their connections.
+/// An upper bound on a manager's memory growth under attack: 200 requests of 64 KiB, plus their
+/// connections.
 const GROWTH_BYTES_MAX: u64 = 96 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +41,8 @@ async fn unauthenticated_floods_are_cheap_and_lock_nobody_out() {
     attacks().await.unwrap();
 }
 
-/// Runs the attacks in turn against one manager. They come from the same address as the legitimate clients.
+/// Runs the attacks in turn against one manager. They come from the same address as the legitimate
+/// clients.
 async fn attacks() -> anyhow::Result<()> {
     install_provider();
     let manager = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;

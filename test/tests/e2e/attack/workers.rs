@@ -1,4 +1,5 @@
-//! Compromised workers, whose claims and messages are validated and limited, and other local users of their machines.
+//! Compromised workers, whose claims and messages are validated and limited, and other local users
+//! of their machines.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -26,7 +27,8 @@ use warren_wire::pki::{MANAGER_NAME, NodeKey};
 /// A generous timeout for anything that a manager does immediately.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A compromised worker. Warren is stopped on it, and the attacker connects with its key and certificate.
+/// A compromised worker. Warren is stopped on it, and the attacker connects with its key and
+/// certificate.
 struct Stolen {
     hello: internal::Hello,
     dialer: Dialer,
@@ -252,7 +254,8 @@ async fn other_local_users_cannot_read_node_data() {
 }
 
 async fn closed() -> anyhow::Result<()> {
-    // The node inherits this umask, so anything created without an explicit mode is open to everyone.
+    // The node inherits this umask, so anything created without an explicit mode is open to
+    // everyone.
     umask(Mode::empty());
     let mut node = Node::start(Runtime::Process).await?;
     let create = ["service", "create", "web", "--image", "/bin/sleep", "--env", "PASSWORD=x"];

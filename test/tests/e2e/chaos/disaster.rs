@@ -1,4 +1,5 @@
-//! The only manager loses its data. A backup restores the cluster while the containers on every machine keep serving.
+//! The only manager loses its data. A backup restores the cluster while the containers on every
+//! machine keep serving.
 
 use anyhow::ensure;
 use warren_test::fleet::Fleet;

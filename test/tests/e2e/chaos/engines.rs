@@ -19,7 +19,8 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
     ensure!(runs(fleet).await? == before, "all were adopted");
     load.all_succeeded("web", "with a node killed and started")?;
 
-    // The engine hangs. Running tasks keep serving, the node reports the problem, and new tasks go elsewhere.
+    // The engine hangs. Running tasks keep serving, the node reports the problem, and new tasks go
+    // elsewhere.
     fleet.bed_mut().engine(HUNG).hang(true)?;
     wait::until("status says that the engine does not respond", SOON, async || {
         let status = fleet.node(0).ok(&["status"]).await?;
@@ -28,7 +29,8 @@ async fn hang(fleet: &mut Fleet) -> anyhow::Result<()> {
             "{status}"
         );
 
-        // Its tasks say so first. The scheduler goes by the node's own report, which comes with the next heartbeat.
+        // Its tasks say so first. The scheduler goes by the node's own report, which comes with the
+        // next heartbeat.
         let node = fleet.seen(0, HUNG).await?;
         ensure!(
             node["problems"].to_string().contains("cannot use the container runtime"),

@@ -1,5 +1,5 @@
-//! Checks that the history of concurrent clients is linearizable while leaders are partitioned, including calls to the
-//! partitioned leader, and that every watcher receives every change.
+//! Checks that the history of concurrent clients is linearizable while leaders are partitioned,
+//! including calls to the partitioned leader, and that every watcher receives every change.
 
 use warren_test::fleet::Fleet;
 use warren_test::history::story::Story;

@@ -1,4 +1,5 @@
-//! The leader is killed in each phase of a rollout. The next one adopts the containers, and no request fails.
+//! The leader is killed in each phase of a rollout. The next one adopts the containers, and no
+//! request fails.
 
 use anyhow::ensure;
 use warren_test::cluster::PORT;
@@ -41,7 +42,8 @@ async fn each_machine_reaches(fleet: &Fleet, web: &Web) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Kills the leader and starts it again. Its containers must be the same as before, unless the rollout replaced them.
+/// Kills the leader and starts it again. Its containers must be the same as before, unless the
+/// rollout replaced them.
 async fn kill(fleet: &mut Fleet) -> anyhow::Result<()> {
     let at = wait::until("a manager leads", SOON, async || fleet.leader(0).await).await?;
     let before = fleet.runs(at).await?;

@@ -11,8 +11,8 @@ use warren_wire::v1::RolloutOutcome;
 
 use super::{all, of_processes, or_skip, others, runs, serving};
 
-/// The leader can't send, or can't receive. Either way, a manager with two-way connectivity has to take over, and
-/// writes continue through the connected managers.
+/// The leader can't send, or can't receive. Either way, a manager with two-way connectivity has to
+/// take over, and writes continue through the connected managers.
 async fn one_way(fleet: &Fleet) -> anyhow::Result<()> {
     serving(fleet, "web", 3).await?;
     let ledger = Ledger::start(fleet, &all(fleet))?;
@@ -51,8 +51,8 @@ async fn asymmetric_partitions_do_not_block_the_majority() {
     one_way(&fleet).await.unwrap();
 }
 
-/// A manager and a worker flap, each staying away only until the others have written. That's shorter than a lease, so
-/// no node is declared down and no task moves.
+/// A manager and a worker flap, each staying away only until the others have written. That's
+/// shorter than a lease, so no node is declared down and no task moves.
 async fn flap(fleet: &Fleet) -> anyhow::Result<()> {
     serving(fleet, "web", 4).await?;
     let before = runs(fleet).await?;

@@ -1,5 +1,6 @@
-//! Clusters whose machines, links, engines and disks fail under continuous requests and writes. Once healed, each must
-//! recover fully: `Fleet::settled` checks every machine, and no acknowledged write may be lost.
+//! Clusters whose machines, links, engines and disks fail under continuous requests and writes.
+//! Once healed, each must recover fully: `Fleet::settled` checks every machine, and no acknowledged
+//! write may be lost.
 
 mod disaster;
 mod engines;

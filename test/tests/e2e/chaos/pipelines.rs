@@ -1,6 +1,8 @@
-//! Two Python pipelines release good and bad images to one service, while the leader is killed and cut off.
+//! Two Python pipelines release good and bad images to one service, while the leader is killed and
+//! cut off.
 //!
-//! Each image is a script that logs its start, so the test knows what has run without asking Warren.
+//! Each image is a script that logs its start, so the test knows what has run without asking
+//! Warren.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -111,7 +113,8 @@ impl Workspace {
     ) -> anyhow::Result<Vec<Run>> {
         let mut runs = Vec::new();
         for number in 0..count {
-            // The pauses differ, so that some rollouts end by themselves and others are replaced at any stage.
+            // The pauses differ, so that some rollouts end by themselves and others are replaced at
+            // any stage.
             sleep(Duration::from_secs(number * delay_seconds % 17)).await;
 
             let is_bad = number % 3 == 1;
@@ -137,7 +140,8 @@ impl Workspace {
         Ok(runs)
     }
 
-    /// Runs two pipelines at once, first while updates replace each other and then while they queue.
+    /// Runs two pipelines at once, first while updates replace each other and then while they
+    /// queue.
     async fn compete(&self, rollouts: u64) -> anyhow::Result<Vec<Run>> {
         let mut runs = Vec::new();
         for on_update in ["replace", "queue"] {
@@ -157,7 +161,8 @@ impl Workspace {
 }
 
 impl Run {
-    /// Checks the reported result against the cluster's record, and against what has really `started`.
+    /// Checks the reported result against the cluster's record, and against what has really
+    /// `started`.
     fn check(&self, started: &str) -> anyhow::Result<()> {
         ensure!(self.record["to_image"] == self.image, "it's the result of another image");
         let has_run = started.lines().any(|image| image == self.image);

@@ -52,8 +52,9 @@ async fn lose_a_machine(fleet: &mut Fleet) -> anyhow::Result<()> {
     for web in &webs {
         let ended = web.end().await?;
         ensure!(ended.outcome() == RolloutOutcome::Completed, "{}: {ended:#?}", web.name);
-        // Requests to the lost machine failed until it was dropped from DNS. There are few of them, because each client
-        // blocks on its first one until the HTTP timeout. The other machines kept serving.
+        // Requests to the lost machine failed until it was dropped from DNS. There are few of them,
+        // because each client blocks on its first one until the HTTP timeout. The other machines
+        // kept serving.
         let during = load.take(&web.name)?;
         warren_test::say(&format!("{}: with the machine lost: {during}", web.name));
         ensure!(during.failed < during.requests / 2, "{during}: {:#?}", during.failures);

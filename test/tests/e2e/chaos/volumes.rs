@@ -1,4 +1,5 @@
-//! A worker that holds a service's volume is lost. Nothing runs without the data until an operator abandons it.
+//! A worker that holds a service's volume is lost. Nothing runs without the data until an operator
+//! abandons it.
 
 use anyhow::{Context as _, ensure};
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! A partitioned worker is declared down and replaced while its tasks keep running, and is reconciled when it returns.
+//! A partitioned worker is declared down and replaced while its tasks keep running, and is
+//! reconciled when it returns.
 
 use anyhow::{Context as _, ensure};
 use std::time::{Duration, Instant};
@@ -19,21 +20,22 @@ async fn cut_off(fleet: &Fleet) -> anyhow::Result<()> {
     let ledger = Ledger::start(fleet, &[0])?;
     fleet.bed().part(&[CUT])?;
     fleet.is(0, CUT, "down").await?;
-    // According to its own resolver and engine, its tasks keep running and every name it knew still resolves.
+    // According to its own resolver and engine, its tasks keep running and every name it knew still
+    // resolves.
     ensure!(fleet.runs(CUT).await? == before[CUT], "its tasks run on");
     let known = dns::addresses(fleet.node(CUT).dns_address()?, "web.warren.").await?;
     ensure!(known.len() == 6, "its resolver answers on: {known:?}");
     fleet.settled(&[0, 1]).await?;
-    // Until it was dropped from DNS, a third of all requests went to unreachable tasks. There aren't more failures
-    // because a client blocks on each one until the HTTP timeout.
+    // Until it was dropped from DNS, a third of all requests went to unreachable tasks. There
+    // aren't more failures because a client blocks on each one until the HTTP timeout.
     let during = none_fails_any_more(&load, "web").await?;
     warren_test::say(&format!("until the worker was given up: {during}"));
     let replaced = runs_of(fleet, &[0, 1]).await?;
 
     fleet.bed().heal()?;
     fleet.settled(&all(fleet)).await?;
-    // `settled` has checked that addresses are unique, and that none of the lost machine's was reused. Tasks on
-    // reachable machines were never touched.
+    // `settled` has checked that addresses are unique, and that none of the lost machine's was
+    // reused. Tasks on reachable machines were never touched.
     let after = runs(fleet).await?;
     for index in [0, 1] {
         let kept = before[index].iter().all(|(task, pid)| after[index].get(task) == Some(pid));
@@ -73,8 +75,9 @@ async fn partitioned_worker_is_replaced_and_reconciled() {
 /// The maximum time for which peers can keep a node up by vouching for it.
 const VOUCHED_MAX: Duration = Duration::from_secs(60);
 
-/// Only the leader can't hear a worker. The others reach it, so it stays up and keeps its tasks. Then its process is
-/// frozen while its kernel still responds, which must not count as a sign of life.
+/// Only the leader can't hear a worker. The others reach it, so it stays up and keeps its tasks.
+/// Then its process is frozen while its kernel still responds, which must not count as a sign of
+/// life.
 async fn unheard(fleet: &Fleet) -> anyhow::Result<()> {
     const WORKER: usize = 3;
     let name = &fleet.bed().machine(WORKER).name;

@@ -1,4 +1,5 @@
-//! A worker without managers fences the tasks that must never run twice, and keeps the rest running.
+//! A worker without managers fences the tasks that must never run twice, and keeps the rest
+//! running.
 
 use anyhow::ensure;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! Certificate expiry: a running node renews in time, and one that was off past the expiry gets a new certificate.
+//! Certificate expiry: a running node renews in time, and one that was off past the expiry gets a
+//! new certificate.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,5 +1,6 @@
-//! A manager's data directory is replaced by a stale copy, which has forgotten what it acknowledged. A copy running
-//! beside the original takes two machines, so `chaos::managers` covers that.
+//! A manager's data directory is replaced by a stale copy, which has forgotten what it
+//! acknowledged. A copy running beside the original takes two machines, so `chaos::managers` covers
+//! that.
 
 use anyhow::ensure;
 use serde_json::Value;
@@ -8,7 +9,8 @@ use warren_test::wait;
 
 use super::{SOON, leader, node_named, three_managers};
 
-/// Only the leader remembers what others acknowledged, and on a stalling machine it may lose leadership too early.
+/// Only the leader remembers what others acknowledged, and on a stalling machine it may lose
+/// leadership too early.
 const TRIES_MAX: usize = 3;
 
 #[tokio::test]
@@ -32,7 +34,8 @@ async fn old_copy() -> anyhow::Result<bool> {
     managers[follows].stop().await?;
     managers[follows].copy_data_to(&copy)?;
     managers[follows].resume().await?;
-    // The leader replicates in order, so later entries are only sent once the manager has acknowledged the first.
+    // The leader replicates in order, so later entries are only sent once the manager has
+    // acknowledged the first.
     for label in ["acknowledged", "after"] {
         managers[follows].ok(&["node", "label", "m1", &format!("{label}=yes")]).await?;
         has_label(&managers[follows], label).await?;

@@ -1,4 +1,5 @@
-//! One of three managers has a full disk. It doesn't lead, the others continue, and it catches up once there's space.
+//! One of three managers has a full disk. It doesn't lead, the others continue, and it catches up
+//! once there's space.
 
 use anyhow::ensure;
 use warren_test::cluster::{Node, Runtime};
@@ -16,7 +17,8 @@ async fn fill(managers: &mut Vec<Node>, disk: &Disk) -> anyhow::Result<()> {
     }
     voters(&managers[0], 3).await?;
     let story = Story::begin(&managers.iter().collect::<Vec<_>>()).await?;
-    // The first time it's the leader, since nobody else has led yet. The second time it's a follower.
+    // The first time it's the leader, since nobody else has led yet. The second time it's a
+    // follower.
     ensure!(leader(managers, 1).await? == 0, "the first manager leads");
     for _ in 0..2 {
         let ballast = disk.fill()?;
@@ -33,7 +35,8 @@ async fn fill(managers: &mut Vec<Node>, disk: &Disk) -> anyhow::Result<()> {
         std::fs::remove_file(ballast)?;
         let (now, mut ended) = (story.now(), Vec::new());
         wait::until("it continues with room", SOON, async || {
-            // It may have exited if it couldn't even persist its vote. If so, restart it as systemd would.
+            // It may have exited if it couldn't even persist its vote. If so, restart it as systemd
+            // would.
             if managers[0].has_ended()? {
                 ended.push(managers[0].log_end());
                 managers[0].resume().await?;

@@ -1,5 +1,5 @@
-//! The leader is killed in the middle of rollouts. The next one continues them, no request fails, and commands that
-//! follow them report their outcomes.
+//! The leader is killed in the middle of rollouts. The next one continues them, no request fails,
+//! and commands that follow them report their outcomes.
 
 use std::fs::File;
 use std::path::PathBuf;

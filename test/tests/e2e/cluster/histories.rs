@@ -1,5 +1,5 @@
-//! Checks that the history of concurrent clients is linearizable while leaders are killed and frozen, and that every
-//! watcher receives every change.
+//! Checks that the history of concurrent clients is linearizable while leaders are killed and
+//! frozen, and that every watcher receives every change.
 
 use anyhow::ensure;
 use warren_test::cluster::QUICK_DETECTION;

@@ -1,4 +1,5 @@
-//! Multiple managers: who votes, what happens when one is lost, and that all of them serve requests.
+//! Multiple managers: who votes, what happens when one is lost, and that all of them serve
+//! requests.
 
 use anyhow::{Context as _, ensure};
 use warren_test::cluster::{Node, QUICK_DETECTION, Runtime};
@@ -59,7 +60,8 @@ async fn demote_the_leader() -> anyhow::Result<()> {
     let managers = three_managers_with(&[QUICK_DETECTION]).await?;
     let place = leader(&managers, 0).await?;
     managers[place].ok(&["node", "demote", &format!("m{}", place + 1)]).await?;
-    // Otherwise, the others refuse its messages, and elect another leader when they notice that it is silent.
+    // Otherwise, the others refuse its messages, and elect another leader when they notice that it
+    // is silent.
     let log = managers[place].log_end();
     ensure!(log.contains("leadership transferred"), "{log}");
     Ok(())

@@ -1,5 +1,6 @@
-//! Several real nodes on one machine, each with its own process, data and ports: how they form a cluster, and what it
-//! survives. Tasks are processes here; the testbed covers containers and separate networks.
+//! Several real nodes on one machine, each with its own process, data and ports: how they form a
+//! cluster, and what it survives. Tasks are processes here; the testbed covers containers and
+//! separate networks.
 
 mod access;
 mod alone;
@@ -54,7 +55,8 @@ pub(crate) async fn three_managers() -> anyhow::Result<Vec<Node>> {
     three_managers_with(&[]).await
 }
 
-/// Like [`three_managers`], with more arguments of `warren up` for the one that creates the cluster.
+/// Like [`three_managers`], with more arguments of `warren up` for the one that creates the
+/// cluster.
 async fn three_managers_with(arguments: &[&str]) -> anyhow::Result<Vec<Node>> {
     three_managers_on("redb", arguments).await
 }
@@ -73,7 +75,8 @@ async fn three_managers_on(store: &str, arguments: &[&str]) -> anyhow::Result<Ve
         managers.push(manager);
     }
 
-    // The leader counts a new voter before the voter itself has heard of it, and until then it wouldn't campaign.
+    // The leader counts a new voter before the voter itself has heard of it, and until then it
+    // wouldn't campaign.
     for manager in &managers {
         voters(manager, 3).await?;
     }

@@ -1,4 +1,5 @@
-//! Tasks moved at an operator's request: off a node, within the services' disruption budgets or by a deadline.
+//! Tasks moved at an operator's request: off a node, within the services' disruption budgets or by
+//! a deadline.
 
 use anyhow::ensure;
 use serde_json::Value;
@@ -33,7 +34,8 @@ async fn drained_by_a_deadline() -> anyhow::Result<()> {
     let mut first = Node::start_with(Runtime::Process, &["--hostname", "m1"]).await?;
     let worker = joined(&first, "worker", "w1").await?;
     spread_service(&first, "2").await?;
-    // The task has nowhere to go and none may be unavailable, so without a deadline it would stay forever.
+    // The task has nowhere to go and none may be unavailable, so without a deadline it would stay
+    // forever.
     first.ok(&["node", "drain", "w1"]).await?;
     let drained = node_named(&first, "w1").await?;
     ensure!(drained["availability"] == "drain" && drained["drain_left_ms"].is_null(), "{drained}");

@@ -1,4 +1,5 @@
-//! Tries every RPC as every role over the wire, and checks that the cluster matches the permissions page.
+//! Tries every RPC as every role over the wire, and checks that the cluster matches the permissions
+//! page.
 
 use std::time::Duration;
 
@@ -102,7 +103,8 @@ fn calls() -> anyhow::Result<Vec<String>> {
     Ok(calls)
 }
 
-/// Makes a call with an empty message and returns whether it was authorized. The result itself doesn't matter.
+/// Makes a call with an empty message and returns whether it was authorized. The result itself
+/// doesn't matter.
 async fn may(caller: &Caller, call: &str) -> anyhow::Result<bool> {
     let mut request = Request::new(stream::iter([Vec::new()]));
     if let Some(token) = &caller.token {

@@ -1,5 +1,5 @@
-//! Machines that a cluster must reject: too old, clock-skewed, cloned, removed, or pointed at the wrong address. Each
-//! is told why and what to do, and the cluster is unaffected.
+//! Machines that a cluster must reject: too old, clock-skewed, cloned, removed, or pointed at the
+//! wrong address. Each is told why and what to do, and the cluster is unaffected.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

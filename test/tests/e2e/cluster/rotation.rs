@@ -109,7 +109,8 @@ async fn interrupted() -> anyhow::Result<()> {
     let led = leader(&managers, 0).await?;
     managers[led].crash()?;
     let other = (led + 1) % 3;
-    // The rollout starts tasks while secrets are being resealed and nodes are getting new certificates.
+    // The rollout starts tasks while secrets are being resealed and nodes are getting new
+    // certificates.
     let api = Web::of(&managers[other], "api", image);
     approve(&api).await?;
     managers[other].ok(&["cluster", "rotate-ca", "--yes"]).await?;
@@ -131,7 +132,8 @@ async fn interrupted() -> anyhow::Result<()> {
         .await?;
     }
     ensure!(before.is_subset(&pids(&worker)?), "no other task was touched");
-    // Another task gets its secret, and a node that was away comes back: two managers vouch for the new CA.
+    // Another task gets its secret, and a node that was away comes back: two managers vouch for the
+    // new CA.
     managers[other].ok(&["service", "scale", "web", "2"]).await?;
     ready(&managers[other], 2).await?;
     away.resume().await?;
@@ -182,7 +184,8 @@ async fn confirmed() -> anyhow::Result<()> {
     worker.resume().await?;
     up(&manager, "w1").await?;
     has_ca_of(&worker, &manager).await?;
-    // The token is still in the arguments, so it doesn't count as a new confirmation from an operator.
+    // The token is still in the arguments, so it doesn't count as a new confirmation from an
+    // operator.
     worker.stop().await?;
     manager.ok(&["cluster", "token", "worker", "--revoke"]).await?;
     worker.resume().await?;

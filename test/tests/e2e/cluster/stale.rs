@@ -1,5 +1,5 @@
-//! Managers that lag behind acknowledged writes. Without a leader, they either refuse reads with a clear error, or
-//! serve stale data and report its age. The writes they missed aren't lost.
+//! Managers that lag behind acknowledged writes. Without a leader, they either refuse reads with a
+//! clear error, or serve stale data and report its age. The writes they missed aren't lost.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,8 @@ async fn left_alone() -> anyhow::Result<()> {
         Ok((Instant::now(), age(&last).await?))
     })
     .await?;
-    // It's frozen while the others acknowledge a change. Then the leader is frozen, and the third manager dies.
+    // It's frozen while the others acknowledge a change. Then the leader is frozen, and the third
+    // manager dies.
     last.hang(true)?;
     wait::until("the others continue", SOON, async || {
         managers[0].ok(&["node", "label", "m1", "hidden=yes"]).await

@@ -1,4 +1,5 @@
-//! An upgrade between two real builds: this tree, and this tree with `test/data/next-release.patch`.
+//! An upgrade between two real builds: this tree, and this tree with
+//! `test/data/next-release.patch`.
 
 use std::process::Command;
 
@@ -143,7 +144,8 @@ mod nightly {
         .await
     }
 
-    /// Makes the leader write the type that the patch extends, and waits until `manager` has applied it.
+    /// Makes the leader write the type that the patch extends, and waits until `manager` has
+    /// applied it.
     async fn place_a_task(manager: &Node, replicas: usize) -> anyhow::Result<()> {
         manager.ok(&["service", "scale", "probe", &replicas.to_string()]).await?;
         wait::until("the manager has the new task", SOON, async || {

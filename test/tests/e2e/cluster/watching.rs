@@ -19,8 +19,8 @@ struct Case {
     phase: RolloutPhase,
     /// Whether the command talks to the leader. Otherwise it talks to a follower.
     leads: bool,
-    /// Whether the manager comes back before the rollout ends. Traffic can then move sooner, because its DNS server
-    /// answers.
+    /// Whether the manager comes back before the rollout ends. Traffic can then move sooner,
+    /// because its DNS server answers.
     returns: bool,
     flags: &'static [&'static str],
     exit: i32,
@@ -66,7 +66,8 @@ async fn managers_killed() -> anyhow::Result<()> {
     let _worker = joined(&managers[0], "worker", "w1").await?;
     let image = Runtime::Process.web_image("v1").await?;
     let create = ["service", "create", "web", "--image", &image];
-    // An old task stops before its new one starts, so a rollback has to start it again. That takes a moment.
+    // An old task stops before its new one starts, so a rollback has to start it again. That takes
+    // a moment.
     let pace = ["--order=stop-first", "--min-ready=1s", "--set=update.scale_down_delay=0s"];
     let place = ["--constraint", "node.role==worker"];
     managers[0].ok(&[&create[..], &pace, &place].concat()).await?;
@@ -137,7 +138,8 @@ async fn update(who: &(&str, PathBuf), flags: &[&str], exit: i32) -> anyhow::Res
     Ok(())
 }
 
-/// A command whose identity comes from an environment variable: a data directory, or a directory of logins.
+/// A command whose identity comes from an environment variable: a data directory, or a directory of
+/// logins.
 fn warren((variable, path): &(&str, PathBuf), words: &[&str]) -> anyhow::Result<Command> {
     let mut warren = Command::new(binary::warren()?);
     warren.args(words).env_remove("WARREN_DATA_DIR").env(variable, path).kill_on_drop(true);

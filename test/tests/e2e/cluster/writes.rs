@@ -1,4 +1,5 @@
-//! Writes in flight when the leader dies. Callers get the true result, and a retried write is applied only once.
+//! Writes in flight when the leader dies. Callers get the true result, and a retried write is
+//! applied only once.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -163,8 +164,8 @@ async fn own_writes() -> anyhow::Result<()> {
     let managers = three_managers().await?;
     let apis: Vec<Api> = managers.iter().map(Api::of).collect();
     create(&apis[0], "web").await?;
-    // Writes that arrive while the disk is busy are batched into one log entry, so later ones are applied before the
-    // first response.
+    // Writes that arrive while the disk is busy are batched into one log entry, so later ones are
+    // applied before the first response.
     let writes = (2..=REPLICAS_MAX).zip(apis.iter().cycle()).map(|(replicas, api)| async move {
         let service_id = "web".to_owned();
         let request = ScaleServiceRequest {

@@ -1,4 +1,5 @@
-// Returns what is wrong with the current page for people who see or hear it differently, as sentences.
+// Returns what is wrong with the current page for people who see or hear it differently, as
+// sentences.
 const faults = [];
 
 function name(control) {

@@ -1,5 +1,6 @@
-//! The dashboard in real browsers. Three people follow the same rollouts: one with a mouse, one with only a keyboard,
-//! and one without JavaScript. All scenes share one cluster, because rollouts take most of the time.
+//! The dashboard in real browsers. Three people follow the same rollouts: one with a mouse, one
+//! with only a keyboard, and one without JavaScript. All scenes share one cluster, because rollouts
+//! take most of the time.
 //!
 //! `make screenshots` runs only this test, and also writes the guide's screenshots.
 
@@ -23,7 +24,8 @@ use self::people::{Person, Way};
 const PORT: u16 = 18_080;
 /// Where the guides keep their screenshots.
 const DIR: &str = "docs/guides/pictures";
-/// The maximum size of a guide's screenshot. Every clone of the repository downloads every version of it.
+/// The maximum size of a guide's screenshot. Every clone of the repository downloads every version
+/// of it.
 const BYTES_MAX: usize = 150_000;
 /// A script that finds accessibility problems in a page.
 const FAULTS: &str = include_str!("faults.js");
@@ -72,7 +74,8 @@ impl Stage {
         Ok(Self { mouse, keyboard, no_scripts, web, node, _load: load })
     }
 
-    /// All three. The one without JavaScript comes last: the others have already waited, so one refresh is enough.
+    /// All three. The one without JavaScript comes last: the others have already waited, so one
+    /// refresh is enough.
     fn people(&self) -> [&Person; 3] {
         [&self.mouse, &self.keyboard, &self.no_scripts]
     }
@@ -82,8 +85,8 @@ impl Stage {
         self.mouse.browser.open(&format!("{}{page}", self.mouse.home)).await
     }
 
-    /// Checks the current page at every screen size, and saves screenshots for reviewers. The guide uses the one named
-    /// `in_guide`.
+    /// Checks the current page at every screen size, and saves screenshots for reviewers. The guide
+    /// uses the one named `in_guide`.
     async fn show(&self, name: &str, in_guide: Option<&str>) -> anyhow::Result<()> {
         let (dir, browser) = (directory()?, &self.mouse.browser);
         for look in LOOKS {

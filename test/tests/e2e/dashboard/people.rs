@@ -1,4 +1,5 @@
-//! The people who use the dashboard: one with a mouse, one with only a keyboard, and one without JavaScript.
+//! The people who use the dashboard: one with a mouse, one with only a keyboard, and one without
+//! JavaScript.
 
 use std::time::Duration;
 
@@ -53,7 +54,8 @@ impl Person {
         self.reads(&format!("the page shows {words:?}"), |text| text.contains(words)).await
     }
 
-    /// Waits until the page's text matches, and returns it. Without JavaScript, this reloads the page.
+    /// Waits until the page's text matches, and returns it. Without JavaScript, this reloads the
+    /// page.
     pub(super) async fn reads(
         &self,
         what: &str,

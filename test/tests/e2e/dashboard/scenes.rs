@@ -169,8 +169,8 @@ async fn roll_back_without_scripts(stage: &Stage) -> anyhow::Result<()> {
     no_scripts.reads("the page shows the rollback", is_back).await.map(drop)
 }
 
-/// When the cluster is unreachable, an open page shows how stale it is and resumes when the cluster returns. A newly
-/// opened page explains the outage, and loads as soon as it can.
+/// When the cluster is unreachable, an open page shows how stale it is and resumes when the cluster
+/// returns. A newly opened page explains the outage, and loads as soon as it can.
 async fn lose_the_cluster(stage: &mut Stage) -> anyhow::Result<()> {
     const SILENT: &str = "The cluster does not respond";
     for person in stage.people() {

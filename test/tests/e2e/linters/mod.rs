@@ -1,4 +1,5 @@
-//! Linters for what isn't Rust: dependencies, workflows, shell scripts, Python and links. `test/helpers/setup` installs them.
+//! Linters for what isn't Rust: dependencies, workflows, shell scripts, Python and links.
+//! `test/helpers/setup` installs them.
 
 mod schema;
 
@@ -14,7 +15,8 @@ const RUFF_CONFIG: &str = "--config=.config/ruff.toml";
 
 /// Runs a linter in the root of the repository, or skips the test if it isn't installed.
 fn run(test: &str, linter: &str, arguments: &[&str]) -> Option<Output> {
-    // The advisory database is online, and test/helpers/with-docker isn't. This only moves the test's own thread.
+    // The advisory database is online, and test/helpers/with-docker isn't. This only moves the
+    // test's own thread.
     if let Some(network) = std::env::var_os("WARREN_OUTER_NETWORK") {
         let network = File::open(network).expect("with-docker is still running");
         setns(network, CloneFlags::CLONE_NEWNET).expect("with-docker runs as root");

@@ -1,4 +1,5 @@
-//! The manifest's JSON Schema, checked with the validator and the YAML parser that Python tools use.
+//! The manifest's JSON Schema, checked with the validator and the YAML parser that Python tools
+//! use.
 
 use std::process::Command;
 

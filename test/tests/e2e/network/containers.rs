@@ -20,7 +20,8 @@ const SOON: Duration = Duration::from_secs(60);
 /// The name of the network and of the container in each engine.
 const NAME: &str = "tasks";
 
-/// Starts a container with an address in the machine's subnet, on a network configured like Warren's.
+/// Starts a container with an address in the machine's subnet, on a network configured like
+/// Warren's.
 async fn container(bed: &Testbed, index: usize) -> anyhow::Result<()> {
     let image = bed.machine(index).web_image("v1").await?;
     let docker = engine(bed, index)?;

@@ -1,5 +1,5 @@
-//! Encrypted traffic between guests on different machines can't be read on the wire. Tests both kernel WireGuard, where
-//! available, and a user-space implementation.
+//! Encrypted traffic between guests on different machines can't be read on the wire. Tests both
+//! kernel WireGuard, where available, and a user-space implementation.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, SocketAddrV4, UdpSocket};
@@ -70,7 +70,8 @@ async fn kernel(check: &str) -> Option<(Stage, (Inside, Testbed))> {
     Some((Stage { network: Box::new(kernel), owner: owner(), wireguard }, (inside, bed)))
 }
 
-/// Whether this machine's kernel has WireGuard, which is used when there's no user-space implementation.
+/// Whether this machine's kernel has WireGuard, which is used when there's no user-space
+/// implementation.
 pub(super) async fn kernel_speaks() -> bool {
     let secret = Arc::new(WireGuardSecret::from_random(Zeroizing::new([1; 32])));
     let sockets = std::env::temp_dir().join("warren-test-no-sockets");

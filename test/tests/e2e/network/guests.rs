@@ -1,4 +1,5 @@
-//! Guests on different machines, behind Docker-style firewall rules, reach each other by their own addresses.
+//! Guests on different machines, behind Docker-style firewall rules, reach each other by their own
+//! addresses.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -23,8 +24,8 @@ fn bare_guests(bed: &Testbed) -> anyhow::Result<Vec<Guest>> {
     (0..bed.machines().len()).map(|index| bed.guest(index, subnet(index), 4)).collect()
 }
 
-/// One guest per machine, plus Docker's firewall rules: only published ports are forwarded, and outgoing traffic is
-/// masqueraded.
+/// One guest per machine, plus Docker's firewall rules: only published ports are forwarded, and
+/// outgoing traffic is masqueraded.
 fn guests(bed: &Testbed) -> anyhow::Result<Vec<Guest>> {
     let guests = bare_guests(bed)?;
     as_docker_does(bed)?;

@@ -1,5 +1,5 @@
-//! Clusters formed with `warren up` from several machines, each with its own engine. Their containers resolve and reach
-//! each other, and the network setup is cleaned up afterwards.
+//! Clusters formed with `warren up` from several machines, each with its own engine. Their
+//! containers resolve and reach each other, and the network setup is cleaned up afterwards.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -48,7 +48,8 @@ async fn guests(fleet: &Fleet, web: &Web) -> anyhow::Result<Vec<Guest>> {
     Ok(guests)
 }
 
-/// Every container resolves the service and calls each of its tasks, which sees the caller's real address.
+/// Every container resolves the service and calls each of its tasks, which sees the caller's real
+/// address.
 async fn know_and_reach_each_other(fleet: &Fleet, web: &Web) -> anyhow::Result<()> {
     let guests = guests(fleet, web).await?;
     let all: BTreeSet<IpAddr> = guests.iter().map(|guest| guest.address.into()).collect();
@@ -201,7 +202,8 @@ async fn every_resolver_switches_before_an_old_task_stops() {
     switch_everywhere(&fleet).await.unwrap();
 }
 
-/// An off-link peer that the backend has no other route to is reported where an operator would look.
+/// An off-link peer that the backend has no other route to is reported where an operator would
+/// look.
 async fn say_what_is_in_the_way(fleet: &Fleet) -> anyhow::Result<()> {
     let why = "is not on this node's link";
     wait::until("the node says so", SOON, async || {
@@ -230,7 +232,8 @@ async fn unreachable_peer_is_reported() {
     say_what_is_in_the_way(&fleet).await.unwrap();
 }
 
-/// A machine whose own network overlaps the cluster's pool is told so, and joins once the overlap is gone.
+/// A machine whose own network overlaps the cluster's pool is told so, and joins once the overlap
+/// is gone.
 async fn refuse_and_let_in(bed: &Testbed) -> anyhow::Result<()> {
     let _inside = bed.enter()?;
     let first = bed.machine(0);

@@ -1,4 +1,5 @@
-//! Cross-node networking on real kernels: the driver's contract, and connectivity between guests on different machines.
+//! Cross-node networking on real kernels: the driver's contract, and connectivity between guests on
+//! different machines.
 
 mod containers;
 mod encrypted;

@@ -1,5 +1,5 @@
-//! Clusters with encryption enabled: nodes exchange keys automatically, containers connect, and their requests can't be
-//! read on the wire.
+//! Clusters with encryption enabled: nodes exchange keys automatically, containers connect, and
+//! their requests can't be read on the wire.
 
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -152,7 +152,8 @@ async fn encrypt_or_stay_apart(fleet: &mut Fleet) -> anyhow::Result<()> {
         ensure!(link.contains("mtu 1420 "), "{link}");
     }
     shown_nowhere(fleet).await?;
-    // A restarted node never switches transport: it keeps its key, and announces it in its first session.
+    // A restarted node never switches transport: it keeps its key, and announces it in its first
+    // session.
     fleet.node_mut(1).stop().await?;
     ask_each_other(fleet, &web).await.context("while the node is away")?;
     fleet.node_mut(1).resume().await?;
@@ -165,7 +166,8 @@ async fn encrypt_or_stay_apart(fleet: &mut Fleet) -> anyhow::Result<()> {
     ensure!(secrets(fleet)?[1] != old[1], "another key");
     wait::until("they ask each other again", SOON, async || ask_each_other(fleet, &web).await)
         .await?;
-    // Taking a node down leaves nothing behind except the device, which belongs to the WireGuard process.
+    // Taking a node down leaves nothing behind except the device, which belongs to the WireGuard
+    // process.
     fleet.node(1).ok(&["down", "--yes"]).await?;
     let machine = &fleet.bed().machine(1).namespace;
     let left = machine.run("iptables-save", &[], "")? + &machine.ip(&["route"])?;

@@ -1,4 +1,5 @@
-//! The API as a third-party client uses it: over the socket, with everything that a gRPC client expects.
+//! The API as a third-party client uses it: over the socket, with everything that a gRPC client
+//! expects.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -53,7 +53,8 @@ async fn by_cpu(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A program that always holds most of its memory gets one more task, which is taken away when it doesn't help.
+/// A program that always holds most of its memory gets one more task, which is taken away when it
+/// doesn't help.
 async fn by_memory(node: &Node) -> anyhow::Result<()> {
     let autoscale = "--set=autoscale={min: 1, max: 10, memory: 75%}";
     create_web(

@@ -35,8 +35,8 @@ async fn node_and_data_plane_outrank_tasks(runtime: Runtime) -> anyhow::Result<(
     Ok(())
 }
 
-/// The node looks up its session to raise its priority. In a new PID namespace, the IDs of its session, process group
-/// and parent are all 0.
+/// The node looks up its session to raise its priority. In a new PID namespace, the IDs of its
+/// session, process group and parent are all 0.
 #[tokio::test]
 async fn node_runs_without_a_session_leader() -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {

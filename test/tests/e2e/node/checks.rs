@@ -28,7 +28,8 @@ async fn oom_kill_is_reported(runtime: Runtime) -> anyhow::Result<()> {
     .await
 }
 
-/// The service listens on all of the machine's addresses, including that of the task, which serves no gRPC itself.
+/// The service listens on all of the machine's addresses, including that of the task, which serves
+/// no gRPC itself.
 #[tokio::test]
 async fn health_check_supports_grpc() {
     let (reporter, service) = tonic_health::server::health_reporter();

@@ -1,4 +1,5 @@
-//! On a full disk, writes are refused with the reason, nothing is lost, and the node resumes once there's space.
+//! On a full disk, writes are refused with the reason, nothing is lost, and the node resumes once
+//! there's space.
 
 use anyhow::{Context as _, ensure};
 use warren_test::cluster::{Node, Runtime};
@@ -23,7 +24,8 @@ async fn check(node: &mut Node, disk: &Disk) -> anyhow::Result<()> {
     create_web(node, Runtime::Process, "web", &["--replicas", "2"]).await?;
     let addresses = resolve(node, "web.warren.", 2).await?;
     let ballast = disk.fill()?;
-    // The log's preallocated space absorbs a few more writes. Then they fail, and the caller is told why.
+    // The log's preallocated space absorbs a few more writes. Then they fail, and the caller is
+    // told why.
     let mut refused = None;
     for round in 0..2_000 {
         let label = format!("round={round}-{}", "x".repeat(2_000));

@@ -102,7 +102,8 @@ impl Stage {
     }
 }
 
-/// While the engine is down, the status says so, names still resolve, and surviving containers respond.
+/// While the engine is down, the status says so, names still resolve, and surviving containers
+/// respond.
 async fn away(node: &Node, alive: &[SocketAddr]) -> anyhow::Result<()> {
     wait::until("status says that the engine is away", SOON, async || {
         // `node ls` only shows what the leader knows.

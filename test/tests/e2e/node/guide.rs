@@ -1,6 +1,7 @@
 //! Runs the console blocks of the guides verbatim and in order, on a real node.
 //!
-//! Where a page names the reader's images and files, the test substitutes its own; see [`Tour::stands`].
+//! Where a page names the reader's images and files, the test substitutes its own; see
+//! [`Tour::stands`].
 
 use std::fs::File;
 use std::io::Write as _;
@@ -35,7 +36,8 @@ const WHEN_ASKED: &str = "rollout approve";
 const SITE: &str = "shop.example";
 /// The output of `htpasswd -nB`, which ends with an empty line.
 const HTPASSWD: &str = "ann:$2y$04$1Pl8tJwDJGLRThHLQKq4dOTJv1NuU0epg9f0SiND5y3szuLxSqPv6\n\n";
-/// How long a name may take to resolve. Its version may have to wait until the previous one's tasks have exited.
+/// How long a name may take to resolve. Its version may have to wait until the previous one's tasks
+/// have exited.
 const NAMED: Duration = Duration::from_secs(120);
 /// A manifest for pages that take one from their reader's repository.
 const MANIFEST: &str = "\
@@ -202,7 +204,8 @@ impl Tour {
         Ok(())
     }
 
-    /// Fetches a page from a service. Test nodes listen on their own addresses instead of `localhost`.
+    /// Fetches a page from a service. Test nodes listen on their own addresses instead of
+    /// `localhost`.
     async fn curl(&self, typed: &str) -> anyhow::Result<()> {
         let words = words(typed);
         let place = words.last().and_then(|url| url.strip_prefix("http://localhost"));
@@ -280,7 +283,8 @@ async fn getting_started_guide_works(runtime: Runtime) -> anyhow::Result<()> {
     }
 
     tour.follow(by_hand).await?;
-    // The command exited as soon as the old version had all traffic. The new version's tasks are kept for longer.
+    // The command exited as soon as the old version had all traffic. The new version's tasks are
+    // kept for longer.
     wait::until("the canary is rolled back", NAMED, async || {
         let history = tour.node.json(&["service", "history", "web"]).await?;
         ensure!(history["rollouts"][0]["outcome"] == "rolled-back", "{history:#}");

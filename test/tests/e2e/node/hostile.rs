@@ -1,5 +1,5 @@
-//! Hostile clients on every port of a node: garbage, silence and connection floods. The node keeps serving legitimate
-//! clients throughout, and stays within its memory limits.
+//! Hostile clients on every port of a node: garbage, silence and connection floods. The node keeps
+//! serving legitimate clients throughout, and stays within its memory limits.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -146,7 +146,8 @@ async fn nonsense() -> anyhow::Result<()> {
             for beginning in BEGINNINGS {
                 let mut stream = TcpStream::connect(port).await?;
                 let length = 1 << (seed % 15);
-                // The port may close the connection after enough garbage, so the rest of the write can fail.
+                // The port may close the connection after enough garbage, so the rest of the write
+                // can fail.
                 let _ = stream.write_all(beginning).await;
                 let _ = stream.write_all(&noise(seed, length)).await;
             }
@@ -299,7 +300,8 @@ async fn thousands() -> anyhow::Result<()> {
     }
     let open = || secure.iter().map(|stream| stream.get_ref().0);
     wait::until("one address has its share", SOON, async || count_open(open())).await?;
-    // An authenticated client still gets in, even from the address that holds all those connections.
+    // An authenticated client still gets in, even from the address that holds all those
+    // connections.
     let token = &known.token;
     let mut same = connect_from(2, known.port()?).await?;
     ensure!(timeout(DRIP, same.read(&mut [0; 1])).await.is_err(), "a new one is taken");

@@ -117,7 +117,8 @@ async fn slow_apply_shows_a_step_that_has_already_ended() -> anyhow::Result<()> 
     let step = "pre_start: [{image: /bin/sh, args: [-c, 'echo migrated']}]\n";
     std::fs::write(&manifest, web_manifest("v1").await? + step)?;
 
-    // A full pipe holds the command up after it has created the service, as a slow registry for the next one would.
+    // A full pipe holds the command up after it has created the service, as a slow registry for the
+    // next one would.
     let script = r#"{ head -c 65536 /dev/zero; "$0" apply --file "$1"; } | { sleep 8; cat; }"#;
     let mut shell = tokio::process::Command::new("sh");
     shell.args(["-c", script]).arg(binary::warren()?).arg(manifest);

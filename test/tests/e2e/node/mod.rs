@@ -44,8 +44,9 @@ use warren_test::{dns, wait};
 /// A generous timeout for anything that a single node does.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 
-/// Generates two tests from each `async fn(Runtime) -> anyhow::Result<()>`. After `nightly:`, only `make nightly` runs
-/// the one with Docker. That's for scenarios that start dozens of containers to test decisions of the leader.
+/// Generates two tests from each `async fn(Runtime) -> anyhow::Result<()>`. After `nightly:`, only
+/// `make nightly` runs the one with Docker. That's for scenarios that start dozens of containers to
+/// test decisions of the leader.
 macro_rules! on_each_runtime {
     ($($name:ident),* $(,)?) => {
         crate::node::on_each_runtime!(docker: $($name),*);
@@ -84,7 +85,8 @@ pub(crate) async fn create_web(
     create_of(node, &image, name, arguments).await
 }
 
-/// The start of a manifest with the same template as the service `web` of [`create_web`] on the process runtime.
+/// The start of a manifest with the same template as the service `web` of [`create_web`] on the
+/// process runtime.
 pub(crate) async fn web_manifest(version: &str) -> anyhow::Result<String> {
     let image = Runtime::Process.web_image(version).await?;
     let ports = "ports: [{name: http, container: 8080}]";

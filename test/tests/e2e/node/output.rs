@@ -1,5 +1,5 @@
-//! What the everyday commands print without a terminal: a golden file, and the samples in the first guide.
-//! `UPDATE_EXPECT=1` rewrites both.
+//! What the everyday commands print without a terminal: a golden file, and the samples in the first
+//! guide. `UPDATE_EXPECT=1` rewrites both.
 
 use anyhow::{Context as _, ensure};
 use expect_test::expect_file;
@@ -82,7 +82,8 @@ impl Session<'_> {
         self.samples.entry(format!("# warren {command}")).or_insert_with(|| output.to_owned());
     }
 
-    /// Puts the real output under each command that has a sample in a page, unless only measurements differ.
+    /// Puts the real output under each command that has a sample in a page, unless only
+    /// measurements differ.
     fn check_samples(&self, path: &str) -> anyhow::Result<()> {
         let path = tree::root().join(path);
         let page = std::fs::read_to_string(&path)?;
@@ -100,7 +101,8 @@ impl Session<'_> {
     }
 }
 
-/// Replaces measurements, paths, IDs and addresses with `#`. Column widths vary with them, so padding is dropped.
+/// Replaces measurements, paths, IDs and addresses with `#`. Column widths vary with them, so
+/// padding is dropped.
 fn normalize(text: &str) -> String {
     let word = |word: &str| {
         let core = word.trim_matches(['(', ')', ',', ';', ':', '.']);
@@ -160,7 +162,8 @@ async fn first_day() -> anyhow::Result<()> {
     session.check_samples("docs/guides/getting-started.md")
 }
 
-/// Commands that would otherwise exit with 0 although something is wrong. They aren't part of the golden file.
+/// Commands that would otherwise exit with 0 although something is wrong. They aren't part of the
+/// golden file.
 async fn failures(machine: &Machine) -> anyhow::Result<()> {
     let mut session = Session { machine, transcript: String::new(), samples: BTreeMap::new() };
     let crash = "name: crash\nimage: web:v1\nargs: [exit, '3']";

@@ -1,4 +1,5 @@
-//! Secrets and configs: tasks get them, updates and rollbacks change their version, and nothing shows their content.
+//! Secrets and configs: tasks get them, updates and rollbacks change their version, and nothing
+//! shows their content.
 
 use std::path::{Path, PathBuf};
 
@@ -145,14 +146,16 @@ async fn secret_survives_a_restart_and_is_removed_with_its_task(
     Ok(())
 }
 
-/// The encodings that a value might leak in: plain, base64 at any alignment, hex, and a list of numbers.
+/// The encodings that a value might leak in: plain, base64 at any alignment, hex, and a list of
+/// numbers.
 fn forms(canary: &str) -> Vec<Vec<u8>> {
     let bytes = canary.as_bytes();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let list =
         |between: &str| bytes.iter().map(ToString::to_string).collect::<Vec<_>>().join(between);
     let mut forms = vec![canary.to_owned(), hex.to_uppercase(), hex, list(", "), list(",")];
-    // One of three offsets aligns with a four-character base64 group. The partial groups at either end are dropped.
+    // One of three offsets aligns with a four-character base64 group. The partial groups at either
+    // end are dropped.
     forms.extend((0..3).map(|skip| base64(&bytes[skip..skip + (bytes.len() - skip) / 3 * 3])));
     forms.into_iter().map(String::into_bytes).collect()
 }
@@ -298,7 +301,8 @@ fn ensure_found(text: &str, forms: &[Vec<u8>]) {
     assert!(holds(text.as_bytes(), forms), "{text}");
 }
 
-/// Without an in-memory file system, a node stores no secrets: the task reports that, and nothing is written to disk.
+/// Without an in-memory file system, a node stores no secrets: the task reports that, and nothing
+/// is written to disk.
 #[tokio::test]
 async fn failed_tmpfs_mount_is_reported_and_stores_no_secret() {
     without_memory().await.unwrap();

@@ -1,4 +1,5 @@
-//! An analysis template is created from a file, tested against running tasks, and used by a service.
+//! An analysis template is created from a file, tested against running tasks, and used by a
+//! service.
 
 use anyhow::{Context as _, ensure};
 use warren_test::cluster::{Node, Runtime};

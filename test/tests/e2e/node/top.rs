@@ -1,4 +1,5 @@
-//! `warren top` on a real terminal: it shows pages, handles resizes, and restores the terminal on exit.
+//! `warren top` on a real terminal: it shows pages, handles resizes, and restores the terminal on
+//! exit.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};

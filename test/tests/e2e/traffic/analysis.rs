@@ -1,4 +1,5 @@
-//! A new version is judged by its responses to real requests, with no configuration. Prometheus sees that too.
+//! A new version is judged by its responses to real requests, with no configuration. Prometheus
+//! sees that too.
 
 use std::time::Duration;
 

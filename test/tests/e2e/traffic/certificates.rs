@@ -126,7 +126,8 @@ async fn leads_elsewhere(node: &Node, acme: &Acme, site: &Site) -> anyhow::Resul
     leads_to(site, "/", "v1").await
 }
 
-/// After a change to `tls=auto`, the certificate from a secret stays in use until Warren has ordered one.
+/// After a change to `tls=auto`, the certificate from a secret stays in use until Warren has
+/// ordered one.
 async fn leaves_secret(node: &Node, acme: &Acme) -> anyhow::Result<()> {
     let own = Certificate::create(&["old.test"], 2999)?;
     let said = node.command_with_input(&["secret", "create", "old-pem"], &own.secret()).await?;

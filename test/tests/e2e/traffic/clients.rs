@@ -79,7 +79,8 @@ END
 exec /usr/bin/gunicorn --bind "$WARREN_ADDRESS:8080" --worker-class gthread --threads 4 app:app
 "#;
 
-/// The config of an nginx that responds to every request it accepts, and reports its version like the workload.
+/// The config of an nginx that responds to every request it accepts, and reports its version like
+/// the workload.
 const SETTINGS: &str = "\
 daemon off;
 master_process off;
@@ -100,7 +101,8 @@ http {
 }
 ";
 
-/// Headers for a request with a five-byte body. Most make the framing ambiguous, as in request smuggling.
+/// Headers for a request with a five-byte body. Most make the framing ambiguous, as in request
+/// smuggling.
 const HEADERS: [&str; 12] = [
     "content-length: 5",
     "content-length: 5\r\ncontent-length: 4",
@@ -127,8 +129,8 @@ const REQUESTS: [&str; 9] = [
     "CONNECT a:80 HTTP/1.1\r\nhost: a:80\r\n\r\n",
     "POST / HTTP/1.0\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
 ];
-/// Headers that nginx rejects although the standard defines their meaning (RFC 9112, sections 6.1 and 6.3). Warren
-/// forwards them as an unambiguous request.
+/// Headers that nginx rejects although the standard defines their meaning (RFC 9112, sections 6.1
+/// and 6.3). Warren forwards them as an unambiguous request.
 const TOLERATED: [&str; 2] =
     ["content-length: 5\r\ncontent-length: 5", "content-length: 4\r\ntransfer-encoding: chunked"];
 
@@ -348,7 +350,8 @@ async fn start_nginx(dir: &Path) -> anyhow::Result<(Child, SocketAddr)> {
     Ok((child, address))
 }
 
-/// Sends a raw request. Returns the response head, which is empty if the server just closes the connection.
+/// Sends a raw request. Returns the response head, which is empty if the server just closes the
+/// connection.
 async fn ask(server: SocketAddr, request: &str) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect(server).await?;
     stream.write_all(request.as_bytes()).await?;

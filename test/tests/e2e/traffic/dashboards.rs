@@ -1,5 +1,5 @@
-//! A real Prometheus scrapes a cluster during rollouts, to check that the Grafana dashboards get data and the alerts
-//! evaluate.
+//! A real Prometheus scrapes a cluster during rollouts, to check that the Grafana dashboards get
+//! data and the alerts evaluate.
 
 use std::fs::File;
 use std::process::Command;
@@ -13,13 +13,14 @@ use warren_test::rollout::{Change, Settings, Web, steps};
 use warren_test::{http, wait};
 use warren_wire::v1::{DeploymentStrategy, MetricCheck, RolloutOutcome, RolloutPhase};
 
-/// The timeout until all panels have data. The slowest one needs a metric that is measured after 10 s.
+/// The timeout until all panels have data. The slowest one needs a metric that is measured after 10
+/// s.
 const DATA_TIME_MAX: Duration = Duration::from_secs(90);
 /// Longer than the test.
 const FOR_LONG_MS: u64 = 3_600_000;
 
-/// Runs a blue-green rollout, then a canary that never finishes. `web` must be getting requests, and `prometheus` must
-/// have scraped `node` from the start.
+/// Runs a blue-green rollout, then a canary that never finishes. `web` must be getting requests,
+/// and `prometheus` must have scraped `node` from the start.
 pub(super) async fn have_data(
     node: &Node,
     web: &Web,

@@ -1,5 +1,7 @@
 #!/usr/bin/python3
-"""An upstream for other_proxies.rs. It responds with the head it received, or with an unusual response."""
+"""An upstream for other_proxies.rs. It responds with the head it received, or with an unusual
+response.
+"""
 
 import os
 import socketserver

@@ -1,5 +1,5 @@
-//! Language models: new versions are judged by token metrics, and no response is cut off. The example server stands in
-//! for the models, so nothing has to be downloaded.
+//! Language models: new versions are judged by token metrics, and no response is cut off. The
+//! example server stands in for the models, so nothing has to be downloaded.
 
 use std::convert::Infallible;
 
@@ -70,8 +70,8 @@ async fn judge() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates a model and updates it under load, with each client requesting a different response length. Returns the
-/// service and its finished rollout.
+/// Creates a model and updates it under load, with each client requesting a different response
+/// length. Returns the service and its finished rollout.
 async fn roll_out(
     node: &Node,
     name: &str,
@@ -95,7 +95,8 @@ async fn roll_out(
     Ok((web, ended))
 }
 
-/// Updates a model whose new task needs a different GPU from the old one. Returns the finished rollout.
+/// Updates a model whose new task needs a different GPU from the old one. Returns the finished
+/// rollout.
 async fn update(node: &Node, web: &Web, manifest: &Value) -> anyhow::Result<Rollout> {
     apply(node, manifest).await?;
     let name = web.name.as_str();
@@ -129,7 +130,8 @@ fn model(name: &str, image: &str, port: u16) -> anyhow::Result<Value> {
     for check in ["health", "readiness"] {
         model[check]["interval"] = json!("1s");
     }
-    // Nodes scrape their tasks every 10s, and a rate needs two samples. A step without data must not pass.
+    // Nodes scrape their tasks every 10s, and a rate needs two samples. A step without data must
+    // not pass.
     model["analysis"]["defaults"] = json!({
         "interval": "10s",
         "window": "25s",

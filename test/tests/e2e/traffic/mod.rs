@@ -1,5 +1,5 @@
-//! Published ports, routes and virtual addresses: where they route, how they split traffic, and that clients notice
-//! neither rollouts nor Warren's own processes exiting.
+//! Published ports, routes and virtual addresses: where they route, how they split traffic, and
+//! that clients notice neither rollouts nor Warren's own processes exiting.
 
 mod analysis;
 pub(crate) mod certificates;

@@ -1,5 +1,5 @@
-//! Sends unusual requests and responses through Warren, nginx and Traefik. Warren must do what one of them does, or the
-//! case must say why not.
+//! Sends unusual requests and responses through Warren, nginx and Traefik. Warren must do what one
+//! of them does, or the case must say why not.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,7 +18,8 @@ use super::clients::{NGINX, create_script, has};
 use super::{PORT, responds};
 use crate::node::{SOON, resolve};
 
-/// Request lines and headers. The upstream reports the request line and every header that's named here.
+/// Request lines and headers. The upstream reports the request line and every header that's named
+/// here.
 const CASES: [(&str, &str); 36] = [
     ("GET /a%2Fb%20c%zz", ""),
     ("GET //a/./b/../c", ""),

@@ -1,5 +1,6 @@
-//! What a rollout promises when a second thing happens, on Docker and through the CLI. One visitor uses the proxy, and
-//! another resolves the service's name. The simulator tries far more cases; these show that real nodes do the same.
+//! What a rollout promises when a second thing happens, on Docker and through the CLI. One visitor
+//! uses the proxy, and another resolves the service's name. The simulator tries far more cases;
+//! these show that real nodes do the same.
 
 use std::net::SocketAddr;
 
@@ -127,7 +128,8 @@ async fn green_gets_the_only_room_after_its_node_is_lost() {
 }
 
 async fn lose_both_versions(fleet: &mut Fleet) -> anyhow::Result<()> {
-    // Each node has room for two tasks. Both versions start on m2, and another service takes half of m1.
+    // Each node has room for two tasks. Both versions start on m2, and another service takes half
+    // of m1.
     let node = fleet.node(0);
     let cpu_milli = fleet.seen(0, 0).await?["cpu_milli"].as_u64().context("the node's CPUs")?;
     let reserve = format!("--reserve-cpus={}m", cpu_milli * 45 / 100);

@@ -1,4 +1,5 @@
-//! Routes: which service gets the requests for a hostname and path, and what clients and operators see if none does.
+//! Routes: which service gets the requests for a hostname and path, and what clients and operators
+//! see if none does.
 
 use std::net::TcpListener;
 

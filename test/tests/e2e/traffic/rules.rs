@@ -1,5 +1,5 @@
-//! Who gets the new version during a rollout, apart from its traffic weight: requests that match a rule, sticky users,
-//! and mirrored requests.
+//! Who gets the new version during a rollout, apart from its traffic weight: requests that match a
+//! rule, sticky users, and mirrored requests.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,8 @@ async fn canary(rules: &[&str]) -> anyhow::Result<Node> {
     Ok(node)
 }
 
-/// Sends a request with a header. Returns the version that responds, and the ID that Warren assigns the client, if any.
+/// Sends a request with a header. Returns the version that responds, and the ID that Warren assigns
+/// the client, if any.
 pub(super) async fn ask(
     client: &mut Client,
     header: (&str, &str),

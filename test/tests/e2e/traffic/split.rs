@@ -1,5 +1,5 @@
-//! The traffic split is exact per request, even if the new version listens on another port, and is reported per
-//! version.
+//! The traffic split is exact per request, even if the new version listens on another port, and is
+//! reported per version.
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZero;

@@ -1,9 +1,11 @@
-//! Rollouts, route changes, a certificate renewal, killed node processes and an upgrade, all under continuous load:
-//! 1,000 WebSockets, keep-alive requests, events, gRPC calls, `wrk`, and a 2 GiB upload. Clients connect over HTTPS,
-//! through published ports and to virtual addresses. No request may fail, and a stream may only be closed when its task
-//! finishes draining. Only the `recreate` strategy has downtime, during which requests wait and streams end at once.
+//! Rollouts, route changes, a certificate renewal, killed node processes and an upgrade, all under
+//! continuous load: 1,000 WebSockets, keep-alive requests, events, gRPC calls, `wrk`, and a 2 GiB
+//! upload. Clients connect over HTTPS, through published ports and to virtual addresses. No request
+//! may fail, and a stream may only be closed when its task finishes draining. Only the `recreate`
+//! strategy has downtime, during which requests wait and streams end at once.
 //!
-//! This is tested with processes and with containers, on one node and on three. Only the first test has the full load.
+//! This is tested with processes and with containers, on one node and on three. Only the first test
+//! has the full load.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,14 +40,15 @@ const SERVICES: [(DeploymentStrategy, &str, u16, Ingress); 4] = [
 const CANARY_PORT: u16 = 18_082;
 /// The route's hostname.
 const HOST: &str = "shop.test";
-/// A client's pause between short requests. At full speed, the clients would starve Warren of both cores on a small
-/// machine, and the test would only measure that.
+/// A client's pause between short requests. At full speed, the clients would starve Warren of both
+/// cores on a small machine, and the test would only measure that.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The number of WebSockets to the service with downtime. They all reconnect at once.
 const RETURNING: usize = 10;
 /// The file descriptors that this test needs.
 const OPEN_FILES: u64 = 2_000;
-/// How long a task keeps its streams after it has lost its traffic. The small uploads take a second.
+/// How long a task keeps its streams after it has lost its traffic. The small uploads take a
+/// second.
 const DRAIN: Duration = Duration::from_secs(6);
 /// How long the proxy holds a request while a service is stopped (ADR-057).
 const HOLD_MAX: Duration = Duration::from_secs(30);
@@ -123,12 +126,14 @@ mod nightly {
 #[tokio::test]
 async fn zero_downtime_on_three_machines_with_containers() {
     let test = concat!(module_path!(), "::zero_downtime_on_three_machines_with_containers");
-    // Three engines and their containers share this machine with the clients, so only the streams are at full size.
+    // Three engines and their containers share this machine with the clients, so only the streams
+    // are at full size.
     let size = Size { sockets: FULL.sockets, killed: FULL.killed, ..SMALL };
     with_containers(test, 3, size).await.unwrap();
 }
 
-/// Runs a test on a manager and these workers. They share this machine, so each reaches the tasks of the others.
+/// Runs a test on a manager and these workers. They share this machine, so each reaches the tasks
+/// of the others.
 async fn with_processes(test: &'static str, workers: &[&str], size: Size) -> anyhow::Result<()> {
     if !has_files(test) {
         return Ok(());
@@ -176,14 +181,15 @@ struct Story {
     /// The image of the workload, which every node has.
     image: String,
     acme: Option<Acme>,
-    /// The last node's machine, if the tasks are containers. A node's virtual addresses are then only reachable from
-    /// its own machine, so their clients run there.
+    /// The last node's machine, if the tasks are containers. A node's virtual addresses are then
+    /// only reachable from its own machine, so their clients run there.
     last: Option<Arc<Namespace>>,
     size: Size,
 }
 
 impl Story {
-    /// Changes everything that can change while clients use the services. The first node is a manager.
+    /// Changes everything that can change while clients use the services. The first node is a
+    /// manager.
     async fn tell(&self, nodes: &mut [Node]) -> anyhow::Result<()> {
         let all: &[Node] = nodes;
         let used = SERVICES.map(|service| self.start(all, service));
@@ -224,8 +230,8 @@ impl Story {
         Ok(())
     }
 
-    /// Begins the long upload through the last node, whose data plane will be replaced. Then replaces the task that
-    /// receives it.
+    /// Begins the long upload through the last node, whose data plane will be replaced. Then
+    /// replaces the task that receives it.
     async fn start_upload(&self, nodes: &[Node]) -> anyhow::Result<LongUpload> {
         let (manager, last) = (&nodes[0], &nodes[nodes.len() - 1]);
         let files = Web::create_published_of(manager, &self.image, "files", 1, UPLOAD_PORT);
@@ -242,7 +248,8 @@ impl Story {
         Ok(upload)
     }
 
-    /// Starts `wrk`, which uses the last node. If it is not installed, this part of the test is reported as skipped.
+    /// Starts `wrk`, which uses the last node. If it is not installed, this part of the test is
+    /// reported as skipped.
     fn start_wrk(&self, nodes: &[Node]) -> anyhow::Result<Option<Wrk>> {
         if !has(&format!("the part with wrk of {}", self.test), WRK) {
             return Ok(None);
@@ -288,7 +295,8 @@ impl Story {
         Ok(Used { web, strategy, sites, load })
     }
 
-    /// Gives a service a virtual address. Returns it for each node that has clients of such addresses.
+    /// Gives a service a virtual address. Returns it for each node that has clients of such
+    /// addresses.
     async fn at_virtual_address(&self, nodes: &[Node], name: &str) -> anyhow::Result<Vec<Site>> {
         nodes[0].ok(&["service", "update", name, "--address=virtual"]).await?;
         let first = if self.last.is_some() { nodes.len() - 1 } else { 0 };
@@ -373,7 +381,8 @@ async fn employees_get_the_new_version(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until every service has served some more requests, and checks that no client has lost anything.
+/// Waits until every service has served some more requests, and checks that no client has lost
+/// anything.
 async fn go_on(all: &[Used], when: &str) -> anyhow::Result<()> {
     for Used { load, .. } in all {
         load.answered(SOME).await?;

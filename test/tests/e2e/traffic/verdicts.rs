@@ -1,5 +1,5 @@
-//! Verdicts on real processes, with default settings and real timings. The simulator has many more cases, in
-//! `crates/warren-sim/tests/sim/verdicts.rs`.
+//! Verdicts on real processes, with default settings and real timings. The simulator has many more
+//! cases, in `crates/warren-sim/tests/sim/verdicts.rs`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;

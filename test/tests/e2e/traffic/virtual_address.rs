@@ -1,4 +1,5 @@
-//! Virtual addresses: a service's name resolves to one stable address, and traffic through it is split exactly.
+//! Virtual addresses: a service's name resolves to one stable address, and traffic through it is
+//! split exactly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -105,7 +106,8 @@ async fn from_containers(fleet: &Fleet) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node removes its route to the virtual addresses when it goes, even if its process has already exited.
+/// A node removes its route to the virtual addresses when it goes, even if its process has already
+/// exited.
 async fn leaves_no_route(fleet: &mut Fleet) -> anyhow::Result<()> {
     let machine = Arc::clone(&fleet.bed().machine(1).namespace);
     let pool = VIRTUAL_POOL.to_string();

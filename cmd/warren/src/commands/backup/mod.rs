@@ -31,8 +31,9 @@ run_subcommand!(Backup: Setup, Run, Ls, Verify, Pause, Resume);
 
 /// Back up every volume and the cluster's state, now and from now on
 ///
-/// This tests the bucket, prints the key that encrypts the backups, and makes the first ones. Each pauses the tasks
-/// that write to a volume, usually for less than a second, and needs the volume's size in free space.
+/// This tests the bucket, prints the key that encrypts the backups, and makes the first ones. Each
+/// pauses the tasks that write to a volume, usually for less than a second, and needs the volume's
+/// size in free space.
 ///
 /// Run it again, with --env-file for a bucket, to change the credentials or to see the key.
 #[derive(Args, Debug)]
@@ -120,8 +121,8 @@ impl Run for Pause {
 
 /// Make backups again, after a pause or a restore of the cluster
 ///
-/// This also resumes the scheduled jobs and Git sources that `warren cluster restore` has paused. Only one cluster may
-/// use a bucket, because two would delete each other's backups.
+/// This also resumes the scheduled jobs and Git sources that `warren cluster restore` has paused.
+/// Only one cluster may use a bucket, because two would delete each other's backups.
 #[derive(Args, Debug)]
 pub struct Resume {
     /// Don't ask for confirmation

@@ -32,8 +32,9 @@ impl Run for BackUp {
 
 /// Check that the latest backups can be restored
 ///
-/// Each volume's is downloaded into a temporary copy, checked against its hashes, and deleted again. The cluster's
-/// state is uploaded and read back, unless backups are paused. Tasks aren't affected.
+/// Each volume's is downloaded into a temporary copy, checked against its hashes, and deleted
+/// again. The cluster's state is uploaded and read back, unless backups are paused. Tasks aren't
+/// affected.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren backup verify", "warren backup verify shop"))]
 pub struct Verify {

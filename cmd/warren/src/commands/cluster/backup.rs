@@ -23,8 +23,8 @@ use zeroize::Zeroizing;
 
 /// Back up the cluster to a file
 ///
-/// The cluster keeps running during the backup, which includes every change acknowledged before it started. The file is
-/// encrypted with a passphrase and can't be restored without it.
+/// The cluster keeps running during the backup, which includes every change acknowledged before it
+/// started. The file is encrypted with a passphrase and can't be restored without it.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren cluster backup /backups/monday",

@@ -76,7 +76,8 @@ impl Download {
         backup::open(&self.scratch.0.join(STATE_FILE), || Ok(password.into()))
     }
 
-    /// The bucket as the restored cluster stores it. Its address or credentials may have changed since the backup.
+    /// The bucket as the restored cluster stores it. Its address or credentials may have changed
+    /// since the backup.
     pub(super) fn target(&self, opened: &Opened) -> Result<BackupTarget> {
         let BucketAccess { bucket, image, secrets } = &self.access;
         let sealed =

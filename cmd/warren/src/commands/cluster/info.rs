@@ -25,7 +25,8 @@ impl Run for Info {
     }
 }
 
-/// The feature level of the cluster, the nodes that hold it back, and the version of Warren on this manager.
+/// The feature level of the cluster, the nodes that hold it back, and the version of Warren on this
+/// manager.
 fn level(cluster: &v1::GetClusterResponse) -> String {
     let held = match &cluster.level_held_back_by[..] {
         [] => String::new(),

@@ -26,13 +26,14 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(20);
 
 /// Remove this node from its cluster
 ///
-/// Warren moves the node's tasks to other nodes, gives up its vote, stops on this machine and removes the node from the
-/// cluster. It refuses this if the other managers could not continue without the node, or if the node has volumes. The
-/// data directory is renamed, not deleted.
+/// Warren moves the node's tasks to other nodes, gives up its vote, stops on this machine and
+/// removes the node from the cluster. It refuses this if the other managers could not continue
+/// without the node, or if the node has volumes. The data directory is renamed, not deleted.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren cluster leave"))]
 pub struct Leave {
-    /// Leave even if the cluster refuses or is unreachable; anything that only this node has is lost
+    /// Leave even if the cluster refuses or is unreachable; anything that only this node has is
+    /// lost
     #[arg(long)]
     force: bool,
     /// Delete the data directory instead of renaming it

@@ -10,11 +10,13 @@ use warren_wire::v1;
 
 /// Enable a new release's features without waiting for the remaining workers
 ///
-/// The cluster's feature level rises by itself once every node is upgraded, and `warren cluster info` lists the nodes
-/// it's waiting for. Use this command if some workers can't be upgraded yet. All managers must be upgraded first.
+/// The cluster's feature level rises by itself once every node is upgraded, and
+/// `warren cluster info` lists the nodes it's waiting for. Use this command if some workers can't
+/// be upgraded yet. All managers must be upgraded first.
 ///
-/// The cluster refuses older workers from then on, so they count as down and their tasks are replaced on other nodes.
-/// They can reconnect once you upgrade them. You can't lower the level again.
+/// The cluster refuses older workers from then on, so they count as down and their tasks are
+/// replaced on other nodes. They can reconnect once you upgrade them. You can't lower the level
+/// again.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren cluster raise-level"))]
 pub struct RaiseLevel {

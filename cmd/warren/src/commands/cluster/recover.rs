@@ -9,9 +9,10 @@ use clap::Args;
 
 /// Recover the cluster from a single manager after quorum is permanently lost
 ///
-/// Run this on a surviving manager, after stopping Warren there (`warren down --keep-tasks`). The cluster continues in
-/// a new epoch with this machine as its only manager. The other managers are removed. Never start them again with their
-/// old data directories. Changes that had not reached this manager are lost. Workers keep their tasks running.
+/// Run this on a surviving manager, after stopping Warren there (`warren down --keep-tasks`). The
+/// cluster continues in a new epoch with this machine as its only manager. The other managers are
+/// removed. Never start them again with their old data directories. Changes that had not reached
+/// this manager are lost. Workers keep their tasks running.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren cluster recover --force-new-cluster"))]
 pub struct Recover {

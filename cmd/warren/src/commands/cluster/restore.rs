@@ -18,9 +18,10 @@ use warren_node::Restore as RestoreOptions;
 
 /// Restore the cluster from a backup, on a machine without a data directory
 ///
-/// The cluster continues from the backup in a new epoch, with this machine as its only manager. Start it with `warren
-/// install`. All other managers of the old cluster must stay off, because they no longer belong to it. Workers keep
-/// their tasks running once they find the new manager; see docs/guides/disaster-recovery.md.
+/// The cluster continues from the backup in a new epoch, with this machine as its only manager.
+/// Start it with `warren install`. All other managers of the old cluster must stay off, because
+/// they no longer belong to it. Workers keep their tasks running once they find the new manager;
+/// see docs/guides/disaster-recovery.md.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren cluster restore s3:https://s3.example.com/acme --env-file s3.env --key-file backup.key",
@@ -37,15 +38,16 @@ pub struct Restore {
     /// Only practice: the restored cluster never writes to the bucket, and sends no notifications
     #[arg(long)]
     drill: bool,
-    /// Refuse files at the paths of bind mounts, instead of taking them for data that has survived, and a disk that's
-    /// too small
+    /// Refuse files at the paths of bind mounts, instead of taking them for data that has survived,
+    /// and a disk that's too small
     #[arg(long, hide = true)]
     new_server: bool,
-    /// Manager of the old cluster that this machine becomes [default: the one that wrote the backup]
+    /// Manager of the old cluster that this machine becomes [default: the one that wrote the
+    /// backup]
     #[arg(long = "as", value_name = "NODE")]
     node: Option<NodeId>,
-    /// Lowest epoch to start. If you have restored this cluster before, pass a number one higher than that restore
-    /// printed, so that workers can tell the two clusters apart
+    /// Lowest epoch to start. If you have restored this cluster before, pass a number one higher
+    /// than that restore printed, so that workers can tell the two clusters apart
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     epoch: u32,
     /// Storage engine for the cluster's state: redb or sled

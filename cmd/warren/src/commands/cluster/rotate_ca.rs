@@ -13,7 +13,8 @@ use warren_wire::v1;
 /// How often the command polls the cluster for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// For this long after the CA was replaced, the command shows the progress of the nodes instead of replacing it again.
+/// For this long after the CA was replaced, the command shows the progress of the nodes instead of
+/// replacing it again.
 const RECENT: Duration = Duration::from_secs(3600);
 
 /// How long the cluster may have no leader. An election takes a second.
@@ -21,14 +22,16 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(20);
 
 /// Replace the certificate authority and the seal key after a manager was stolen
 ///
-/// Anyone with the disk of a manager can sign certificates and decrypt the cluster's secrets. Remove the stolen manager
-/// first, with `warren node demote` and `warren node rm`, because the remaining managers get the new keys. Services
-/// keep running, and rollouts continue. If this command is interrupted, the cluster continues the work. Run the command
-/// again to see the progress. The command does not wait for unreachable nodes. It lists them, and they get new
+/// Anyone with the disk of a manager can sign certificates and decrypt the cluster's secrets.
+/// Remove the stolen manager first, with `warren node demote` and `warren node rm`, because the
+/// remaining managers get the new keys. Services keep running, and rollouts continue. If this
+/// command is interrupted, the cluster continues the work. Run the command again to see the
+/// progress. The command does not wait for unreachable nodes. It lists them, and they get new
 /// certificates when they return.
 ///
-/// Join tokens become invalid. Access tokens stay valid for users who are logged in, but `warren login` needs new ones,
-/// because a token pins the CA. Replace the tokens and secrets that the thief could read.
+/// Join tokens become invalid. Access tokens stay valid for users who are logged in, but
+/// `warren login` needs new ones, because a token pins the CA. Replace the tokens and secrets that
+/// the thief could read.
 #[derive(Args, Debug)]
 pub struct RotateCa {
     /// How long to wait until all reachable nodes have new certificates
@@ -46,7 +49,8 @@ pub struct RotateCa {
 
 impl Run for RotateCa {
     async fn run(self, client: &ClientArgs) -> Result {
-        // With few managers, a login does not recognise the new CA. This connection outlives the change.
+        // With few managers, a login does not recognise the new CA. This connection outlives the
+        // change.
         let client = client.connect().await?;
         let mut rotation = poll(&client).await?;
         if self.again || is_first(&rotation) {

@@ -30,8 +30,9 @@ impl JoinAs {
 
 /// Create a join token, and print the command that adds a machine
 ///
-/// The token is shown only once, because the cluster keeps only its hash. You can use it for any number of machines
-/// until it expires. Anybody with a manager token can add a manager, so protect it like a private key.
+/// The token is shown only once, because the cluster keeps only its hash. You can use it for any
+/// number of machines until it expires. Anybody with a manager token can add a manager, so protect
+/// it like a private key.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren cluster token",
@@ -101,7 +102,8 @@ impl Run for Token {
     }
 }
 
-/// The command that adds a machine. It's `install` rather than `up`, so that the node survives a reboot.
+/// The command that adds a machine. It's `install` rather than `up`, so that the node survives a
+/// reboot.
 fn join_command(manager: &str, token: &str) -> String {
     format!("warren install --join {manager} --token {token}")
 }

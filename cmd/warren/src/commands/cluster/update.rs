@@ -9,8 +9,8 @@ use warren_wire::v1;
 
 /// Name the cluster, or say which load balancers and CDNs are in front of it
 ///
-/// Warren trusts the client address that those proxies pass on, for all routes and published ports. `warren cluster
-/// info` shows the current settings.
+/// Warren trusts the client address that those proxies pass on, for all routes and published ports.
+/// `warren cluster info` shows the current settings.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 #[command(after_help = examples!(
@@ -22,7 +22,8 @@ pub struct Update {
     /// What the dashboard and `warren status` call the cluster
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Networks of the proxies, separated by commas or white space; this replaces the list, and "" empties it
+    /// Networks of the proxies, separated by commas or white space; this replaces the list, and ""
+    /// empties it
     #[arg(long, value_name = "NETWORKS")]
     trusted_proxies: Option<Vec<String>>,
     /// Whether they start connections to ports 80 and 443 with a PROXY protocol header

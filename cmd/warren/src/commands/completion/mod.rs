@@ -13,14 +13,15 @@ use clap_complete::env::{Bash, EnvCompleter, Fish, Zsh};
 /// The variable with which the script of a shell calls `warren` for completions.
 const VARIABLE: &str = "WARREN_COMPLETE";
 
-/// The end of the script for zsh. If the script is installed, zsh loads it at the first Tab and expects completions.
+/// The end of the script for zsh. If the script is installed, zsh loads it at the first Tab and
+/// expects completions.
 const ZSH_FIRST_TAB: &str =
     "if [ \"$funcstack[1]\" = _warren ]; then _clap_dynamic_completer_warren; fi\n";
 
 /// Print a shell completion script
 ///
-/// It completes commands, flags, and names from the cluster, such as services, tasks and nodes. For bash, add
-/// `source <(warren completion bash)` to ~/.bashrc.
+/// It completes commands, flags, and names from the cluster, such as services, tasks and nodes. For
+/// bash, add `source <(warren completion bash)` to ~/.bashrc.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren completion fish > ~/.config/fish/completions/warren.fish"

@@ -34,7 +34,8 @@ enum Kind {
     Context,
 }
 
-/// What the first argument of a command names. `None` for a new name, and for what is not in the cluster.
+/// What the first argument of a command names. `None` for a new name, and for what is not in the
+/// cluster.
 fn subject(command: &[&str]) -> Option<Kind> {
     Some(match command {
         [.., "create" | "add"] | ["rollout", "profile", ..] | ["context", "export"] => return None,

@@ -29,14 +29,17 @@ use warren_wire::v1::{self, PlannedAction};
 
 /// Run a compose project as one app, or release its next version
 ///
-/// Warren reads the same files as `docker compose`, builds and pushes the images that have `build`, and prints a plan.
-/// The cluster then updates the services in the order of `depends_on`, and runs migrations. If anything fails, the
-/// app returns to its previous release, and the exit code is 6. The release continues if this command is interrupted.
+/// Warren reads the same files as `docker compose`, builds and pushes the images that have `build`,
+/// and prints a plan. The cluster then updates the services in the order of `depends_on`, and runs
+/// migrations. If anything fails, the app returns to its previous release, and the exit code is 6.
+/// The release continues if this command is interrupted.
 ///
-/// A service keeps its image until you change the reference or build it again, even if the tag has moved in its
-/// registry. To follow the tag, use --refresh or --pull always, or set `pull_policy: always`.
+/// A service keeps its image until you change the reference or build it again, even if the tag has
+/// moved in its registry. To follow the tag, use --refresh or --pull always, or set
+/// `pull_policy: always`.
 ///
-/// The service `web` of the app `shop` is called `shop-web`. In the project's directory, commands accept `web` too.
+/// The service `web` of the app `shop` is called `shop-web`. In the project's directory, commands
+/// accept `web` too.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren deploy --dry-run",
@@ -44,7 +47,8 @@ use warren_wire::v1::{self, PlannedAction};
     "warren deploy -f compose.yaml -f compose.prod.yaml --env-file prod.env"
 ))]
 pub struct Deploy {
-    /// Compose file (repeatable), or a directory of Warren manifests [default: compose.yaml and its override file]
+    /// Compose file (repeatable), or a directory of Warren manifests [default: compose.yaml and its
+    /// override file]
     #[arg(long = "file", short, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Name of the app, like Compose's --project-name [default: the project's name]
@@ -59,15 +63,16 @@ pub struct Deploy {
     /// Run the whole app on this node, in later releases too
     #[arg(long, value_name = "NODE")]
     on: Option<String>,
-    /// Mount relative paths such as ./data from this directory, as Compose does, in later releases too. Run it on the
-    /// manager that the app is to stay on
+    /// Mount relative paths such as ./data from this directory, as Compose does, in later releases
+    /// too. Run it on the manager that the app is to stay on
     #[arg(long, conflicts_with = "on")]
     in_place: bool,
-    /// Take over the project that Compose runs on this manager, with its data, images and hostnames. If it doesn't come
-    /// up, it's given back
+    /// Take over the project that Compose runs on this manager, with its data, images and
+    /// hostnames. If it doesn't come up, it's given back
     #[arg(long, conflicts_with_all = ["on", "detach"])]
     adopt: bool,
-    /// Route a hostname to a service, in later releases too, with the options of `service create --route` (repeatable)
+    /// Route a hostname to a service, in later releases too, with the options of
+    /// `service create --route` (repeatable)
     #[arg(long = "route", value_name = "SERVICE=HOST", value_parser = route)]
     routes: Vec<(String, String)>,
     /// Remove a route that an earlier --route added (repeatable)
@@ -81,7 +86,8 @@ pub struct Deploy {
     /// Delete the app's services that are no longer in the files; their volumes stay
     #[arg(long)]
     prune: bool,
-    /// For this release only: `off` or `observe` releases a version despite its smoke test and its requests
+    /// For this release only: `off` or `observe` releases a version despite its smoke test and its
+    /// requests
     #[arg(long, value_name = "WHAT", value_parser = parse::word::<Analysis>())]
     analysis: Option<Analysis>,
     /// For this release only: what to do when a rollout fails [default: rollback]
@@ -93,7 +99,8 @@ pub struct Deploy {
     /// Reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Print the plan, and deploy nothing; images are still built and pushed. The exit code is 8 if there are changes
+    /// Print the plan, and deploy nothing; images are still built and pushed. The exit code is 8 if
+    /// there are changes
     #[arg(long)]
     dry_run: bool,
     /// Output format of the plan
@@ -327,7 +334,8 @@ impl Deploy {
             warren_compose::release(&loaded, &inputs).map_err(project::invalid)
         };
 
-        // Convert without the images first, so that mistakes in the files show before anything is built.
+        // Convert without the images first, so that mistakes in the files show before anything is
+        // built.
         let Release { plan: draft, request } = convert(&ImageConfigs::new())?;
         let refreshed = self.refresh.members(&request)?;
         project::warn_of_untracked(&draft);

@@ -134,7 +134,8 @@ fn update_details(
     Ok(details)
 }
 
-/// The lines that say what differs. Users edit files, so a file's version number would mean nothing to them.
+/// The lines that say what differs. Users edit files, so a file's version number would mean nothing
+/// to them.
 fn changed_settings(old: &ServiceSpec, new: &ServiceSpec) -> Result<Vec<String>> {
     let mut old = old.clone();
     let mut lines = Vec::new();

@@ -44,7 +44,8 @@ impl RefreshArgs {
 }
 
 impl Deploy {
-    /// Says which images have moved on in their registries, and how to release them. Empty if none has.
+    /// Says which images have moved on in their registries, and how to release them. Empty if none
+    /// has.
     pub(super) fn describe_newer_images(
         &self,
         request: &v1::ReleaseRequest,

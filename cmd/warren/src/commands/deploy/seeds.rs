@@ -1,4 +1,5 @@
-//! Fills the new volumes of a first deploy with the data that the project has on this machine, such as `./data`.
+//! Fills the new volumes of a first deploy with the data that the project has on this machine, such
+//! as `./data`.
 
 use crate::client::contexts::SshHost;
 use crate::client::{Client, change, failover_request};
@@ -86,7 +87,8 @@ impl Seeds {
     }
 }
 
-/// Refuses a directory that a container on this machine is writing to. A copy of a running database is corrupt.
+/// Refuses a directory that a container on this machine is writing to. A copy of a running database
+/// is corrupt.
 async fn check_idle(directory: &Path) -> Result {
     // Without Docker, there are no containers.
     let Ok(running) = docker(&["ps", "--quiet"]).await else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! The configuration file of an installed node: its existing settings, changed by those of the command line.
+//! The configuration file of an installed node: its existing settings, changed by those of the
+//! command line.
 
 use crate::config::{KEYS, Settings, Source};
 use crate::error::{Error, Result};
@@ -8,8 +9,8 @@ use std::path::Path;
 const HEAD: &str =
     "# Settings of this node. `warren node config` lists all settings with their current values.\n";
 
-/// The text of the file at `path`, with every setting from flags and the environment applied. Comments in the file are
-/// kept only if no setting changes.
+/// The text of the file at `path`, with every setting from flags and the environment applied.
+/// Comments in the file are kept only if no setting changes.
 ///
 /// # Errors
 /// The existing file cannot be read.

@@ -51,7 +51,8 @@ impl InstallPaths {
         self.at(crate::config_file::CONFIG_FILE)
     }
 
-    /// Whether a distribution package installed Warren. This command does not change the files of a package.
+    /// Whether a distribution package installed Warren. This command does not change the files of a
+    /// package.
     pub fn is_packaged(&self) -> bool {
         self.at(PACKAGED).exists() && self.at(PACKAGED_UNIT).exists()
     }
@@ -76,7 +77,8 @@ pub fn packaged_unit() -> String {
     unit(PACKAGED)
 }
 
-/// Writes a file atomically and durably: readers see the old content or the new one. Returns whether anything changed.
+/// Writes a file atomically and durably: readers see the old content or the new one. Returns
+/// whether anything changed.
 ///
 /// # Errors
 /// The file system returns an error.

@@ -19,7 +19,8 @@ use files::InstallPaths;
 use nix::unistd::geteuid;
 use std::path::PathBuf;
 
-/// The mode of the configuration file. Only root may read it, while everybody may read the binary and the unit.
+/// The mode of the configuration file. Only root may read it, while everybody may read the binary
+/// and the unit.
 const MODE_SECRET: u32 = 0o600;
 const MODE_READ: u32 = 0o644;
 const MODE_RUN: u32 = 0o755;
@@ -35,11 +36,12 @@ pub enum UnitOf {
 
 /// Install Warren as a systemd service
 ///
-/// This copies the binary to /usr/local/bin, adds the given flags to the settings in /etc/warren/warren.toml, writes
-/// the systemd unit and starts it. To upgrade the node, run the same command with a newer binary. Tasks keep running
-/// while the node restarts.
+/// This copies the binary to /usr/local/bin, adds the given flags to the settings in
+/// /etc/warren/warren.toml, writes the systemd unit and starts it. To upgrade the node, run the
+/// same command with a newer binary. Tasks keep running while the node restarts.
 ///
-/// The node then starts at every boot. If `warren up` has already started it, systemd takes it over.
+/// The node then starts at every boot. If `warren up` has already started it, systemd takes it
+/// over.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren install",

@@ -13,14 +13,16 @@ use std::path::PathBuf;
 
 /// Remove the systemd service
 ///
-/// This stops the node and its tasks first. It keeps the configuration and the data directory, unless you pass
-/// `--purge`. Run `warren node rm` on a manager as well: otherwise the cluster waits for this node to return.
+/// This stops the node and its tasks first. It keeps the configuration and the data directory,
+/// unless you pass `--purge`. Run `warren node rm` on a manager as well: otherwise the cluster
+/// waits for this node to return.
 #[derive(Args, Debug)]
 pub struct Uninstall {
     /// Stop only the node; its tasks keep running, but nothing supervises them
     #[arg(long, conflicts_with = "purge")]
     keep_tasks: bool,
-    /// Also delete the configuration and the data directory, with this node's copy of the cluster state
+    /// Also delete the configuration and the data directory, with this node's copy of the cluster
+    /// state
     #[arg(long)]
     purge: bool,
     /// Do not ask for confirmation

@@ -18,13 +18,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Move all tasks away from a node
 ///
-/// The node gets no new tasks until you run `warren node activate`. A task that its service needs to stay available
-/// stays until a replacement is ready, or until the deadline. If you drain a node again, the new deadline applies.
+/// The node gets no new tasks until you run `warren node activate`. A task that its service needs
+/// to stay available stays until a replacement is ready, or until the deadline. If you drain a node
+/// again, the new deadline applies.
 ///
-/// Tasks that mount one of the node's volumes or directories stop, and start again after `warren node activate`. You
-/// have to accept that first. With --move-volumes, tasks with volumes restart on other nodes instead, with their data.
+/// Tasks that mount one of the node's volumes or directories stop, and start again after
+/// `warren node activate`. You have to accept that first. With --move-volumes, tasks with volumes
+/// restart on other nodes instead, with their data.
 ///
-/// If each task has a volume of its own, the service keeps the tasks that it cannot spare until the deadline.
+/// If each task has a volume of its own, the service keeps the tasks that it cannot spare until the
+/// deadline.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren node drain worker-2 --wait",
@@ -114,7 +117,8 @@ impl Drain {
     }
 }
 
-/// Returns the number of moves. This precedes the drain, which would stop the volumes' tasks for the whole copy.
+/// Returns the number of moves. This precedes the drain, which would stop the volumes' tasks for
+/// the whole copy.
 async fn move_volumes(client: &Client, name: &str) -> Result<usize> {
     let node = find_node(client, name).await?;
     let mut count = 0;

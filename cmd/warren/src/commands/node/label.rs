@@ -12,8 +12,9 @@ use warren_wire::v1;
 
 /// Change the labels of a node
 ///
-/// Services use them with `--constraint node.labels.KEY==VALUE` and `placement.spread`. Labels that a node gives itself
-/// with `warren up --node-label` are node.self.KEY. You cannot change those here.
+/// Services use them with `--constraint node.labels.KEY==VALUE` and `placement.spread`. Labels that
+/// a node gives itself with `warren up --node-label` are node.self.KEY. You cannot change those
+/// here.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren node label worker-2 disk=ssd",

@@ -65,8 +65,8 @@ impl Run for Activate {
 
 /// Promote a worker to manager
 ///
-/// The new manager gets a vote once it has caught up with the log. With an even number of managers, one is on standby
-/// without a vote. The tasks of the node keep running.
+/// The new manager gets a vote once it has caught up with the log. With an even number of managers,
+/// one is on standby without a vote. The tasks of the node keep running.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren node promote worker-2"))]
 pub struct Promote {
@@ -99,8 +99,9 @@ impl Run for Demote {
 
 /// Remove a node from the cluster
 ///
-/// Drain the node and stop Warren there first. Its certificate becomes invalid. If the machine is permanently lost, use
-/// `warren node replace`, or --force to abandon its tasks and data. That also demotes a manager that's down.
+/// Drain the node and stop Warren there first. Its certificate becomes invalid. If the machine is
+/// permanently lost, use `warren node replace`, or --force to abandon its tasks and data. That also
+/// demotes a manager that's down.
 ///
 /// Without --force, a node that has volumes stays in the cluster. Save their data first.
 #[derive(Args, Debug)]
@@ -108,8 +109,8 @@ impl Run for Demote {
 pub struct Rm {
     /// Hostname or ID of the node
     name: String,
-    /// Abandon the tasks that the node may still run, and start them on other nodes; tasks with a volume of the node
-    /// wait until you run `warren volume forget`
+    /// Abandon the tasks that the node may still run, and start them on other nodes; tasks with a
+    /// volume of the node wait until you run `warren volume forget`
     #[arg(long)]
     force: bool,
     /// Do not ask for confirmation

@@ -11,22 +11,25 @@ use std::time::Duration;
 use warren_core::hazard::HazardKind;
 use warren_wire::v1::{self, NodeRole, NodeStatus};
 
-/// How long the transfers of a lost node get to fail. After that, the restore says which is in its way.
+/// How long the transfers of a lost node get to fail. After that, the restore says which is in its
+/// way.
 const TRANSFER_END_SECONDS: u32 = 30;
 
 /// Bring back what a lost server ran, and remove it from the cluster
 ///
-/// Power the server off first, because one that's only cut off still accepts writes. Warren shows which backup or
-/// snapshot each app will get, and asks once. It then restores the data on other nodes, starts the apps there, and
-/// checks that they work. If one doesn't, the exit code is 1.
+/// Power the server off first, because one that's only cut off still accepts writes. Warren shows
+/// which backup or snapshot each app will get, and asks once. It then restores the data on other
+/// nodes, starts the apps there, and checks that they work. If one doesn't, the exit code is 1.
 ///
-/// To use a new server, add it first with `warren node add`. If the command is interrupted, run it again.
+/// To use a new server, add it first with `warren node add`. If the command is interrupted, run it
+/// again.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren node replace two", "warren node replace two --with four"))]
 pub struct Replace {
     /// Hostname or ID of the lost node
     name: String,
-    /// Node that gets its data, and its role if it was a manager [default: for each app, one with room]
+    /// Node that gets its data, and its role if it was a manager [default: for each app, one with
+    /// room]
     #[arg(long, value_name = "NODE")]
     with: Option<String>,
     /// Don't ask for confirmation
@@ -134,7 +137,8 @@ async fn hand_over_role(client: &Client, old: &v1::Node, successor: Option<&v1::
     Ok(())
 }
 
-/// Removes a lost node, unless it has data that exists nowhere else. It could no longer rejoin with that.
+/// Removes a lost node, unless it has data that exists nowhere else. It could no longer rejoin with
+/// that.
 pub(super) async fn remove_unless_needed(client: &Client, node: &v1::Node) -> Result {
     let host = &node.hostname;
     let listed = client

@@ -1,5 +1,6 @@
-//! Brings back lost volumes, and the apps that need them. `node replace`, `node add --restore` and `volume restore
-//! --all` share these steps. Each looks at the cluster afresh, so an interrupted command can be repeated.
+//! Brings back lost volumes, and the apps that need them. `node replace`, `node add --restore` and
+//! `volume restore --all` share these steps. Each looks at the cluster afresh, so an interrupted
+//! command can be repeated.
 
 mod preview;
 mod silence;

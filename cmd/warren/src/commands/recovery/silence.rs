@@ -1,4 +1,5 @@
-//! Waits until the cluster knows which nodes are lost, because only then can their volumes be replaced.
+//! Waits until the cluster knows which nodes are lost, because only then can their volumes be
+//! replaced.
 
 use crate::client::{Client, change, failover_request, node_error};
 use crate::commands::confirm;
@@ -13,8 +14,8 @@ use warren_wire::v1;
 const SILENCE_TIMEOUT: Duration = Duration::from_mins(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What to do about nodes that have failed all at once. The leader then suspects its own network, and doesn't take
-/// them for down until they're drained.
+/// What to do about nodes that have failed all at once. The leader then suspects its own network,
+/// and doesn't take them for down until they're drained.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::commands) enum Silence {
     /// Fail, because the user hasn't said that any node is lost.

@@ -94,7 +94,8 @@ fn shared<'a>(entries: &[Entry<'a>]) -> Vec<&'a Arg> {
     shared
 }
 
-/// Whether all commands with this heading have the option. Without a heading, many commands must have it.
+/// Whether all commands with this heading have the option. Without a heading, many commands must
+/// have it.
 fn is_shared(option: &Arg, entries: &[Entry<'_>]) -> bool {
     let count = |predicate: &dyn Fn(&Arg) -> bool| {
         entries.iter().filter(|entry| options(entry.command).any(predicate)).count()
@@ -196,7 +197,8 @@ fn table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {
     }
 }
 
-/// Escapes text for a table cell, where a pipe would start the next cell and a blank line would end the table.
+/// Escapes text for a table cell, where a pipe would start the next cell and a blank line would end
+/// the table.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace("\n\n", "<br>")
 }

@@ -53,7 +53,8 @@ impl Reference {
     }
 }
 
-/// The man page of each command of `tree` with the name of its file, as in `warren-service-update.1`.
+/// The man page of each command of `tree` with the name of its file, as in
+/// `warren-service-update.1`.
 ///
 /// # Errors
 /// Never: the pages are written to memory.

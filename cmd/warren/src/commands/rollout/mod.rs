@@ -63,7 +63,8 @@ impl Run for Status {
 
 /// Pause a rollout
 ///
-/// Tasks and traffic stay as they are. Health checks continue, and a failure still causes a rollback.
+/// Tasks and traffic stay as they are. Health checks continue, and a failure still causes a
+/// rollback.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout pause web --reason 'latency looks odd'"))]
 pub struct Pause {
@@ -92,8 +93,9 @@ impl Run for Pause {
 
 /// Resume a paused rollout
 ///
-/// If a metric or the requests have paused it, Warren asks whether to waive that finding. All other checks still apply.
-/// In a script, add --accept skips-check. A hook that has refused is called again.
+/// If a metric or the requests have paused it, Warren asks whether to waive that finding. All other
+/// checks still apply. In a script, add --accept skips-check. A hook that has refused is called
+/// again.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout resume web"))]
 pub struct Resume {
@@ -127,8 +129,9 @@ impl Run for Resume {
 
 /// Advance a rollout to the next step, to a traffic weight, or to the end
 ///
-/// This skips holds and the wait for the analysis. The rollout still stops for approvals and hooks, and a failure still
-/// rolls it back. The new version never gets more traffic than its ready tasks can handle.
+/// This skips holds and the wait for the analysis. The rollout still stops for approvals and hooks,
+/// and a failure still rolls it back. The new version never gets more traffic than its ready tasks
+/// can handle.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren rollout promote web",
@@ -173,8 +176,9 @@ impl Run for Promote {
 
 /// Retry a rollout
 ///
-/// This rolls out the same version again, resetting the deadlines and the failure count. Tasks that are already running
-/// are reused. The rollout gets the hooks and metrics that the service has now, and any stricter approval.
+/// This rolls out the same version again, resetting the deadlines and the failure count. Tasks that
+/// are already running are reused. The rollout gets the hooks and metrics that the service has now,
+/// and any stricter approval.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout retry web"))]
 pub struct Retry {
@@ -203,8 +207,8 @@ impl Run for Retry {
 
 /// Approve a rollout that is waiting for approval
 ///
-/// Name the rollout that you have reviewed with --rollout, so that the approval can't land on a later one. Without it,
-/// Warren shows the current rollout, and asks if there's a terminal.
+/// Name the rollout that you have reviewed with --rollout, so that the approval can't land on a
+/// later one. Without it, Warren shows the current rollout, and asks if there's a terminal.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout approve web --rollout r7 --comment 'dashboards are green'"))]
 pub struct Approve {
@@ -213,7 +217,8 @@ pub struct Approve {
     /// Comment to record in the history
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
-    /// Step to approve, 0 for the start; the command fails if the rollout is waiting at a different step
+    /// Step to approve, 0 for the start; the command fails if the rollout is waiting at a different
+    /// step
     #[arg(long, value_name = "NUMBER")]
     step: Option<u32>,
 }

@@ -43,8 +43,9 @@ impl Run for Ls {
 
 /// Print a profile as YAML for a manifest
 ///
-/// The output has every setting that differs from the defaults. You can paste it into a manifest and change it there.
-/// If you do not want to change it, `update: {profile: NAME}` in the manifest does the same.
+/// The output has every setting that differs from the defaults. You can paste it into a manifest
+/// and change it there. If you do not want to change it, `update: {profile: NAME}` in the manifest
+/// does the same.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren rollout profile show progressive >> web.yaml"))]
 pub struct Show {

@@ -10,7 +10,8 @@ use warren_wire::v1;
 
 /// Show the history of a rollout: when, who and what
 ///
-/// `--output json` prints everything that is recorded about the rollout, for example for a post-mortem.
+/// `--output json` prints everything that is recorded about the rollout, for example for a
+/// post-mortem.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren rollout timeline web",

@@ -10,12 +10,14 @@ use std::time::Duration;
 
 /// Follow a rollout until it ends, including its probation
 ///
-/// On a terminal, the display is updated in place. Otherwise, each change is a line on standard output. If no rollout
-/// is running, this shows the last one. Ctrl-C stops watching, and the rollout continues.
+/// On a terminal, the display is updated in place. Otherwise, each change is a line on standard
+/// output. If no rollout is running, this shows the last one. Ctrl-C stops watching, and the
+/// rollout continues.
 ///
-/// The exit code is 0 if the rollout completed, 6 if it was rolled back, 7 if it was superseded or cancelled, 1 if it
-/// failed, and 4 after --timeout or Ctrl-C. With --step, it is 0 if the step succeeded. If a manager fails, the command
-/// fails over to another one. If none responds for 30 seconds, the exit code is 5.
+/// The exit code is 0 if the rollout completed, 6 if it was rolled back, 7 if it was superseded or
+/// cancelled, 1 if it failed, and 4 after --timeout or Ctrl-C. With --step, it is 0 if the step
+/// succeeded. If a manager fails, the command fails over to another one. If none responds for 30
+/// seconds, the exit code is 5.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren rollout watch web",

@@ -53,8 +53,8 @@ async fn canary(client: &Client, target: &RolloutArgs) -> Result<v1::Rollout> {
 
 /// Give the canary all traffic, skipping the remaining steps
 ///
-/// Warren first starts all tasks of the new version. To advance by one step or to a specific traffic weight, use
-/// `warren rollout promote`.
+/// Warren first starts all tasks of the new version. To advance by one step or to a specific
+/// traffic weight, use `warren rollout promote`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service canary promote web"))]
 pub struct Promote {

@@ -1,7 +1,8 @@
 //! `warren service cp`
 //!
-//! Like `kubectl cp`, this runs commands in the task. Docker's archive API would need no tools there, but the engine
-//! unpacks as the node's root, in a file system that a deployer controls (CVE-2018-15664).
+//! Like `kubectl cp`, this runs commands in the task. Docker's archive API would need no tools
+//! there, but the engine unpacks as the node's root, in a file system that a deployer controls
+//! (CVE-2018-15664).
 
 use super::exec::{INPUT_BYTES_MAX, INPUT_QUEUE};
 use crate::client::{Client, ClientArgs, service_error};
@@ -26,13 +27,15 @@ const ERROR_BYTES_MAX: usize = 2048;
 /// A shell's exit code for a missing command.
 const NOT_FOUND: i32 = 127;
 
-/// Prints `d` and an archive, or `x` or `f` and a file, depending on whether it's executable. `$1` is the path.
+/// Prints `d` and an archive, or `x` or `f` and a file, depending on whether it's executable. `$1`
+/// is the path.
 const DOWNLOAD: &str = r#"
 if [ -d "$1" ]; then printf d; cd "$1" && exec tar -cf - .; exit 1; fi
 if [ -x "$1" ]; then printf x; else printf f; fi
 exec cat "$1""#;
 
-/// Stores its input. `$1` is the destination, `$2` the source's name, and `$3` the letter for its type.
+/// Stores its input. `$1` is the destination, `$2` the source's name, and `$3` the letter for its
+/// type.
 const UPLOAD: &str = r#"
 set -e
 to=$1
@@ -43,8 +46,9 @@ if [ "$3" = x ]; then chmod +x "$to"; fi"#;
 
 /// Copy a file or a directory to or from a running task
 ///
-/// Paths work as with `cp -r`. The image needs `sh` and `cat`, and `tar` for directories. With several tasks, the copy
-/// goes to one of them. Whatever isn't in a volume is gone when the task is replaced.
+/// Paths work as with `cp -r`. The image needs `sh` and `cat`, and `tar` for directories. With
+/// several tasks, the copy goes to one of them. Whatever isn't in a volume is gone when the task is
+/// replaced.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service cp db:/tmp/dump.sql .", "warren service cp ./uploads web.2:/srv"))]
 pub struct Cp {
@@ -120,7 +124,8 @@ impl Cp {
             return Ok(metadata.len());
         }
 
-        // An existing file keeps its mode. A new one stays private, and is executable if the source is.
+        // An existing file keeps its mode. A new one stays private, and is executable if the source
+        // is.
         let owner_execute = if kind == Some(b'x') { 0o100 } else { 0 };
         let new_file_mode = metadata.permissions().mode() | owner_execute;
         let mode = to.metadata().map_or(new_file_mode, |old| old.permissions().mode());
@@ -194,7 +199,8 @@ fn last_part(path: &str) -> &str {
     }
 }
 
-/// The archive has no entry for the directory itself, which would change the mode of an existing destination.
+/// The archive has no entry for the directory itself, which would change the mode of an existing
+/// destination.
 fn pack(directory: &Path) -> io::Result<File> {
     let mut archive = tar::Builder::new(tempfile::tempfile()?);
     archive.follow_symlinks(false);

@@ -15,8 +15,9 @@ use warren_wire::{convert, v1};
 
 /// Create a service and wait until it runs
 ///
-/// Scripts get the service's ID on standard output. With `--restart never`, a service without ports or checks is a
-/// one-off command, such as a migration: Warren waits for it to exit, prints its output, and fails if it does.
+/// Scripts get the service's ID on standard output. With `--restart never`, a service without ports
+/// or checks is a one-off command, such as a migration: Warren waits for it to exit, prints its
+/// output, and fails if it does.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service create web --image web:v1 --replicas 3 --port http=8080 --publish 80:http",

@@ -16,8 +16,8 @@ use warren_wire::v1;
 
 /// Compare two versions of a service
 ///
-/// A version contains what the tasks run. Other settings, such as published ports, apply to all versions. To see what a
-/// file would change in them, use `warren apply --dry-run`.
+/// A version contains what the tasks run. Other settings, such as published ports, apply to all
+/// versions. To see what a file would change in them, use `warren apply --dry-run`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service diff web v2", "warren service diff web v2 v3"))]
 pub struct Diff {
@@ -77,8 +77,8 @@ fn lines(version: &v1::Version) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// The settings that differ between the manifests of two specs, each with all of its lines. Variables that look like
-/// passwords are redacted, because plans end up in CI logs.
+/// The settings that differ between the manifests of two specs, each with all of its lines.
+/// Variables that look like passwords are redacted, because plans end up in CI logs.
 ///
 /// # Errors
 /// A spec cannot be written as YAML.

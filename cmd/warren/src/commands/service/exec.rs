@@ -17,7 +17,8 @@ use warren_wire::v1::exec_response::Message as Received;
 /// The maximum number of input bytes in one message. The API accepts no more.
 pub const INPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// Number of input messages that may wait to be sent. Standard input is read no faster than the command reads it.
+/// Number of input messages that may wait to be sent. Standard input is read no faster than the
+/// command reads it.
 pub const INPUT_QUEUE: usize = 4;
 
 /// Run a command in a running task
@@ -108,7 +109,8 @@ pub async fn relay(client: &Client, start: v1::ExecStart) -> Result<i32> {
     };
     tokio::pin!(forward_resizes);
 
-    // The command may block on its output before it reads input, so sending must never block this loop.
+    // The command may block on its output before it reads input, so sending must never block this
+    // loop.
     loop {
         tokio::select! {
             response = stream.message() => match response? {
@@ -155,7 +157,8 @@ pub fn exit_result(code: i32) -> Result {
     }
 }
 
-/// Sends standard input from a separate thread, because a read cannot be cancelled and must not keep the process alive.
+/// Sends standard input from a separate thread, because a read cannot be cancelled and must not
+/// keep the process alive.
 fn send_input(requests: mpsc::Sender<v1::ExecRequest>) {
     std::thread::spawn(move || {
         let send = |message| requests.blocking_send(v1::ExecRequest { message: Some(message) });

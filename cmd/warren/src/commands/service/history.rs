@@ -11,8 +11,8 @@ use warren_wire::v1;
 
 /// Show the versions of a service, and the rollouts between them
 ///
-/// The first table has the versions that Warren keeps for a rollback. The second has who rolled out what, why, and how
-/// it ended. To compare two versions, use `warren service diff`.
+/// The first table has the versions that Warren keeps for a rollback. The second has who rolled out
+/// what, why, and how it ended. To compare two versions, use `warren service diff`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service history web"))]
 pub struct History {

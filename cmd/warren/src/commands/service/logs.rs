@@ -17,11 +17,13 @@ use warren_wire::v1;
 
 /// Show the logs of a service
 ///
-/// With --since, this includes tasks that were removed in the last seven days, and the first failure of a crash loop.
-/// Their lines are marked with their node, as in `db.1@m1`. The logs of a recently deleted service can be read too.
+/// With --since, this includes tasks that were removed in the last seven days, and the first
+/// failure of a crash loop. Their lines are marked with their node, as in `db.1@m1`. The logs of a
+/// recently deleted service can be read too.
 ///
-/// With --requests, it shows the requests of the last seven days that failed or took over a second, from the proxies of
-/// all nodes. Query strings aren't kept. --node and --tail then apply to those proxies.
+/// With --requests, it shows the requests of the last seven days that failed or took over a second,
+/// from the proxies of all nodes. Query strings aren't kept. --node and --tail then apply to those
+/// proxies.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service logs web --tail 100 --follow",
@@ -68,7 +70,8 @@ pub fn since(text: &str) -> Result<u64, String> {
     u64::try_from(moment.as_millisecond()).map_err(|_| format!("{text:?} is before 1970"))
 }
 
-/// As in `docker logs` and `journalctl`, a time without an offset is local, here in the zone of `now`.
+/// As in `docker logs` and `journalctl`, a time without an offset is local, here in the zone of
+/// `now`.
 fn parse_moment(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Ok(length) = parse::duration(text) {
         return now.timestamp().checked_sub(length).ok();
@@ -79,7 +82,8 @@ fn parse_moment(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
 
     let local = match text.parse::<DateTime>() {
         Ok(local) => local,
-        // ISO 8601 would take `10` for ten o'clock, but that's more likely a duration without its unit.
+        // ISO 8601 would take `10` for ten o'clock, but that's more likely a duration without its
+        // unit.
         Err(_) if text.contains(':') => {
             let time: Time = text.parse().ok()?;
             let date = if time > now.time() { now.date().yesterday().ok()? } else { now.date() };
@@ -117,7 +121,8 @@ impl Run for Logs {
     }
 }
 
-/// Prints the lines that `request` selects. If some can't be read, it says so and carries on with the others.
+/// Prints the lines that `request` selects. If some can't be read, it says so and carries on with
+/// the others.
 ///
 /// # Errors
 /// The request is refused, or the logs were incomplete.
@@ -185,7 +190,8 @@ impl Logs {
         }
     }
 
-    /// Says so if a node wasn't recording for a part of the time, as after a power cut or a damaged file.
+    /// Says so if a node wasn't recording for a part of the time, as after a power cut or a damaged
+    /// file.
     async fn warn_of_gaps(&self, client: &Client) -> Result {
         // A short gap only shows in the finer periods.
         for period in [v1::Period::Week, v1::Period::Day, v1::Period::Hour] {
@@ -229,8 +235,8 @@ impl Logs {
     }
 }
 
-/// The source of a line or a problem: a task, or a node's archive or request log. A task's version and its id tell
-/// those of a slot apart.
+/// The source of a line or a problem: a task, or a node's archive or request log. A task's version
+/// and its id tell those of a slot apart.
 fn writer(log: &v1::LogsResponse) -> String {
     let v1::LogsResponse { task, version, task_id, node, .. } = log;
     if task_id.is_empty() && node.is_empty() {

@@ -65,8 +65,8 @@ pub fn table(services: &[v1::Service]) -> String {
     output::brief_table(&header, &["ID"], rows)
 }
 
-/// How many of the desired tasks are ready: `2/3`. Extra tasks of an update do not count. A follower knows only the
-/// desired number.
+/// How many of the desired tasks are ready: `2/3`. Extra tasks of an update do not count. A
+/// follower knows only the desired number.
 pub fn ready(service: &v1::Service) -> String {
     let desired = service.desired;
     let ready = service.ready.map_or_else(|| "?".to_owned(), |n| n.min(desired).to_string());
@@ -88,8 +88,8 @@ fn state(service: &v1::Service) -> String {
     state
 }
 
-/// Formats the ports of a service: first those of every node (`8080->http`), then those of the tasks' own nodes
-/// (`9100->9100 (host)`), then those of the tasks (`http=80`).
+/// Formats the ports of a service: first those of every node (`8080->http`), then those of the
+/// tasks' own nodes (`9100->9100 (host)`), then those of the tasks (`http=80`).
 pub fn ports(spec: &v1::ServiceSpec) -> String {
     let tasks = spec.ports.iter();
     let hosts = tasks.clone().filter(|port| port.host.is_some());

@@ -88,8 +88,8 @@ pub async fn restart(client: &Client, name: &str, accept: &AcceptArgs) -> Result
 
 /// Delete services and their tasks
 ///
-/// Warren removes the services from DNS first, then drains and stops their tasks. Volumes stay; `warren volume rm`
-/// deletes them.
+/// Warren removes the services from DNS first, then drains and stops their tasks. Volumes stay;
+/// `warren volume rm` deletes them.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service rm web"))]
 pub struct Rm {

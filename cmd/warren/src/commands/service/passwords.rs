@@ -8,8 +8,8 @@ const SECRET_WORDS: [&str; 6] = ["PASS", "PWD", "SECRET", "TOKEN", "SALT", "CRED
 
 type Variables = BTreeMap<String, String>;
 
-/// Redacts the variables of `spec` that look like passwords. Those that differ from `old` are marked, or a diff would
-/// miss them.
+/// Redacts the variables of `spec` that look like passwords. Those that differ from `old` are
+/// marked, or a diff would miss them.
 pub(super) fn redact_passwords(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> ServiceSpec {
     let mut spec = spec.clone();
     let old = old.map(|old| &old.template);
@@ -42,8 +42,8 @@ fn is_secret_name(name: &str) -> bool {
     (is_key || SECRET_WORDS.iter().any(|word| name.contains(word))) && !is_path
 }
 
-/// Whether a value looks like a connection string with a password: `postgres://shop:secret@db`, `shop:secret@tcp(db)`,
-/// `https://token@host` or `Server=db;Password=secret`.
+/// Whether a value looks like a connection string with a password: `postgres://shop:secret@db`,
+/// `shop:secret@tcp(db)`, `https://token@host` or `Server=db;Password=secret`.
 fn has_login(value: &str) -> bool {
     let value = value.to_ascii_lowercase();
     if value.contains("password=") || value.contains("pwd=") {

@@ -47,7 +47,8 @@ impl Run for Ps {
     }
 }
 
-/// Whether a task exited because it was told to. A task that exited for another reason is still shown.
+/// Whether a task exited because it was told to. A task that exited for another reason is still
+/// shown.
 pub fn is_past(task: &v1::Task) -> bool {
     let was_stopped = task.desired() != DesiredState::Run;
     // `warren job runs` shows how runs ended.
@@ -90,7 +91,8 @@ fn detail(task: &v1::Task) -> String {
     }
 }
 
-/// The address, with the ports of the node that forward to this task alone: `10.210.0.2 (8080->80)`.
+/// The address, with the ports of the node that forward to this task alone:
+/// `10.210.0.2 (8080->80)`.
 fn address(task: &v1::Task) -> String {
     let ports: Vec<_> = task.host_ports.iter().map(super::ls::host_port).collect();
     let ports = if ports.is_empty() { String::new() } else { format!(" ({})", ports.join(", ")) };

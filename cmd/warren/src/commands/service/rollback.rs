@@ -13,18 +13,20 @@ use warren_wire::v1;
 
 /// Roll a service back to an earlier version, and wait until the rollback is finished
 ///
-/// During a rollout, this aborts it: traffic returns to the version before it first, then the new tasks stop.
-/// Otherwise, the service returns to the accepted version before the current one, without the strategy's steps and
-/// gates. A rollback works in every state, even during a freeze. If the earlier version fails before it has taken over,
-/// the current one stays; if it fails later, the rollback pauses. To reverse a rollback, name the version with --to. A
-/// version that was never accepted is released like any update instead: with its steps and approvals, and only by those
+/// During a rollout, this aborts it: traffic returns to the version before it first, then the new
+/// tasks stop. Otherwise, the service returns to the accepted version before the current one,
+/// without the strategy's steps and gates. A rollback works in every state, even during a freeze.
+/// If the earlier version fails before it has taken over, the current one stays; if it fails later,
+/// the rollback pauses. To reverse a rollback, name the version with --to. A version that was never
+/// accepted is released like any update instead: with its steps and approvals, and only by those
 /// who may deploy.
 ///
-/// If the current image may have converted the service's data, Warren asks before it starts the older one on it. In a
-/// script, add --accept older-image.
+/// If the current image may have converted the service's data, Warren asks before it starts the
+/// older one on it. In a script, add --accept older-image.
 ///
-/// The exit code is 0 once the earlier version has all traffic. In a script, name the rollout to undo with --rollout:
-/// if Warren has just rolled back by itself, the service would otherwise go back one version further.
+/// The exit code is 0 once the earlier version has all traffic. In a script, name the rollout to
+/// undo with --rollout: if Warren has just rolled back by itself, the service would otherwise go
+/// back one version further.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service rollback web --reason 'errors at checkout'",
@@ -92,7 +94,8 @@ async fn start_and_follow(
         output::say(format_args!("{service}: the queued update by {author} is dropped"));
     }
 
-    // What has replaced the named rollout may be anybody's, so there's nothing to say about the service's version.
+    // What has replaced the named rollout may be anybody's, so there's nothing to say about the
+    // service's version.
     if !message.rollout_id.is_empty()
         && rollout.has_ended()
         && (!response.changed || rollout.is_unstarted())

@@ -2,7 +2,8 @@
 
 use warren_wire::v1;
 
-/// Warns if several tasks of `new` write to the same volume. If they already did so in `old`, the user knows.
+/// Warns if several tasks of `new` write to the same volume. If they already did so in `old`, the
+/// user knows.
 pub fn warning(old: Option<&v1::Service>, new: Option<&v1::Service>) -> Option<String> {
     let spec = new?.spec.as_ref()?;
     let volume = shared_volume(spec)?;

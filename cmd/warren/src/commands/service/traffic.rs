@@ -12,17 +12,18 @@ use warren_core::units::counted;
 use warren_view::format::{latency, percent, rate};
 use warren_wire::v1;
 
-/// How many messages without requests the command skips at first. Nodes begin to count when somebody watches, and their
-/// first reports arrive after the first message.
+/// How many messages without requests the command skips at first. Nodes begin to count when
+/// somebody watches, and their first reports arrive after the first message.
 const SKIPS_MAX: u32 = 2;
 
 /// Show requests, errors and latency of a service by version
 ///
-/// Warren sees the requests that come through a published port, a route or a virtual address. Clients that find tasks
-/// by DNS connect to them directly, and are not counted. A connection without HTTP counts as one request.
+/// Warren sees the requests that come through a published port, a route or a virtual address.
+/// Clients that find tasks by DNS connect to them directly, and are not counted. A connection
+/// without HTTP counts as one request.
 ///
-/// On a terminal, the table is updated in place until you press Ctrl-C. Otherwise, each change is a line on standard
-/// output. If a manager fails, the command fails over to another one.
+/// On a terminal, the table is updated in place until you press Ctrl-C. Otherwise, each change is a
+/// line on standard output. If a manager fails, the command fails over to another one.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren service traffic web"))]
 pub struct Traffic {

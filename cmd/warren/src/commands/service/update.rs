@@ -17,21 +17,24 @@ use warren_wire::v1::{self, DeploymentStrategy, RolloutOutcome};
 
 /// Update a service and wait until the rollout is finished
 ///
-/// Settings that you leave out stay as they are. Repeatable flags (--env, --port, --publish, --mount, --label,
-/// --constraint, --hook) add a value, or replace the one with the same name or number.
+/// Settings that you leave out stay as they are. Repeatable flags (--env, --port, --publish,
+/// --mount, --label, --constraint, --hook) add a value, or replace the one with the same name or
+/// number.
 ///
-/// Flags that weaken a safety check (--analysis, --monitor, --min-ready, --failure-action, --max-failure-ratio) only
-/// apply to the rollout that this command starts. To keep one, set it in an update that starts no rollout.
+/// Flags that weaken a safety check (--analysis, --monitor, --min-ready, --failure-action,
+/// --max-failure-ratio) only apply to the rollout that this command starts. To keep one, set it in
+/// an update that starts no rollout.
 ///
-/// If the update changes what tasks run, it starts a rollout. The exit code is 0 if the rollout completed, 6 if it was
-/// rolled back, 7 if it was superseded or cancelled, and 1 if it failed. It is 4 after --wait-timeout or Ctrl-C: the
-/// rollout then continues, and `warren rollout watch` shows it. If you repeat an update that is in progress, the
-/// command follows the same rollout.
+/// If the update changes what tasks run, it starts a rollout. The exit code is 0 if the rollout
+/// completed, 6 if it was rolled back, 7 if it was superseded or cancelled, and 1 if it failed. It
+/// is 4 after --wait-timeout or Ctrl-C: the rollout then continues, and `warren rollout watch`
+/// shows it. If you repeat an update that is in progress, the command follows the same rollout.
 ///
-/// Once the new version has all traffic, Warren monitors it before accepting it (--monitor). If you do not want to wait
-/// for that, press Ctrl-C or use --detach.
+/// Once the new version has all traffic, Warren monitors it before accepting it (--monitor). If you
+/// do not want to wait for that, press Ctrl-C or use --detach.
 ///
-/// If a manager fails, the command fails over to another one. If none responds for 30 seconds, the exit code is 5.
+/// If a manager fails, the command fails over to another one. If none responds for 30 seconds, the
+/// exit code is 5.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren service update web --image web:v2",
@@ -92,8 +95,8 @@ impl Run for Update {
     }
 }
 
-/// Notes about an update that the cluster has accepted: whether there will be downtime, what blocks the rollout, and
-/// with `--verbose`, what would cause a rollback.
+/// Notes about an update that the cluster has accepted: whether there will be downtime, what blocks
+/// the rollout, and with `--verbose`, what would cause a rollback.
 pub fn notes(name: &str, response: &v1::UpdateServiceResponse) -> Vec<String> {
     let Some(plan) = &response.plan else { return Vec::new() };
     if !plan.warning.is_empty() {
@@ -138,11 +141,13 @@ pub struct AcceptedUpdate<'a> {
 }
 
 impl AcceptedUpdate<'_> {
-    /// Follows the rollout that carries out the update, even if an earlier command started it. If there is none, waits
-    /// for the tasks. In the end, warns about published ports that are not open.
+    /// Follows the rollout that carries out the update, even if an earlier command started it. If
+    /// there is none, waits for the tasks. In the end, warns about published ports that are not
+    /// open.
     ///
     /// # Errors
-    /// The service does not have the requested version in the end, its tasks fail, or waiting ended first.
+    /// The service does not have the requested version in the end, its tasks fail, or waiting ended
+    /// first.
     pub async fn wait(self, client: &Client, wait: &WaitArgs) -> Result {
         let name = self.name;
         if !self.response.changed && wait.detach {
@@ -182,7 +187,8 @@ impl AcceptedUpdate<'_> {
         }
         rollout::follow(client, name, &awaited, Show::Stderr, wait).await?;
 
-        // Also wait for a one-off service's tasks to succeed, because its rollout ends once they've started.
+        // Also wait for a one-off service's tasks to succeed, because its rollout ends once they've
+        // started.
         if let Some(service) = response.service
             && progress::is_one_off(&service)
             && !wait.detach
@@ -193,7 +199,8 @@ impl AcceptedUpdate<'_> {
     }
 }
 
-/// Whether the service already was as requested, and its last rollout only keeps tasks without traffic for a while.
+/// Whether the service already was as requested, and its last rollout only keeps tasks without
+/// traffic for a while.
 fn is_already_stable(response: &v1::UpdateServiceResponse) -> bool {
     let rollout = response.service.as_ref().and_then(|service| service.rollout.as_ref());
     !response.changed

@@ -1,8 +1,9 @@
 //! Finds the volumes that have to be restored along with those that the user has named.
 //!
-//! Managers refuse to restart a task on half of a snapshot, such as a database's tables without their WAL
-//! (`State::check_complete`). The user may not even know of the other half, because an image's `VOLUME` isn't in their
-//! compose file. If this module misses a volume, that refusal names it.
+//! Managers refuse to restart a task on half of a snapshot, such as a database's tables without
+//! their WAL (`State::check_complete`). The user may not even know of the other half, because an
+//! image's `VOLUME` isn't in their compose file. If this module misses a volume, that refusal names
+//! it.
 
 use super::history;
 use crate::client::{Client, read_spec, request};
@@ -45,7 +46,8 @@ pub(super) async fn find(client: &Client, chosen: &[v1::VolumeCopy]) -> Result<V
             continue;
         }
 
-        // A spec that's too new for this client mustn't block a restore. The manager checks it anyway.
+        // A spec that's too new for this client mustn't block a restore. The manager checks it
+        // anyway.
         if let Ok(spec) = read_spec(service.spec) {
             tasks.extend(task_volumes(&spec));
         }
@@ -61,7 +63,8 @@ pub(super) async fn find(client: &Client, chosen: &[v1::VolumeCopy]) -> Result<V
     Ok(Storage { tasks, homes, copies }.companions(chosen))
 }
 
-/// Empty for jobs and global services, which have no replicas and are exempt from the managers' rule.
+/// Empty for jobs and global services, which have no replicas and are exempt from the managers'
+/// rule.
 fn task_volumes(spec: &ServiceSpec) -> Vec<TaskVolumes> {
     let mut tasks = Vec::new();
     for slot in (1..=spec.mode.replicas().unwrap_or(0)).map(Slot) {
@@ -75,7 +78,8 @@ fn task_volumes(spec: &ServiceSpec) -> Vec<TaskVolumes> {
 }
 
 impl Storage {
-    /// The other copies of each chosen snapshot that tasks link to it, directly or through another companion.
+    /// The other copies of each chosen snapshot that tasks link to it, directly or through another
+    /// companion.
     fn companions(&self, chosen: &[v1::VolumeCopy]) -> Vec<Companion> {
         let mut found = Vec::new();
         let mut included: BTreeSet<_> = chosen.iter().map(|copy| &copy.volume).collect();
@@ -96,8 +100,8 @@ impl Storage {
         found
     }
 
-    /// A task that mounts both volumes. `None` unless they exist on the same node, because the user may be halfway
-    /// through restoring them one by one.
+    /// A task that mounts both volumes. `None` unless they exist on the same node, because the user
+    /// may be halfway through restoring them one by one.
     fn linking_task(&self, first: &str, second: &str) -> Option<&str> {
         if self.homes.get(first)? != self.homes.get(second)? {
             return None;

@@ -10,9 +10,10 @@ use warren_wire::v1::{self, CopyCause};
 
 /// List snapshots, backups and other copies of volumes
 ///
-/// Besides snapshots, Warren keeps the data that a restore, an import, a move or `warren volume forget` has replaced.
-/// Copies outlive their volumes, and take disk space until you run `warren volume rm NAME@ID`. Only those of a
-/// move or a release expire, and backups follow their volume's retention.
+/// Besides snapshots, Warren keeps the data that a restore, an import, a move or
+/// `warren volume forget` has replaced. Copies outlive their volumes, and take disk space until you
+/// run `warren volume rm NAME@ID`. Only those of a move or a release expire, and backups follow
+/// their volume's retention.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume history db-data"))]
 pub struct History {

@@ -23,8 +23,8 @@ use warren_wire::v1;
 
 /// Manage the volumes of services
 ///
-/// An app's bind mounts count as volumes too. These commands also take the names in its compose file, such as `db` or
-/// `./data`.
+/// An app's bind mounts count as volumes too. These commands also take the names in its compose
+/// file, such as `db` or `./data`.
 #[derive(Subcommand, Debug)]
 pub enum Volume {
     Create(Create),
@@ -47,14 +47,15 @@ run_subcommand!(
 
 /// Choose the node of a volume before a service uses it
 ///
-/// Without this, a volume belongs to the node that its release, or else its first task, chooses. If the node already
-/// has a Docker volume of this name with the label `warren.volume`, the tasks get its data.
+/// Without this, a volume belongs to the node that its release, or else its first task, chooses. If
+/// the node already has a Docker volume of this name with the label `warren.volume`, the tasks get
+/// its data.
 ///
-/// If a volume is missing, or its node was removed from the cluster, use this command to say which node has its Docker
-/// volume again. The tasks that wait for it then start.
+/// If a volume is missing, or its node was removed from the cluster, use this command to say which
+/// node has its Docker volume again. The tasks that wait for it then start.
 ///
-/// With --all-nodes, tasks that mount the volume may run anywhere. First create a Docker volume of this name on every
-/// node that points to the same data, for example on an NFS server.
+/// With --all-nodes, tasks that mount the volume may run anywhere. First create a Docker volume of
+/// this name on every node that points to the same data, for example on an NFS server.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren volume create db-data --node worker-2",
@@ -181,9 +182,10 @@ impl Run for Inspect {
 
 /// Delete a volume and its data, or one of its copies
 ///
-/// Warren refuses to delete a volume while a task uses it, or an app needs it as an external one. Its snapshots and
-/// other copies stay (those from before a release for a week), and so do the files of a bind mount. If the node
-/// of the volume is permanently lost, use `warren volume forget`.
+/// Warren refuses to delete a volume while a task uses it, or an app needs it as an external one.
+/// Its snapshots and other copies stay (those from before a release for a week), and so do the
+/// files of a bind mount. If the node of the volume is permanently lost, use
+/// `warren volume forget`.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume rm db-data", "warren volume rm db-data@5f3a91c2"))]
 pub struct Rm {
@@ -216,10 +218,11 @@ impl Run for Rm {
 
 /// Let tasks start with an empty volume, because its data is lost
 ///
-/// Tasks that mount a volume wait for its node. After this command they start on any node, without the data.
+/// Tasks that mount a volume wait for its node. After this command they start on any node, without
+/// the data.
 ///
-/// The old data stays on its node as a copy, which `warren volume history` lists. If the node returns, you can restore
-/// or remove it.
+/// The old data stays on its node as a copy, which `warren volume history` lists. If the node
+/// returns, you can restore or remove it.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume forget db-data"))]
 pub struct Forget {

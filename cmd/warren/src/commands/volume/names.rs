@@ -6,8 +6,8 @@ use crate::short_names;
 use warren_core::spec::normalize_path;
 use warren_wire::v1;
 
-/// The name of the volume that `given` means. Anything that's neither a path nor a short name is returned as it is,
-/// because it may be a new volume, or a deleted one that still has copies.
+/// The name of the volume that `given` means. Anything that's neither a path nor a short name is
+/// returned as it is, because it may be a new volume, or a deleted one that still has copies.
 pub async fn resolve(client: &Client, given: &str) -> Result<String> {
     resolve_within(client, given, Reach::AnyApp).await
 }
@@ -16,7 +16,8 @@ pub async fn resolve(client: &Client, given: &str) -> Result<String> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
     AnyApp,
-    /// Only those of the project in the current directory. Repeating a deletion must not hit another app's volume.
+    /// Only those of the project in the current directory. Repeating a deletion must not hit
+    /// another app's volume.
     OwnProject,
 }
 
@@ -68,7 +69,8 @@ pub(super) async fn resolve_copy<'g>(
     }
 }
 
-/// Whether its compose file calls a volume `given`. On a laptop, a relative path isn't where it is on the node.
+/// Whether its compose file calls a volume `given`. On a laptop, a relative path isn't where it is
+/// on the node.
 fn has_short_name(volume: &v1::Volume, given: &str) -> bool {
     if !given.starts_with("./") {
         return volume.name == format!("{}_{given}", volume.app);

@@ -17,11 +17,12 @@ use warren_wire::v1;
 
 /// Bring back the data of a backup, a snapshot or another copy
 ///
-/// Warren fills a new copy while the tasks keep running, then restarts them on it. The snapshot stays, and so does the
-/// replaced data, so you can undo this. It needs the snapshot's size in free space.
+/// Warren fills a new copy while the tasks keep running, then restarts them on it. The snapshot
+/// stays, and so does the replaced data, so you can undo this. It needs the snapshot's size in free
+/// space.
 ///
-/// If that backup or snapshot includes other volumes of the same task, Warren offers to restore them too. With --yes,
-/// you have to name them.
+/// If that backup or snapshot includes other volumes of the same task, Warren offers to restore
+/// them too. With --yes, you have to name them.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren volume restore ./data",
@@ -38,7 +39,8 @@ pub struct Restore {
     /// Create a volume of this name, and leave the existing one alone
     #[arg(long = "as", value_name = "NEW", value_parser = VolumeName::parse)]
     new_name: Option<VolumeName>,
-    /// Node for the volume [default: its own if that's up, or else that of the copy, or one with room]
+    /// Node for the volume [default: its own if that's up, or else that of the copy, or one with
+    /// room]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]
@@ -58,7 +60,8 @@ impl Run for Restore {
 
         let mut copies = self.find_copies(&client).await?;
         if self.new_name.is_none() {
-            // Without a question, the user has only agreed to replace the volumes that the command names.
+            // Without a question, the user has only agreed to replace the volumes that the command
+            // names.
             if !self.replace.yes && std::io::stdin().is_terminal() {
                 add_companions(&client, &mut copies).await?;
             }
@@ -140,8 +143,9 @@ async fn add_companions(client: &Client, copies: &mut Vec<v1::VolumeCopy>) -> Re
 
 /// Fill a volume from a directory or a Docker volume on a node
 ///
-/// Use this for a compose project's ./data, an anonymous volume, or your own backup. The source stays as it is, and
-/// nothing may be writing to it. If the volume exists, its tasks restart, and its old data is kept as a copy.
+/// Use this for a compose project's ./data, an anonymous volume, or your own backup. The source
+/// stays as it is, and nothing may be writing to it. If the volume exists, its tasks restart, and
+/// its old data is kept as a copy.
 ///
 /// This needs the role `host`.
 #[derive(Args, Debug)]

@@ -14,10 +14,11 @@ use warren_wire::v1;
 
 /// Save a copy of a volume while its tasks keep running
 ///
-/// Warren copies the data, then pauses the tasks that write to it while it copies their last changes. A database
-/// recovers from the result as it would from a crash.
+/// Warren copies the data, then pauses the tasks that write to it while it copies their last
+/// changes. A database recovers from the result as it would from a crash.
 ///
-/// A snapshot needs the volume's size in free space. It's lost with its node, so use --node to keep it on another one.
+/// A snapshot needs the volume's size in free space. It's lost with its node, so use --node to keep
+/// it on another one.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren volume snapshot db-data",
@@ -30,7 +31,8 @@ pub struct Snapshot {
     /// Node that keeps the snapshot [default: that of the volume]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Fail rather than pause the tasks for longer than this [default: the volume's `max_pause`, or 30s]
+    /// Fail rather than pause the tasks for longer than this [default: the volume's `max_pause`, or
+    /// 30s]
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     max_pause: Option<Duration>,
     #[command(flatten)]
@@ -57,8 +59,9 @@ impl Run for Snapshot {
 
 /// Move a volume and its tasks to another node
 ///
-/// Warren copies the data while the tasks run, stops them, copies their last changes, and starts them on the new node.
-/// The other volumes of those tasks move too. If copying fails, the tasks start again where they were.
+/// Warren copies the data while the tasks run, stops them, copies their last changes, and starts
+/// them on the new node. The other volumes of those tasks move too. If copying fails, the tasks
+/// start again where they were.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume move db-data --to worker-2"))]
 pub struct Move {
@@ -67,7 +70,8 @@ pub struct Move {
     /// Hostname or ID of the new node
     #[arg(long, value_name = "NODE")]
     to: String,
-    /// Give up if stopping the tasks and copying their last changes takes longer than this [default: 2m]
+    /// Give up if stopping the tasks and copying their last changes takes longer than this
+    /// [default: 2m]
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     max_downtime: Option<Duration>,
     #[command(flatten)]
@@ -99,8 +103,8 @@ pub async fn move_anywhere(client: &Client, name: &str) -> Result {
 
 /// Abandon the snapshot, restore, import or move of a volume
 ///
-/// The volume's data stays as it was, and the incomplete copy is deleted. Tasks that were waiting for a new volume's
-/// first data keep waiting.
+/// The volume's data stays as it was, and the incomplete copy is deleted. Tasks that were waiting
+/// for a new volume's first data keep waiting.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren volume cancel db-data"))]
 pub struct Cancel {

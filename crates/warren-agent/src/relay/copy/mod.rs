@@ -92,7 +92,8 @@ impl Job {
             }
             copier.call(|sender, outlet| sender.end_pass(outlet)).await?;
 
-            // Wait until the receiver has caught up and, before a move's last pass, until the tasks have stopped.
+            // Wait until the receiver has caught up and, before a move's last pass, until the tasks
+            // have stopped.
             next_input(&mut input).await?;
         }
 

@@ -1,26 +1,28 @@
-//! Binomial tail probabilities and Clopper-Pearson confidence bounds: could chance explain the bad requests? Tasks
-//! report these counts, so the computation time is bounded whatever they are.
+//! Binomial tail probabilities and Clopper-Pearson confidence bounds: could chance explain the bad
+//! requests? Tasks report these counts, so the computation time is bounded whatever they are.
 
 /// One-sided significance level.
 pub(super) const ALPHA: f64 = 0.05;
-/// The number of bisection steps when searching for a bound. Each halves the error, and 50 give more precision than any
-/// later calculation needs.
+/// The number of bisection steps when searching for a bound. Each halves the error, and 50 give
+/// more precision than any later calculation needs.
 const BISECTION_STEPS: u32 = 50;
-/// Larger samples are scaled down to this size, keeping the proportion of bad requests. Beyond it, rounding errors
-/// matter.
+/// Larger samples are scaled down to this size, keeping the proportion of bad requests. Beyond it,
+/// rounding errors matter.
 const REQUESTS_MAX: f64 = 1e9;
-/// With at least this many bad requests, and as many good ones, the exact calculation is replaced by an approximation.
+/// With at least this many bad requests, and as many good ones, the exact calculation is replaced
+/// by an approximation.
 const MANY: f64 = 1_000.0;
-/// The iteration limit for the continued fraction. It needs about the square root of the number of bad or of good
-/// requests, whichever are fewer: at most 80 steps below [`MANY`].
+/// The iteration limit for the continued fraction. It needs about the square root of the number of
+/// bad or of good requests, whichever are fewer: at most 80 steps below [`MANY`].
 const FRACTION_STEPS_MAX: u32 = 200;
 /// The continued fraction has converged when an iteration changes it by less than this.
 const PRECISION: f64 = 1e-14;
 /// Replaces zero in denominators.
 const TINY: f64 = 1e-300;
 
-/// The probability that at least `part` of `all` requests are bad, if each one is bad with probability `share`.
-/// Histogram counts may be fractional, because they come from several readings.
+/// The probability that at least `part` of `all` requests are bad, if each one is bad with
+/// probability `share`. Histogram counts may be fractional, because they come from several
+/// readings.
 pub(super) fn at_least(part: f64, all: f64, share: f64) -> f64 {
     if part <= 0.0 || share >= 1.0 {
         return 1.0;
@@ -56,7 +58,8 @@ pub(super) fn upper_bound(part: f64, all: f64) -> f64 {
     if part >= all { 1.0 } else { bisect(|share| at_most(part, all, share) >= ALPHA) }
 }
 
-/// The minimum sample size that shows, if none of the requests is bad, that the proportion is below `share`.
+/// The minimum sample size that shows, if none of the requests is bad, that the proportion is below
+/// `share`.
 pub(super) fn min_sample_size(share: f64) -> u32 {
     // A binary search, bit by bit, for the largest sample that's still too small.
     let mut too_few = 0_u32;
@@ -74,8 +77,8 @@ pub(super) fn lower_bound(part: f64, all: f64) -> f64 {
     if part <= 0.0 { 0.0 } else { bisect(|share| at_least(part, all, share) < ALPHA) }
 }
 
-/// The upper confidence bound on the true `quantile`, as a rank from 0 to 1 among `all` samples. The smaller the
-/// sample, the further it lies above `quantile`.
+/// The upper confidence bound on the true `quantile`, as a rank from 0 to 1 among `all` samples.
+/// The smaller the sample, the further it lies above `quantile`.
 pub(super) fn quantile_upper_bound(quantile: f64, all: f64) -> f64 {
     bisect(|share| at_least(share * all, all, quantile) >= ALPHA)
 }
@@ -107,8 +110,8 @@ fn incomplete_beta(a: f64, b: f64, x: f64) -> f64 {
     }
 }
 
-/// The same for large `a` and `b`, using the Wilson-Hilferty approximation. Its error is less than 0.00001 from
-/// [`MANY`] on.
+/// The same for large `a` and `b`, using the Wilson-Hilferty approximation. Its error is less than
+/// 0.00001 from [`MANY`] on.
 fn incomplete_beta_approx(a: f64, b: f64, x: f64) -> f64 {
     let above = (b * x).cbrt();
     let below = (a * (1.0 - x)).cbrt();
@@ -116,7 +119,8 @@ fn incomplete_beta_approx(a: f64, b: f64, x: f64) -> f64 {
     normal_cdf(3.0 * distance / (above * above / b + below * below / a).sqrt())
 }
 
-/// The standard normal CDF, by formula 26.2.17 of Abramowitz and Stegun. Its error is less than 1e-7.
+/// The standard normal CDF, by formula 26.2.17 of Abramowitz and Stegun. Its error is less than
+/// 1e-7.
 fn normal_cdf(x: f64) -> f64 {
     const FACTORS: [f64; 5] =
         [0.319_381_53, -0.356_563_782, 1.781_477_937, -1.821_255_978, 1.330_274_429];
@@ -224,7 +228,8 @@ mod tests {
             }
         }
 
-        /// A task can report any number. If a loop's length depended on it, this test would run for hours.
+        /// A task can report any number. If a loop's length depended on it, this test would run for
+        /// hours.
         #[test]
         fn bounds_hold_for_any_number_of_requests(digits in 4.0..300.0_f64, share in 0.1..0.9_f64) {
             for all in [10_f64.powf(digits), 10_f64.powf(4.0 + digits / 25.0)].map(f64::floor) {

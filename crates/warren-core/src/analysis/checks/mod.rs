@@ -1,8 +1,8 @@
 //! Measures the metrics of a rollout, and compares them with their thresholds.
 //!
-//! Sources report to the leader, which remembers the values for as long as the longest window. A measurement reads one
-//! metric of both revisions from there. Its result is stored in the state, where all measurements of a step count
-//! together.
+//! Sources report to the leader, which remembers the values for as long as the longest window. A
+//! measurement reads one metric of both revisions from there. Its result is stored in the state,
+//! where all measurements of a step count together.
 //!
 //! | question | file |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! The `proxy` source: the outcomes of requests to both revisions, as reported by all nodes' proxies.
+//! The `proxy` source: the outcomes of requests to both revisions, as reported by all nodes'
+//! proxies.
 
 use super::sample::{Sample, Track};
 use super::source::{Source, Window};

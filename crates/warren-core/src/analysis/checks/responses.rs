@@ -24,8 +24,8 @@ pub struct MetricQuery {
     pub weight: Weight,
     /// The server.
     pub source: MetricSource,
-    /// The query as the user wrote it. It may contain `{{service}}`, `{{track}}`, `{{version}}`, `{{window}}` and
-    /// `{{step.weight}}`.
+    /// The query as the user wrote it. It may contain `{{service}}`, `{{track}}`, `{{version}}`,
+    /// `{{window}}` and `{{step.weight}}`.
     pub query: String,
     /// The secret to send in the `Authorization` header.
     pub secret: Option<FileName>,
@@ -34,8 +34,8 @@ pub struct MetricQuery {
 }
 
 impl MetricQuery {
-    /// The query with its placeholders substituted. The values can't break out of a string literal, because they
-    /// consist of letters, digits, hyphens and dots.
+    /// The query with its placeholders substituted. The values can't break out of a string literal,
+    /// because they consist of letters, digits, hyphens and dots.
     #[must_use]
     pub fn text(&self) -> String {
         let values = [
@@ -81,7 +81,8 @@ impl MetricResponses {
         self.responses.insert(key, Response { received_at: now, sample: response });
     }
 
-    /// Whether there is a response to `query` in this window that arrived after the `last` measurement.
+    /// Whether there is a response to `query` in this window that arrived after the `last`
+    /// measurement.
     #[must_use]
     pub fn is_new(
         &self,

@@ -31,14 +31,16 @@ impl Rule {
         title
     }
 
-    /// Whether Warren can measure the metric for this service. A profile may have metrics that not every service has.
+    /// Whether Warren can measure the metric for this service. A profile may have metrics that not
+    /// every service has.
     #[must_use]
     pub fn is_measured(&self, spec: &ServiceSpec) -> bool {
         spec.obstacle_to(&self.check.source).is_none()
     }
 
-    /// The thresholds that need statistical proof, each with the minimum number of requests for it if none is bad.
-    /// Comparisons are left out, because their sample size also depends on the stable revision.
+    /// The thresholds that need statistical proof, each with the minimum number of requests for it
+    /// if none is bad. Comparisons are left out, because their sample size also depends on the
+    /// stable revision.
     #[must_use]
     pub fn proofs(&self) -> Vec<(Bound, Amount, u32)> {
         let Measuring { confidence, min_requests, .. } = self.measuring;
@@ -49,7 +51,8 @@ impl Rule {
 
         let limits = self.check.limits.critical.iter().filter(|(bound, _)| !bound.compares());
         let proofs = limits.filter_map(|(bound, limit)| {
-            // The proportion that the threshold allows: of errors, of successes, or of slower requests.
+            // The proportion that the threshold allows: of errors, of successes, or of slower
+            // requests.
             let share = match metric {
                 RequestMetric::ErrorRate | RequestMetric::SuccessRate => limit.value(),
                 RequestMetric::LatencyP50 => 0.5,
@@ -67,7 +70,8 @@ impl Rule {
     }
 }
 
-/// The metrics of a rollout in their order, and then its triggers. The order is the same in each step.
+/// The metrics of a rollout in their order, and then its triggers. The order is the same in each
+/// step.
 #[must_use]
 pub fn rules(metrics: &MetricSettings, analyze: &StepAnalysis) -> Vec<Rule> {
     let checks = metrics.checks.iter().map(|check| {

@@ -7,7 +7,8 @@ use crate::variants::unknown_variant;
 use std::time::Duration;
 use strum::{Display, EnumIter, EnumString, VariantNames};
 
-/// The minimum number of bad requests for a failure. One or two can be chance, or a client that retries.
+/// The minimum number of bad requests for a failure. One or two can be chance, or a client that
+/// retries.
 const BAD_MIN: f64 = 3.0;
 
 /// One of the two revisions of a rollout.
@@ -46,8 +47,8 @@ pub enum Sample {
     Quantile {
         /// The quantile, as in 0.95.
         quantile: f64,
-        /// The buckets' upper bounds in ascending order, each with its cumulative count. The last bound is infinite,
-        /// and there is at least one event.
+        /// The buckets' upper bounds in ascending order, each with its cumulative count. The last
+        /// bound is infinite, and there is at least one event.
         buckets: Vec<(f64, f64)>,
     },
     /// The source works, but has no value, for this reason.
@@ -88,8 +89,8 @@ impl Sample {
         }
     }
 
-    /// The stable revision's value for a comparison, as its confidence bound in the direction of the threshold. Absent
-    /// if it's unknown.
+    /// The stable revision's value for a comparison, as its confidence bound in the direction of
+    /// the threshold. Absent if it's unknown.
     pub(crate) fn baseline(&self, is_max: bool, min_requests: u32) -> Option<f64> {
         let (quantile, all) = match self {
             Self::Value(value) => return Some(*value),
@@ -108,10 +109,12 @@ impl Sample {
         self.quantile_at(if is_max { quantile_upper_bound(quantile, all) } else { quantile })
     }
 
-    /// How the value compares with `limit`, which is the highest good value if `is_max`, and otherwise the lowest.
+    /// How the value compares with `limit`, which is the highest good value if `is_max`, and
+    /// otherwise the lowest.
     pub(crate) fn standing(&self, limit: f64, is_max: bool, measuring: &Measuring) -> Standing {
-        // Reduce the sample to `part` of `all` events, to be compared with the `share` that the limit allows. For
-        // example, "p95 at most 200ms" means that at most 5% of the requests may take longer than 200ms.
+        // Reduce the sample to `part` of `all` events, to be compared with the `share` that the
+        // limit allows. For example, "p95 at most 200ms" means that at most 5% of the requests may
+        // take longer than 200ms.
         let (part, all, share) = match self {
             Self::Value(value) => {
                 let is_beyond = if is_max { *value > limit } else { *value < limit };
@@ -158,8 +161,8 @@ impl Sample {
         if is_good && has_enough { Standing::Within } else { Standing::Unclear }
     }
 
-    /// The value as a number: a proportion from 0 to 1, a time in seconds, or the plain number. Absent if there is
-    /// none.
+    /// The value as a number: a proportion from 0 to 1, a time in seconds, or the plain number.
+    /// Absent if there is none.
     pub(crate) fn number(&self) -> Option<f64> {
         match self {
             Self::Value(value) => Some(*value),
@@ -182,7 +185,8 @@ impl Sample {
         }
     }
 
-    /// Formats the value and its sample size for display. `unit` applies to numbers that applications report.
+    /// Formats the value and its sample size for display. `unit` applies to numbers that
+    /// applications report.
     pub(crate) fn text(&self, unit: Unit) -> String {
         let (unit, what) = match self {
             Self::Value(value) => return unit.text(*value),
@@ -201,8 +205,8 @@ fn events(buckets: &[(f64, f64)]) -> f64 {
     buckets.last().map_or(0.0, |(_, count)| *count)
 }
 
-/// The number of events up to a threshold. Their distribution within a bucket is unknown, so those in the bucket that
-/// contains the threshold count as good.
+/// The number of events up to a threshold. Their distribution within a bucket is unknown, so those
+/// in the bucket that contains the threshold count as good.
 fn events_up_to(limit: f64, is_max: bool, buckets: &[(f64, f64)]) -> f64 {
     let bucket = if is_max {
         buckets.iter().find(|(bound, _)| *bound >= limit)
@@ -212,8 +216,8 @@ fn events_up_to(limit: f64, is_max: bool, buckets: &[(f64, f64)]) -> f64 {
     bucket.map_or(0.0, |(_, count)| *count)
 }
 
-/// The quantile `share`, interpolated linearly like Prometheus's `histogram_quantile`. If it lies beyond the last
-/// finite bound, this returns that bound.
+/// The quantile `share`, interpolated linearly like Prometheus's `histogram_quantile`. If it lies
+/// beyond the last finite bound, this returns that bound.
 pub(crate) fn interpolated(share: f64, buckets: &[(f64, f64)]) -> f64 {
     let rank = share * events(buckets);
 

@@ -15,8 +15,8 @@ pub(crate) fn is_built_in(name: &str) -> bool {
     ContainerMetric::VARIANTS.contains(&name) || GpuMetric::VARIANTS.contains(&name)
 }
 
-/// How much a counter increased from one value to the next. A lower value means a counter reset, because its process
-/// restarted.
+/// How much a counter increased from one value to the next. A lower value means a counter reset,
+/// because its process restarted.
 pub(crate) fn increase(before: f64, now: f64) -> f64 {
     if now < before { now } else { now - before }
 }
@@ -41,7 +41,8 @@ pub struct TaskMetrics {
     pub problems: SourceProblems,
 }
 
-/// Why values of a task are missing, with one message for each source. A message is empty if nothing is missing.
+/// Why values of a task are missing, with one message for each source. A message is empty if
+/// nothing is missing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SourceProblems {
     /// The problem of `container`.
@@ -89,7 +90,8 @@ impl TaskValues {
         })
     }
 
-    /// How much the counters with this name have risen in the window. `None` if they have no value there.
+    /// How much the counters with this name have risen in the window. `None` if they have no value
+    /// there.
     pub(super) fn increase(&self, name: &str, window: Window) -> Option<f64> {
         let series = self.series.iter().filter(|(series, _)| series.name == name);
         let increases = series.filter_map(|(_, values)| {

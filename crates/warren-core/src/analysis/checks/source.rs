@@ -21,11 +21,13 @@ impl Window {
     }
 }
 
-/// What a source has reported to the leader about one rollout. Each kind of source passes the tests in `contract.rs`.
+/// What a source has reported to the leader about one rollout. Each kind of source passes the tests
+/// in `contract.rs`.
 pub trait Source {
     /// Measures `query` for one revision.
     ///
-    /// A source that works but has no value returns [`Sample::NoData`], and one that fails returns [`Sample::Error`].
-    /// It never returns a value from the other revision, or from outside the window.
+    /// A source that works but has no value returns [`Sample::NoData`], and one that fails returns
+    /// [`Sample::Error`]. It never returns a value from the other revision, or from outside the
+    /// window.
     fn measure(&self, query: &str, track: Track, window: Window) -> Sample;
 }

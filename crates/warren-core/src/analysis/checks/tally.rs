@@ -1,5 +1,5 @@
-//! The results of several measurements of one metric. They are part of the replicated state, so a new leader continues
-//! to count.
+//! The results of several measurements of one metric. They are part of the replicated state, so a
+//! new leader continues to count.
 
 use super::verdict::{Measurement, Verdict};
 use crate::time::ClusterTime;
@@ -55,7 +55,8 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Adds a measurement. A good one only counts for the gate if the step `holds` its traffic weight.
+    /// Adds a measurement. A good one only counts for the gate if the step `holds` its traffic
+    /// weight.
     pub(crate) fn add(&mut self, measurement: Measurement, at: ClusterTime, holds: bool) {
         match measurement.verdict {
             Verdict::Pass | Verdict::Warn => {
@@ -89,8 +90,9 @@ impl Tally {
         self.errors_in_a_row > ERRORS_MAX
     }
 
-    /// How long the source has been failing. The time since the last measurement doesn't count, because the source
-    /// hasn't been queried since. A new leader, for example, has to wait for a whole window first.
+    /// How long the source has been failing. The time since the last measurement doesn't count,
+    /// because the source hasn't been queried since. A new leader, for example, has to wait for a
+    /// whole window first.
     pub(crate) fn blind_for(&self) -> Duration {
         match self.blind_since {
             Some(since) if self.is_errored() => self.at.since(since),
@@ -98,7 +100,8 @@ impl Tally {
         }
     }
 
-    /// The result of a metric that fails after `failures` bad measurements in a row. Absent while it's undecided.
+    /// The result of a metric that fails after `failures` bad measurements in a row. Absent while
+    /// it's undecided.
     #[must_use]
     pub fn result(&self, failures: u32) -> Option<MetricResult> {
         let fails = self.failed_in_a_row >= failures || self.failed >= failures.saturating_mul(2);
@@ -120,7 +123,8 @@ impl Tally {
     }
 }
 
-/// The measurements of all metrics of a rollout in its current step, in the order of [`rules`](super::rules).
+/// The measurements of all metrics of a rollout in its current step, in the order of
+/// [`rules`](super::rules).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tallies {

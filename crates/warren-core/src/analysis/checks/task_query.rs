@@ -24,7 +24,8 @@ pub struct TaskQuery {
 pub struct Scrape {
     /// The endpoint.
     pub target: ScrapeTarget,
-    /// The names of the series. Some may not exist, because this is simply every identifier in the queries.
+    /// The names of the series. Some may not exist, because this is simply every identifier in the
+    /// queries.
     pub names: BTreeSet<String>,
 }
 
@@ -99,8 +100,8 @@ pub fn check_names(rules: &[Rule], reported: &TaskMetrics) -> Result<(), String>
     Ok(())
 }
 
-/// The identifiers in a query that could be metric names. This runs far more often than a measurement, so the query is
-/// not parsed.
+/// The identifiers in a query that could be metric names. This runs far more often than a
+/// measurement, so the query is not parsed.
 fn identifiers(query: &str) -> impl Iterator<Item = String> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     let identifiers = query.split(move |c: char| !is_part(c));

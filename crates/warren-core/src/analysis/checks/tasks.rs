@@ -10,7 +10,8 @@ use crate::time::ClusterTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The maximum number of tasks per revision whose values the leader remembers. More would not change an average.
+/// The maximum number of tasks per revision whose values the leader remembers. More would not
+/// change an average.
 pub(crate) const TASKS_MAX: usize = 20;
 
 /// The values of the tasks of both revisions over the last few minutes.
@@ -107,8 +108,8 @@ impl TaskWindow {
 }
 
 impl Source for TaskWindow {
-    /// Measures an [`Expression`], or a built-in metric: the average of all tasks over the window, or the total
-    /// increase for counters.
+    /// Measures an [`Expression`], or a built-in metric: the average of all tasks over the window,
+    /// or the total increase for counters.
     fn measure(&self, query: &str, track: Track, window: Window) -> Sample {
         if !is_built_in(query) {
             return self.evaluate(query, track, window);

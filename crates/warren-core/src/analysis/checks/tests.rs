@@ -16,7 +16,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// A source, and a way to feed it a value.
 trait Stage: Source + Default {
-    /// Queries that find the reported values. Each uses a different source, or is read in a different way.
+    /// Queries that find the reported values. Each uses a different source, or is read in a
+    /// different way.
     const QUERIES: &'static [&'static str];
 
     /// Reports that every request failed, or the value 1 for `query`.

@@ -5,8 +5,8 @@ use crate::spec::{Amount, Bound, Limits, Measuring, MetricLimits};
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumIter};
 
-/// The maximum length of a measurement's text. It is part of the log and of the state, and can contain the name of a
-/// metric from a query.
+/// The maximum length of a measurement's text. It is part of the log and of the state, and can
+/// contain the name of a metric from a query.
 const TEXT_CHARS_MAX: usize = 300;
 
 /// What one measurement says about the new revision.
@@ -34,8 +34,8 @@ pub struct Measurement {
     pub verdict: Verdict,
     /// The numbers behind it, without the name of the metric: `2.10% in 1000 requests, above 1%`.
     pub text: String,
-    /// The value of the new revision: a proportion from 0 to 1, a time in seconds, or a plain number. Absent if it has
-    /// none.
+    /// The value of the new revision: a proportion from 0 to 1, a time in seconds, or a plain
+    /// number. Absent if it has none.
     pub canary: Option<f64>,
     /// The same for the stable revision. Also absent if none of its tasks gets requests.
     pub stable: Option<f64>,
@@ -44,8 +44,8 @@ pub struct Measurement {
 /// No number in it is ever NaN.
 impl Eq for Measurement {}
 
-/// Compares a sample of the new revision with its thresholds. `stable` is absent if no stable task gets requests. Then
-/// there is nothing to compare with, and only absolute thresholds count.
+/// Compares a sample of the new revision with its thresholds. `stable` is absent if no stable task
+/// gets requests. Then there is nothing to compare with, and only absolute thresholds count.
 #[must_use]
 pub fn assess(
     limits: &MetricLimits,

@@ -1,5 +1,5 @@
-//! Chooses the block length. The judge assumes that an incident is over within about one block, so services with long
-//! incidents need long blocks. Shorter blocks detect faults sooner.
+//! Chooses the block length. The judge assumes that an incident is over within about one block, so
+//! services with long incidents need long blocks. Shorter blocks detect faults sooner.
 
 use super::evidence::Evidence;
 use super::metric::{Metric, Requests, Sides, TaskRequests};
@@ -15,12 +15,14 @@ pub(super) const SHORTEST: u64 = CELL_SECONDS;
 const LADDER: [u64; 4] = [SHORTEST, 4, 8, 16];
 /// The length for services with long incidents.
 const LONGEST: u64 = 32;
-/// The length when there isn't enough history, and how long after a split change the shortest blocks are used instead.
+/// The length when there isn't enough history, and how long after a split change the shortest
+/// blocks are used instead.
 const WITHOUT_HISTORY: u64 = 8;
 const SHORT_AFTER_CHANGE: u64 = 60;
 /// The requests that each new task should get in a block.
 const REQUESTS_PER_TASK: u64 = 2;
-/// No block is longer than this, in seconds. Otherwise a service without requests would never notice its new tasks.
+/// No block is longer than this, in seconds. Otherwise a service without requests would never
+/// notice its new tasks.
 const BLOCK_MAX: u64 = 600;
 /// A stable task with this much evidence against it in the longest blocks is an outlier.
 const OUTLIER_EVIDENCE: f64 = 10.0;
@@ -44,15 +46,16 @@ pub(super) fn at_least(ladder: Option<Ladder>, since_change: u64) -> u64 {
     }
 }
 
-/// The length of a block in seconds, in which each of `tasks` can expect enough requests. All of them together get
-/// `requests` in `seconds`.
+/// The length of a block in seconds, in which each of `tasks` can expect enough requests. All of
+/// them together get `requests` in `seconds`.
 pub(super) fn length(at_least: u64, tasks: u64, requests: u64, seconds: u64) -> u64 {
     let wanted = (REQUESTS_PER_TASK * tasks).saturating_mul(seconds);
     wanted.div_ceil(requests.max(1)).min(BLOCK_MAX).max(at_least)
 }
 
-/// Backtests each length on the history before the rollout, like an A/A test. `history` has the requests to the stable
-/// tasks in each cell. `None` if it is too short, or if there is only one task.
+/// Backtests each length on the history before the rollout, like an A/A test. `history` has the
+/// requests to the stable tasks in each cell. `None` if it is too short, or if there is only one
+/// task.
 pub(super) fn ladder(metric: Metric, history: &[TaskRequests]) -> Option<Ladder> {
     let tasks: BTreeSet<TaskId> = history.iter().flat_map(BTreeMap::keys).copied().collect();
     if history.len() < HISTORY_CELLS || tasks.len() < 2 {
@@ -66,7 +69,8 @@ pub(super) fn ladder(metric: Metric, history: &[TaskRequests]) -> Option<Ladder>
         .max_by(|(_, a), (_, b)| a.total_cmp(b))
         .map(|(task, _)| task);
 
-    // Latency is tested at three quantiles, so it's more likely to look bad by chance. Give it a stricter backtest.
+    // Latency is tested at three quantiles, so it's more likely to look bad by chance. Give it a
+    // stricter backtest.
     let threshold = match metric {
         Metric::Errors | Metric::Stalls | Metric::Unsuccessful => 10.0,
         Metric::Latency => 5.0,

@@ -1,20 +1,22 @@
-//! The evidence against the new version: a test supermartingale, built by multiplying the votes (e-values) of all
-//! blocks.
+//! The evidence against the new version: a test supermartingale, built by multiplying the votes
+//! (e-values) of all blocks.
 
 use super::vote::Vote;
 use serde::{Deserialize, Serialize};
 
-/// The fraction of the capital that is bet at the start. The rest is held in reserve for a fault that begins later.
+/// The fraction of the capital that is bet at the start. The rest is held in reserve for a fault
+/// that begins later.
 const STAKED_AT_START: f64 = 0.5;
-/// The fraction of the reserve that is bet when the traffic split changes, which is when many faults show.
+/// The fraction of the reserve that is bet when the traffic split changes, which is when many
+/// faults show.
 const STAKED_AT_CHANGE: f64 = 0.25;
 /// The pace at which the reserve is bet, in seconds. Half of it is left after ten minutes.
 const PACE: f64 = 600.0;
 /// The cap on each bet's winnings. It keeps the numbers finite, and is far above every threshold.
 const WIN_MAX: f64 = 1e60;
 
-/// A test supermartingale that starts at 1. As long as the new version is within tolerance, it reaches 200 in at most 1
-/// of 200 rollouts however often it's checked (Ville's inequality).
+/// A test supermartingale that starts at 1. As long as the new version is within tolerance, it
+/// reaches 200 in at most 1 of 200 rollouts however often it's checked (Ville's inequality).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Evidence {
@@ -58,7 +60,8 @@ impl Evidence {
         self.amount()
     }
 
-    /// Bets a part of the reserve on a fault that begins now, because the traffic split has changed.
+    /// Bets a part of the reserve on a fault that begins now, because the traffic split has
+    /// changed.
     pub(super) fn split_changed(&mut self) {
         self.stake(STAKED_AT_CHANGE);
     }

@@ -14,10 +14,11 @@ pub struct Finding {
     pub requests: Sides,
     /// The criterion with the most evidence: an index into [`Requests::bad`](super::Requests::bad).
     pub way: usize,
-    /// The stable version's latency threshold for each quantile, as the last bucket that isn't slow.
+    /// The stable version's latency threshold for each quantile, as the last bucket that isn't
+    /// slow.
     pub slow: [usize; WAYS],
-    /// The highest rate of bad requests that the stable version's history explains. Absent while a stable task gets
-    /// requests.
+    /// The highest rate of bad requests that the stable version's history explains. Absent while a
+    /// stable task gets requests.
     pub past_limit: Option<f64>,
 }
 

@@ -4,8 +4,8 @@ use super::metric::{Sides, TaskRequests};
 use crate::id::{NodeId, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of requests per new task that a proxy needs to be compared on its own. Proxies with fewer are pooled,
-/// because most of them would have sent no request to a new task.
+/// The number of requests per new task that a proxy needs to be compared on its own. Proxies with
+/// fewer are pooled, because most of them would have sent no request to a new task.
 const REQUESTS_MIN: u64 = 2;
 
 /// A task whose requests are compared.
@@ -17,16 +17,16 @@ pub struct JudgedTask {
     pub is_new: bool,
 }
 
-/// New tasks, and the stable tasks that they are compared with. No task is in two groups, so the votes of all groups
-/// can be multiplied.
+/// New tasks, and the stable tasks that they are compared with. No task is in two groups, so the
+/// votes of all groups can be multiplied.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Group {
     pub(super) new: BTreeSet<TaskId>,
     pub(super) stable: BTreeSet<TaskId>,
 }
 
-/// Compares the new tasks of each node with the stable tasks of that node, and with an equal part of the stable tasks
-/// on nodes without a new one.
+/// Compares the new tasks of each node with the stable tasks of that node, and with an equal part
+/// of the stable tasks on nodes without a new one.
 pub(super) fn everywhere(tasks: &BTreeMap<TaskId, JudgedTask>) -> Vec<Group> {
     let (mut groups, others): (Vec<Group>, Vec<Group>) =
         by_node(tasks).into_values().partition(|group| !group.new.is_empty());
@@ -47,7 +47,8 @@ pub(super) fn everywhere(tasks: &BTreeMap<TaskId, JudgedTask>) -> Vec<Group> {
     groups
 }
 
-/// Compares new tasks only with the stable tasks of the same node. If the node is to blame, both have the same errors.
+/// Compares new tasks only with the stable tasks of the same node. If the node is to blame, both
+/// have the same errors.
 pub(super) fn on_same_node(tasks: &BTreeMap<TaskId, JudgedTask>) -> Vec<Group> {
     let groups = by_node(tasks).into_values();
     groups.filter(|group| !group.new.is_empty() && !group.stable.is_empty()).collect()
@@ -64,7 +65,8 @@ fn by_node(tasks: &BTreeMap<TaskId, JudgedTask>) -> BTreeMap<NodeId, Group> {
 }
 
 impl Group {
-    /// The requests that each proxy sent to this group. Proxies with few requests are pooled into one element.
+    /// The requests that each proxy sent to this group. Proxies with few requests are pooled into
+    /// one element.
     pub(super) fn requests(&self, proxies: &BTreeMap<NodeId, TaskRequests>) -> Vec<Sides> {
         let requests_min = REQUESTS_MIN * self.new.len() as u64;
         let proxies = proxies.values().map(|tasks| self.sum(tasks));

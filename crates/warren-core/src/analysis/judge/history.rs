@@ -1,5 +1,5 @@
-//! The request history before a rollout. Each node's proxy keeps half an hour of it, and the leader merges the
-//! histories of all proxies when a rollout starts.
+//! The request history before a rollout. Each node's proxy keeps half an hour of it, and the leader
+//! merges the histories of all proxies when a rollout starts.
 
 use super::metric::{Metric, Requests, Sides, TaskRequests, WAYS};
 use super::past::{CELL_SECONDS, HISTORY_CELLS, Latencies};
@@ -7,12 +7,13 @@ use crate::analysis::request_counts::{Counts, Histogram};
 use crate::id::TaskId;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The maximum number of tasks that a history lists per cell. That is enough to show what is normal, even in a service
-/// with a thousand tasks, and their history fits into one message.
+/// The maximum number of tasks that a history lists per cell. That is enough to show what is
+/// normal, even in a service with a thousand tasks, and their history fits into one message.
 pub const HISTORY_TASKS: usize = 20;
 
-/// The requests to one task in one cell: how many there were and how many of them failed, then how many got a response,
-/// and how many of those were slow at each quantile, once for a stable task and once for a new one.
+/// The requests to one task in one cell: how many there were and how many of them failed, then how
+/// many got a response, and how many of those were slow at each quantile, once for a stable task
+/// and once for a new one.
 pub type TaskNumbers = [u32; 3 + 2 * WAYS];
 
 /// The requests to a service in the last half hour.
@@ -51,7 +52,8 @@ impl History {
         &self.latencies.0
     }
 
-    /// Adds responses of the stable version to the latency histogram. No count may be negative, infinite or NaN.
+    /// Adds responses of the stable version to the latency histogram. No count may be negative,
+    /// infinite or NaN.
     pub fn add_latencies(&mut self, counts: &[f64]) {
         self.latencies.merge(counts);
     }
@@ -113,8 +115,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Adds the requests that a task got in the open cell. Add the tasks in ascending order, so that all proxies list
-    /// the same ones.
+    /// Adds the requests that a task got in the open cell. Add the tasks in ascending order, so
+    /// that all proxies list the same ones.
     pub fn add(&mut self, task: TaskId, counts: &Counts, is_stable: bool) {
         let all = u32::try_from(counts.total()).unwrap_or(u32::MAX);
         self.cell.requests = self.cell.requests.saturating_add(all);
@@ -140,8 +142,8 @@ impl Recorder {
         &self.history
     }
 
-    /// How many tasks all cells list together. Each one takes 48 bytes in each cell. 0 if there were no requests in the
-    /// last half hour.
+    /// How many tasks all cells list together. Each one takes 48 bytes in each cell. 0 if there
+    /// were no requests in the last half hour.
     #[must_use]
     pub fn size(&self) -> usize {
         self.history.cells.iter().map(|cell| cell.tasks.len()).sum()
@@ -171,7 +173,8 @@ fn unpack(metric: Metric, numbers: &TaskNumbers) -> Sides {
         }
         // Proxies don't record these, so their history begins with the rollout.
         Metric::Unsuccessful => Sides::default(),
-        // Nor these, but a stall is far above the 99th percentile, so there were few. See `past::limit`.
+        // Nor these, but a stall is far above the 99th percentile, so there were few. See
+        // `past::limit`.
         Metric::Stalls => {
             let requests = Requests { all: responses, bad: [0; WAYS] };
             Sides { new: requests, stable: requests }

@@ -14,7 +14,8 @@ use strum::{Display, EnumCount, EnumIter};
 pub enum Metric {
     /// Requests that failed because of the task.
     Errors,
-    /// Requests that took at least [`STALL`], and far longer than nearly all requests to the stable version.
+    /// Requests that took at least [`STALL`], and far longer than nearly all requests to the stable
+    /// version.
     Stalls,
     /// Requests that were slower than most requests to the stable version.
     Latency,
@@ -22,17 +23,20 @@ pub enum Metric {
     Unsuccessful,
 }
 
-/// The quantiles of the stable version's latency. Each is a separate threshold for calling a request slow.
+/// The quantiles of the stable version's latency. Each is a separate threshold for calling a
+/// request slow.
 pub(crate) const QUANTILES: [f64; WAYS] = [0.5, 0.95, 0.99];
-/// The maximum number of ways (criteria) by which a metric can count a request as bad. Errors use only the first.
+/// The maximum number of ways (criteria) by which a metric can count a request as bad. Errors use
+/// only the first.
 pub const WAYS: usize = 3;
 /// How many buckets slower than the stable version the new one may be. One bucket is 9 %.
 const BUCKETS_TOLERATED: usize = 1;
-/// The absolute slowdown that's always tolerated. Nobody notices less, and a new task on another node may add that much
-/// network latency.
+/// The absolute slowdown that's always tolerated. Nobody notices less, and a new task on another
+/// node may add that much network latency.
 const DELAY_TOLERATED: Duration = Duration::from_millis(1);
 
-/// How bad the new version may be: `ratio` times the stable version's rate of bad requests, plus `delta`.
+/// How bad the new version may be: `ratio` times the stable version's rate of bad requests, plus
+/// `delta`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerance {
     pub(super) ratio: f64,
@@ -60,8 +64,8 @@ impl Metric {
         }
     }
 
-    /// Reads the counts of one task, once as a new task and once as a stable one. `slow` has the last bucket that is
-    /// not slow for the stable version, for each quantile.
+    /// Reads the counts of one task, once as a new task and once as a stable one. `slow` has the
+    /// last bucket that is not slow for the stable version, for each quantile.
     pub(crate) fn read(self, counts: &Counts, slow: &[usize; WAYS]) -> Sides {
         let latency = &counts.latency;
         // A hanging request exceeds every latency threshold.
@@ -72,8 +76,9 @@ impl Metric {
                 let requests = Requests { all: counts.total(), bad: [counts.errors(), 0, 0] };
                 Sides { new: requests, stable: requests }
             }
-            // The new version's errors are left to their own judge, whose blocks are long enough for the service's
-            // usual incidents. The stable version's errors do count here, because they may hide its 404s.
+            // The new version's errors are left to their own judge, whose blocks are long enough
+            // for the service's usual incidents. The stable version's errors do count here, because
+            // they may hide its 404s.
             Self::Unsuccessful => {
                 // The second way leaves out redirects, which are all that a link shortener returns.
                 let rejected = counts.of(RequestOutcome::ClientError);
@@ -100,7 +105,8 @@ impl Metric {
     }
 }
 
-/// The new version's latency threshold, as the last bucket that isn't slow, given the `stable` version's.
+/// The new version's latency threshold, as the last bucket that isn't slow, given the `stable`
+/// version's.
 pub(super) fn slow_for_new(stable: usize) -> usize {
     let later = Histogram::bucket(Histogram::upper_end(stable) + DELAY_TOLERATED);
     later.max(stable + BUCKETS_TOLERATED)
@@ -166,5 +172,6 @@ impl Sides {
     }
 }
 
-/// The requests of each task. The judge does not know yet on which side it will need them, so both sides contain them.
+/// The requests of each task. The judge does not know yet on which side it will need them, so both
+/// sides contain them.
 pub(super) type TaskRequests = BTreeMap<TaskId, Sides>;

@@ -1,10 +1,12 @@
-//! A sequential test that compares the requests to a new version with concurrent requests to the stable one.
+//! A sequential test that compares the requests to a new version with concurrent requests to the
+//! stable one.
 //!
-//! Time is cut into short blocks. In each block, every group of new tasks casts a vote: did it get more of the bad
-//! requests than its share of all requests allows? Votes are e-values, and the evidence built from their products is a
-//! test supermartingale. So the test is anytime-valid: if the new version is within tolerance, the evidence reaches the
-//! threshold in at most 1% of rollouts, however often it's checked. `docs/reference/statistics.md` has the formulas,
-//! the assumptions and the measurements.
+//! Time is cut into short blocks. In each block, every group of new tasks casts a vote: did it get
+//! more of the bad requests than its share of all requests allows? Votes are e-values, and the
+//! evidence built from their products is a test supermartingale. So the test is anytime-valid: if
+//! the new version is within tolerance, the evidence reaches the threshold in at most 1% of
+//! rollouts, however often it's checked. `docs/reference/statistics.md` has the formulas, the
+//! assumptions and the measurements.
 //!
 //! | question | file |
 //! |---|---|
@@ -53,14 +55,15 @@ use vote::{Vote, votes, votes_excusing};
 pub const CELL: Duration = Duration::from_secs(CELL_SECONDS);
 /// How much history proxies keep.
 pub const HISTORY_SPAN: Duration = Duration::from_secs(HISTORY_CELLS as u64 * CELL_SECONDS);
-/// The evidence threshold for a rollback. By Ville's inequality, each metric reaches it for at most 1 in 200 versions
-/// that are within its tolerance.
+/// The evidence threshold for a rollback. By Ville's inequality, each metric reaches it for at most
+/// 1 in 200 versions that are within its tolerance.
 pub const EVIDENCE_THRESHOLD: f64 = 200.0;
 
-/// The evidence that is also needed from nodes that run both versions, if there are any. Otherwise, a bad node would
-/// look like a bad version.
+/// The evidence that is also needed from nodes that run both versions, if there are any. Otherwise,
+/// a bad node would look like a bad version.
 const NEEDED_ON_SAME_NODE: f64 = 10.0;
-/// The maximum number of blocks that [`blocks_to_detect`] counts: half an hour. No step should need so many.
+/// The maximum number of blocks that [`blocks_to_detect`] counts: half an hour. No step should need
+/// so many.
 const BLOCKS_MAX: u32 = 1000;
 
 /// The traffic of a service during a rollout.
@@ -70,15 +73,17 @@ pub struct Traffic<'a> {
     pub epoch: u64,
     /// The new version's traffic weight.
     pub new_share: Weight,
-    /// The tasks of both versions that get requests. For latency, leave out new tasks that are still warming up.
+    /// The tasks of both versions that get requests. For latency, leave out new tasks that are
+    /// still warming up.
     pub tasks: &'a BTreeMap<TaskId, JudgedTask>,
-    /// Whether the new version only has a short trial. Its blocks are as short as possible, whatever the history says.
+    /// Whether the new version only has a short trial. Its blocks are as short as possible,
+    /// whatever the history says.
     pub is_trial: bool,
 }
 
-/// What a new leader needs to continue: a few hundred bytes. Store it every 10 s, and never because the evidence has
-/// risen. That would be selection bias: it would keep the rises and lose the falls, so good versions would be rolled
-/// back more often.
+/// What a new leader needs to continue: a few hundred bytes. Store it every 10 s, and never because
+/// the evidence has risen. That would be selection bias: it would keep the rises and lose the
+/// falls, so good versions would be rolled back more often.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Checkpoint {
@@ -107,8 +112,8 @@ impl Checkpoint {
         self.evidence.amount()
     }
 
-    /// An outlier: a stable task that had many more bad requests than the others before the rollout. It's reported, but
-    /// stays in the comparison.
+    /// An outlier: a stable task that had many more bad requests than the others before the
+    /// rollout. It's reported, but stays in the comparison.
     #[must_use]
     pub fn outlier_task(&self) -> Option<TaskId> {
         self.ladder?.outlier
@@ -131,7 +136,8 @@ pub struct Judge {
 struct Block {
     seconds: u64,
     tasks: BTreeMap<TaskId, JudgedTask>,
-    /// The stable version's latency threshold for each quantile, as the last bucket that isn't slow.
+    /// The stable version's latency threshold for each quantile, as the last bucket that isn't
+    /// slow.
     slow: [usize; WAYS],
     /// The requests, by epoch of the split and by proxy.
     requests: BTreeMap<u64, BTreeMap<NodeId, TaskRequests>>,
@@ -139,10 +145,12 @@ struct Block {
     total: Sides,
 }
 
-/// The number of blocks needed to detect that half of the requests to the new version fail, however many there are. The
-/// new version has the traffic weight `share`, and is compared in `groups` groups.
+/// The number of blocks needed to detect that half of the requests to the new version fail, however
+/// many there are. The new version has the traffic weight `share`, and is compared in `groups`
+/// groups.
 ///
-/// If it gets most of the requests, it would get most of the bad ones anyway. So each block says little.
+/// If it gets most of the requests, it would get most of the bad ones anyway. So each block says
+/// little.
 pub(crate) fn blocks_to_detect(share: Weight, groups: u32) -> u32 {
     let requests_at = |share: Weight| 1000 * u64::from(share.per_mille());
     let new = Requests { all: requests_at(share), bad: [requests_at(share) / 2, 0, 0] };
@@ -179,15 +187,16 @@ impl Judge {
         Self { metric, memory, past, block, excused: 0.0 }
     }
 
-    /// Learns from the requests to stable tasks before the rollout how long blocks should be, and what is normal. Call
-    /// this once, before the new version gets requests.
+    /// Learns from the requests to stable tasks before the rollout how long blocks should be, and
+    /// what is normal. Call this once, before the new version gets requests.
     pub fn load_history(&mut self, history: &History) {
         let cells = history.read(self.metric);
         self.memory.ladder = blocks::ladder(self.metric, &cells);
         self.past.remember(&cells, history.latencies());
     }
 
-    /// Raises the new version's tolerated rate of bad requests by `share`, from 0 to 1, for the following blocks.
+    /// Raises the new version's tolerated rate of bad requests by `share`, from 0 to 1, for the
+    /// following blocks.
     pub const fn excuse(&mut self, share: f64) {
         self.excused = share;
     }
@@ -197,8 +206,8 @@ impl Judge {
         self.block.slow
     }
 
-    /// Discards the evidence so far, so that only later requests can lead to a finding. Blocks are as
-    /// short as after a change of the split.
+    /// Discards the evidence so far, so that only later requests can lead to a finding. Blocks are
+    /// as short as after a change of the split.
     pub fn restart(&mut self) {
         self.memory.evidence = Evidence::new(self.metric.ways());
         self.memory.on_same_node = Evidence::new(self.metric.ways());
@@ -216,8 +225,9 @@ impl Judge {
         &self.memory
     }
 
-    /// Adds the reports that have arrived since the last call, in any order, with the nodes that sent them. Call this
-    /// every [`CELL`], also without reports. If it returns a finding, roll back.
+    /// Adds the reports that have arrived since the last call, in any order, with the nodes that
+    /// sent them. Call this every [`CELL`], also without reports. If it returns a finding, roll
+    /// back.
     pub fn add(
         &mut self,
         traffic: &Traffic<'_>,
@@ -271,7 +281,8 @@ impl Judge {
         let ladder = if traffic.is_trial { None } else { self.memory.ladder };
         let at_least = blocks::at_least(ladder, self.memory.epoch_seconds);
 
-        // The new tasks' request rate is `requests / seconds` times their weight, which is in thousandths.
+        // The new tasks' request rate is `requests / seconds` times their weight, which is in
+        // thousandths.
         let new_tasks = self.block.tasks.values().filter(|judged| judged.is_new).count() as u64;
         let (requests, seconds) = self.past.volume();
         let requests = requests.saturating_mul(traffic.new_share.per_mille().into());
@@ -305,7 +316,8 @@ impl Judge {
             memory.requests = Sides::default();
         }
 
-        // Where both versions share a node, require evidence there too, or the node may be to blame.
+        // Where both versions share a node, require evidence there too, or the node may be to
+        // blame.
         let may_be_bad_node = !same_node.is_empty() && same_node_evidence < NEEDED_ON_SAME_NODE;
         if evidence >= EVIDENCE_THRESHOLD && !may_be_bad_node { Some(self.finding()) } else { None }
     }
@@ -333,7 +345,8 @@ impl Block {
             memory.on_same_node.split_changed();
         }
 
-        // The baseline is fixed when the last stable task leaves traffic, and dropped if one returns.
+        // The baseline is fixed when the last stable task leaves traffic, and dropped if one
+        // returns.
         let tasks = traffic.tasks.clone();
         let has_stable = tasks.values().any(|judged| !judged.is_new);
         if has_stable || tasks.is_empty() {
@@ -354,7 +367,8 @@ impl Block {
         }
     }
 
-    /// The votes of each group. Proxies learn of a new split at different times, so each split has its own votes.
+    /// The votes of each group. Proxies learn of a new split at different times, so each split has
+    /// its own votes.
     fn votes(&self, metric: Metric, groups: &[Group], excused: f64) -> Vec<Vec<Vote>> {
         let mut all = Vec::new();
         for proxies in self.requests.values() {

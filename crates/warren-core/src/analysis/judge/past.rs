@@ -17,7 +17,8 @@ const LATENCY_DECAY: f64 = 0.995_389_679_103_229_1;
 const WINDOW_CELLS: usize = 5;
 /// The minimum number of requests in such a window.
 const WINDOW_REQUESTS: u64 = 20;
-/// The same for errors, if the past has that many. In smaller windows, chance alone turns 0.1% into more than 1%.
+/// The same for errors, if the past has that many. In smaller windows, chance alone turns 0.1% into
+/// more than 1%.
 const ERROR_WINDOW_REQUESTS: u64 = 1_000;
 
 /// The stable version's latency histogram, with exponential decay.
@@ -70,7 +71,8 @@ pub(super) struct Past {
     latencies: Latencies,
     /// The requests in each cell, oldest first.
     cells: VecDeque<Sides>,
-    /// How many of the first cells are from before the rollout. They do not have the requests to all tasks.
+    /// How many of the first cells are from before the rollout. They do not have the requests to
+    /// all tasks.
     cells_before_rollout: usize,
 }
 
@@ -85,7 +87,8 @@ impl Past {
         self.cells.push_back(cell);
     }
 
-    /// Adds the requests to stable tasks in the cells before all others, oldest first, and the latencies until then.
+    /// Adds the requests to stable tasks in the cells before all others, oldest first, and the
+    /// latencies until then.
     pub(super) fn remember(&mut self, cells: &[TaskRequests], latencies: &[f64]) {
         self.latencies.merge(latencies);
 
@@ -105,7 +108,8 @@ impl Past {
         self.latencies.slow()
     }
 
-    /// The number of requests to both versions during the rollout, and the seconds in which they came.
+    /// The number of requests to both versions during the rollout, and the seconds in which they
+    /// came.
     pub(super) fn volume(&self) -> (u64, u64) {
         let cells = self.cells.iter().skip(self.cells_before_rollout);
         let seconds = cells.len() as u64 * CELL_SECONDS;
@@ -113,7 +117,8 @@ impl Past {
         (requests.fold(0, u64::saturating_add), seconds)
     }
 
-    /// The baseline to compare with after the last stable task has left traffic. `None` if too little is known.
+    /// The baseline to compare with after the last stable task has left traffic. `None` if too
+    /// little is known.
     pub(super) fn baseline(&self, metric: Metric) -> Option<HistoricalBaseline> {
         let cells: Vec<Requests> = self.cells.iter().map(|cell| cell.stable).collect();
         let mut total = Requests::default();
@@ -140,7 +145,8 @@ impl Past {
     }
 }
 
-/// The first 10s of `cells`, or the time until there were `size` requests. `None` if the cells end before.
+/// The first 10s of `cells`, or the time until there were `size` requests. `None` if the cells end
+/// before.
 fn window(cells: &[Requests], size: u64) -> Option<Requests> {
     let mut sum = Requests::default();
     for (index, cell) in cells.iter().enumerate() {
@@ -152,12 +158,13 @@ fn window(cells: &[Requests], size: u64) -> Option<Requests> {
     None
 }
 
-/// The highest rate of bad requests that the history explains. `worst` is the rate in the stable version's worst
-/// window, and `requests` its total number of requests.
+/// The highest rate of bad requests that the history explains. `worst` is the rate in the stable
+/// version's worst window, and `requests` its total number of requests.
 pub(super) fn limit(metric: Metric, way: usize, worst: f64, average: f64, requests: u64) -> f64 {
     match metric {
         Metric::Errors | Metric::Stalls => {
-            // A short history says little about rare errors. Up to 1% of requests may always have stalled.
+            // A short history says little about rare errors. Up to 1% of requests may always have
+            // stalled.
             let floor = if metric == Metric::Stalls { 0.015 } else { 0.005 };
             let least = (10.0 / requests as f64).clamp(floor, 0.05);
             // Nor does it pin down a high rate, so allow four standard errors.
@@ -165,14 +172,15 @@ pub(super) fn limit(metric: Metric, way: usize, worst: f64, average: f64, reques
             // After an incident in the last half hour, the judge must still detect a bad version.
             worst.max(least).min(0.2_f64.max(2.0 * average))
         }
-        // At most half of the requests are above the median, and so on. The thresholds for the other quantiles allow
-        // for chance.
+        // At most half of the requests are above the median, and so on. The thresholds for the
+        // other quantiles allow for chance.
         Metric::Latency => worst.max([0.5, 0.1, 0.02][way]).min(0.98),
         Metric::Unsuccessful => (worst + metric.tolerance().delta).min(1.0),
     }
 }
 
-/// The historical baseline that the judge compares with after the last stable task has left traffic.
+/// The historical baseline that the judge compares with after the last stable task has left
+/// traffic.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HistoricalBaseline {
@@ -180,12 +188,14 @@ pub(super) struct HistoricalBaseline {
     pub(super) seconds: u64,
     /// The highest rate of bad requests that the history explains, for each way.
     pub(super) limits: [f64; WAYS],
-    /// The stable version's latency threshold for each quantile, as the last bucket that isn't slow.
+    /// The stable version's latency threshold for each quantile, as the last bucket that isn't
+    /// slow.
     pub(super) slow: [usize; WAYS],
 }
 
 impl HistoricalBaseline {
-    /// The votes of a block with these requests to the new version. There are none outside the [`comparison_period`].
+    /// The votes of a block with these requests to the new version. There are none outside the
+    /// [`comparison_period`].
     pub(super) fn votes(&self, metric: Metric, new: &Requests, excused: f64) -> Vec<Vec<Vote>> {
         if !comparison_period(metric).contains(&self.seconds) {
             return Vec::new();
@@ -195,14 +205,15 @@ impl HistoricalBaseline {
     }
 }
 
-/// The seconds after the last stable task has left traffic in which the history is a fair comparison. Errors count for
-/// as long as the rollout is monitored, even though an unrelated outage gets likelier. Before second 30, a cold start
-/// looks like a slow version.
+/// The seconds after the last stable task has left traffic in which the history is a fair
+/// comparison. Errors count for as long as the rollout is monitored, even though an unrelated
+/// outage gets likelier. Before second 30, a cold start looks like a slow version.
 const fn comparison_period(metric: Metric) -> Range<u64> {
     match metric {
         Metric::Errors | Metric::Stalls => 0..u64::MAX,
         Metric::Latency => 30..u64::MAX,
-        // Any client can cause 404s, so keep the time in which a scanner gets blamed on the version short.
+        // Any client can cause 404s, so keep the time in which a scanner gets blamed on the version
+        // short.
         Metric::Unsuccessful => 0..60,
     }
 }

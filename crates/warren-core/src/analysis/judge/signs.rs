@@ -4,7 +4,8 @@ use strum::Display;
 
 /// The threshold for "too early to tell". A good version reaches it in at most 1 of 3 rollouts.
 const UNCLEAR: f64 = 3.0;
-/// The threshold for "signs of a regression". A good version reaches it in at most 1 of 10 rollouts.
+/// The threshold for "signs of a regression". A good version reaches it in at most 1 of 10
+/// rollouts.
 const FAULT: f64 = 10.0;
 
 /// What the evidence against a new version means before there is enough to roll back.

@@ -1,4 +1,5 @@
-//! Tests the judge against a reference implementation (`test/suites/judge/vectors.py`), then its guarantees, then examples.
+//! Tests the judge against a reference implementation (`test/suites/judge/vectors.py`), then its
+//! guarantees, then examples.
 
 use super::metric::Tolerance;
 use super::past::limit;
@@ -15,7 +16,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use strum::IntoEnumIterator as _;
 
-/// A stable task on each node of `stable`, with the node's number, and a new one on each node of `new`, from 101 on.
+/// A stable task on each node of `stable`, with the node's number, and a new one on each node of
+/// `new`, from 101 on.
 fn tasks(stable: Range<u64>, new: Range<u64>) -> BTreeMap<TaskId, JudgedTask> {
     let judged = |node, is_new| JudgedTask { node: NodeId(node), is_new };
     let stable = stable.map(|node| (TaskId(node), judged(node, false)));
@@ -41,7 +43,8 @@ fn judge_after(metric: Metric, past: (u64, Counts), traffic: &Traffic<'_>) -> Ju
     judge
 }
 
-/// The history of a service whose tasks, from 1 on, had these numbers of bad requests out of 100 in each cell.
+/// The history of a service whose tasks, from 1 on, had these numbers of bad requests out of 100 in
+/// each cell.
 fn recorded(bad: &[u64]) -> Recorder {
     let mut recorder = Recorder::default();
     for _ in 0..HISTORY_CELLS {
@@ -158,8 +161,8 @@ fn evidence_is_golden() {
     }
 }
 
-/// The judge's number of the first bucket in the golden vectors: half a second. There, a bucket is much wider than the
-/// delay that is tolerated in any case.
+/// The judge's number of the first bucket in the golden vectors: half a second. There, a bucket is
+/// much wider than the delay that is tolerated in any case.
 const FIRST_BUCKET: usize = 152;
 
 fn latencies(buckets: &[u32]) -> Counts {
@@ -285,8 +288,8 @@ fn chances(count: u64, bad: f64) -> Vec<f64> {
     })
 }
 
-/// The expected vote if the new version is exactly at its tolerance. Each proxy has the requests to the new and to the
-/// stable version, and the stable version's probability of a bad one.
+/// The expected vote if the new version is exactly at its tolerance. Each proxy has the requests to
+/// the new and to the stable version, and the stable version's probability of a bad one.
 fn expected(proxies: &[(u64, u64, f64)], ratio: f64, vote: impl Fn(&[Sides]) -> Vote) -> Vote {
     let mut cases: Vec<(f64, Vec<Sides>)> = vec![(1.0, Vec::new())];
     for &(new, stable, bad) in proxies {
@@ -475,7 +478,8 @@ fn without_history_blocks_are_short_for_a_minute_after_each_change() {
     assert_eq!(blocks(2, 12), 3);
 }
 
-/// On a bad node, the old task is as bad as the new one. Without it, the new version would be blamed for the node.
+/// On a bad node, the old task is as bad as the new one. Without it, the new version would be
+/// blamed for the node.
 #[test]
 fn outlier_task_is_reported_and_still_compared() {
     let tasks = tasks(1..4, 1..2);
@@ -523,8 +527,8 @@ fn a_request_that_hangs_is_slow_once() {
     assert_eq!(read(&answered), Requests::default());
 }
 
-/// How many seconds the judge needs for a finding, if one task of each version has these counts in each cell. `None` if
-/// it finds nothing within an hour.
+/// How many seconds the judge needs for a finding, if one task of each version has these counts in
+/// each cell. `None` if it finds nothing within an hour.
 fn found_after(metric: Metric, stable: &Counts, new: &Counts) -> Option<u64> {
     let tasks = tasks(1..2, 2..3);
     let mut judge = Judge::new(metric, None, &traffic(&tasks));
@@ -559,7 +563,8 @@ fn imperceptible_delay_is_tolerated() {
 // req: C20, D36
 #[test]
 fn latency_is_compared_with_that_of_the_stable_version() {
-    // Most responses are fast, with a long tail. Those above the quantile `from` take `times` as long.
+    // Most responses are fast, with a long tail. Those above the quantile `from` take `times` as
+    // long.
     let took = |times: f64, from: f64| {
         let mut counts = Counts::default();
         for request in 0..1_001 {

@@ -8,7 +8,8 @@ use crate::analysis::checks::source::Window;
 use crate::time::ClusterTime;
 use std::collections::BTreeMap;
 
-/// The maximum event count of a histogram: 2^53, beyond which a floating-point counter can't be incremented.
+/// The maximum event count of a histogram: 2^53, beyond which a floating-point counter can't be
+/// incremented.
 const EVENTS_MAX: f64 = 9_007_199_254_740_992.0;
 
 impl Expression {
@@ -16,7 +17,8 @@ impl Expression {
     #[must_use]
     pub fn evaluate(&self, tasks: &[&TaskValues], window: Window) -> Sample {
         let leaves = self.0.leaves();
-        // Leave out tasks without values. One that has just started has no rate yet, and must not count as idle.
+        // Leave out tasks without values. One that has just started has no rate yet, and must not
+        // count as idle.
         let has_values = |task: &&TaskValues| {
             leaves.iter().any(|(selector, function)| {
                 let mut series = task.named(&selector.name, window);
@@ -27,7 +29,8 @@ impl Expression {
         let reports = Reports { tasks, window };
 
         if let Node::Quantile(quantile, selector, function) = &self.0 {
-            // Return the buckets rather than a number, because their counts determine the quantile's uncertainty.
+            // Return the buckets rather than a number, because their counts determine the
+            // quantile's uncertainty.
             return match reports.buckets(selector, *function) {
                 Ok(buckets) => Sample::Quantile { quantile: *quantile, buckets },
                 Err(sample) => sample,
@@ -140,8 +143,8 @@ impl<'a> Reports<'a> {
 }
 
 impl RangeFunction {
-    /// The value of a series from its values in the window, oldest first. `None` if there are too few, or the result
-    /// isn't finite.
+    /// The value of a series from its values in the window, oldest first. `None` if there are too
+    /// few, or the result isn't finite.
     fn of(self, values: &[(ClusterTime, f64)]) -> Option<f64> {
         let (first, _) = values.first()?;
         let (last, _) = values.last()?;
@@ -161,8 +164,8 @@ impl RangeFunction {
     }
 }
 
-/// The slope of the least-squares line through `values`, per second, like `deriv` in PromQL. Values are taken relative
-/// to the first, so that a constant series has a slope of exactly 0.
+/// The slope of the least-squares line through `values`, per second, like `deriv` in PromQL. Values
+/// are taken relative to the first, so that a constant series has a slope of exactly 0.
 fn slope(values: &[(ClusterTime, f64)]) -> f64 {
     let (start, base) = values[0];
     let points = values.iter().map(|(at, value)| (at.since(start).as_secs_f64(), value - base));
@@ -223,7 +226,8 @@ fn binary<'a>(
     })
 }
 
-/// Adds up the buckets of all series. Buckets are cumulative, and the `le` label holds their upper bound.
+/// Adds up the buckets of all series. Buckets are cumulative, and the `le` label holds their upper
+/// bound.
 fn buckets_of(points: &[Point<'_>]) -> Result<Vec<(f64, f64)>, Sample> {
     let bound = |point: &Point<'_>| point.labels.get("le")?.parse::<f64>().ok();
     let mut buckets: Vec<(f64, f64)> =

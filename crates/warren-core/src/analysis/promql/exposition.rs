@@ -8,7 +8,8 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 /// How much of an invalid line an error message quotes.
 const QUOTED_CHARS_MAX: usize = 60;
 
-/// A streaming parser for a page. It only keeps the series that are needed, so memory use doesn't grow with the page.
+/// A streaming parser for a page. It only keeps the series that are needed, so memory use doesn't
+/// grow with the page.
 #[derive(Debug)]
 pub struct Exposition<'a> {
     names: &'a BTreeSet<String>,
@@ -84,8 +85,8 @@ impl<'a> Exposition<'a> {
     }
 }
 
-/// The name, the text between the braces, and the value of a line. A trailing timestamp is ignored, because the task's
-/// clock may be wrong.
+/// The name, the text between the braces, and the value of a line. A trailing timestamp is ignored,
+/// because the task's clock may be wrong.
 fn split(line: &str) -> Option<(&str, &str, f64)> {
     let (name, rest) = split_name(line)?;
     let (labels, value) = match rest.trim_start().strip_prefix('{') {
@@ -139,8 +140,8 @@ fn read_labels(mut text: &str) -> Option<BTreeMap<String, String>> {
     }
 }
 
-/// Parses a quoted string, and returns it with the remaining input. `None` if it's unterminated or has an unknown
-/// escape.
+/// Parses a quoted string, and returns it with the remaining input. `None` if it's unterminated or
+/// has an unknown escape.
 pub(crate) fn unquote(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|first| ['"', '\''].contains(first))?;
     let mut value = String::new();

@@ -5,8 +5,8 @@ use crate::analysis::checks::series::is_built_in;
 use crate::analysis::promql::exposition::{split_name, unquote};
 use crate::spec::compile_pattern;
 
-/// The maximum number of metrics, numbers, functions and parentheses in one query. This also bounds the nesting depth,
-/// and so the stack.
+/// The maximum number of metrics, numbers, functions and parentheses in one query. This also bounds
+/// the nesting depth, and so the stack.
 const PARTS_MAX: usize = 50;
 /// How much of an invalid query an error message quotes.
 const QUOTED_CHARS_MAX: usize = 30;

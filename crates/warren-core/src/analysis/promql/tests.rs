@@ -13,7 +13,8 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What a leader knows after it has received these pages. Each comes from a task of a revision, at a time in seconds.
+/// What a leader knows after it has received these pages. Each comes from a task of a revision, at
+/// a time in seconds.
 fn received(query: &str, pages: &[(Track, u64, u64, &str)]) -> TaskWindow {
     let expression = Expression::parse(query).unwrap();
     let names = expression.names().into_iter().map(str::to_owned).collect();
@@ -242,8 +243,8 @@ proptest! {
     }
 }
 
-/// The input is a query and two consecutive scrapes of a task, separated by `|`. Deployers choose the first, and tasks
-/// the others.
+/// The input is a query and two consecutive scrapes of a task, separated by `|`. Deployers choose
+/// the first, and tasks the others.
 #[test]
 fn fuzz_promql() {
     warren_fuzz::check("promql", |input| {

@@ -4,7 +4,8 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-/// How many endpoints of a service are counted separately. The rest only count towards the service's total.
+/// How many endpoints of a service are counted separately. The rest only count towards the
+/// service's total.
 pub const ENDPOINTS_MAX: usize = 32;
 /// The maximum length of an endpoint. It fits most gRPC methods.
 const BYTES_MAX: usize = 100;
@@ -15,13 +16,15 @@ const SEGMENTS_MAX: usize = 4;
 
 /// A method and a normalised path, such as `GET /orders/*/items`.
 ///
-/// Paths are untrusted input and end up in terminals and notifications, so this holds only unreserved ASCII and `/*`.
+/// Paths are untrusted input and end up in terminals and notifications, so this holds only
+/// unreserved ASCII and `/*`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HttpEndpoint(Arc<str>);
 
 impl HttpEndpoint {
-    /// Replaces `name` with the endpoint of a request, without allocating. Segments that look like IDs or tokens become
-    /// `*`, as does the rest of a long path. `path` must not include the query.
+    /// Replaces `name` with the endpoint of a request, without allocating. Segments that look like
+    /// IDs or tokens become `*`, as does the rest of a long path. `path` must not include the
+    /// query.
     pub fn write(name: &mut String, method: &str, path: &str) {
         name.clear();
         name.push_str(if method.len() <= 16 && is_word(method) { method } else { "*" });
@@ -36,7 +39,8 @@ impl HttpEndpoint {
         }
     }
 
-    /// Accepts what [`Self::write`] can produce. `None` if `name` is too long or has other characters.
+    /// Accepts what [`Self::write`] can produce. `None` if `name` is too long or has other
+    /// characters.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let is_safe = name.bytes().all(|byte| is_unreserved(byte) || b" /*".contains(&byte));
@@ -52,8 +56,9 @@ fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
 }
 
-/// Whether a segment is a name such as `v2`, `oauth2` or `shop.v1.Orders`, rather than `42`, `app.3f9a1c.js` or
-/// a token. Names are stored and sent to hooks, so a secret in a path mustn't pass for one.
+/// Whether a segment is a name such as `v2`, `oauth2` or `shop.v1.Orders`, rather than `42`,
+/// `app.3f9a1c.js` or a token. Names are stored and sent to hooks, so a secret in a path mustn't
+/// pass for one.
 fn is_word(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     let is_number = segment.starts_with(|first: char| first.is_ascii_digit());

@@ -1,4 +1,5 @@
-//! Request outcomes and latencies of a service. Every node's proxy counts in this form, and the counts can be merged.
+//! Request outcomes and latencies of a service. Every node's proxy counts in this form, and the
+//! counts can be merged.
 
 mod endpoint;
 mod repeats;
@@ -50,11 +51,11 @@ impl RequestOutcome {
     }
 }
 
-/// A request that waits this long has stalled, unless the service's requests are usually slow. A cold JVM takes a
-/// second or two for its first ones.
+/// A request that waits this long has stalled, unless the service's requests are usually slow. A
+/// cold JVM takes a second or two for its first ones.
 pub const STALL: Duration = Duration::from_secs(3);
-/// A wait counts as unusually long at this multiple of the stable version's 99th percentile. With less, a brief
-/// slowdown of all tasks would count.
+/// A wait counts as unusually long at this multiple of the stable version's 99th percentile. With
+/// less, a brief slowdown of all tasks would count.
 pub const STALL_FACTOR: u32 = 4;
 
 /// The number of buckets per doubling of the duration. One bucket is 9% wide.
@@ -62,16 +63,18 @@ const BUCKETS_PER_DOUBLING: usize = 8;
 /// The number of buckets: from a microsecond to more than an hour.
 pub const BUCKETS: usize = 256;
 
-/// A log-scale histogram of durations. All proxies use the same buckets, so their histograms can be merged.
+/// A log-scale histogram of durations. All proxies use the same buckets, so their histograms can be
+/// merged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
-    /// The buckets that aren't empty, in ascending order. The leader holds a histogram for each task and endpoint in
-    /// every report, and most have only a few requests.
+    /// The buckets that aren't empty, in ascending order. The leader holds a histogram for each
+    /// task and endpoint in every report, and most have only a few requests.
     filled: Vec<(u8, u32)>,
 }
 
 impl Histogram {
-    /// The bucket of a duration. Bucket `i` contains durations of 2^((i-1)/8) to 2^(i/8) microseconds.
+    /// The bucket of a duration. Bucket `i` contains durations of 2^((i-1)/8) to 2^(i/8)
+    /// microseconds.
     #[must_use]
     pub fn bucket(duration: Duration) -> usize {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1);
@@ -123,7 +126,8 @@ impl Histogram {
         self.filled().map(|(_, count)| u64::from(count)).sum()
     }
 
-    /// The quantile `share`, from 0 to 1, as the upper bound of its bucket. `None` if the histogram is empty.
+    /// The quantile `share`, from 0 to 1, as the upper bound of its bucket. `None` if the histogram
+    /// is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = (self.total() as f64 * share).ceil().max(1.0);
@@ -174,10 +178,11 @@ pub struct TaskCounts {
     pub in_flight: u32,
     /// The outcomes of the others.
     pub counts: Counts,
-    /// Those of `counts` that went to the service's busiest HTTP endpoints. Outside of rollouts, only errors, and
-    /// 400s and 404s for pages that have worked before.
+    /// Those of `counts` that went to the service's busiest HTTP endpoints. Outside of rollouts,
+    /// only errors, and 400s and 404s for pages that have worked before.
     pub endpoints: Vec<EndpointCounts>,
-    /// Those of `counts` that the [`RepeatFilter`] keeps from the judges. They belong to none of `endpoints`.
+    /// Those of `counts` that the [`RepeatFilter`] keeps from the judges. They belong to none of
+    /// `endpoints`.
     pub repeats: Counts,
 }
 
@@ -200,8 +205,9 @@ pub struct Counts {
     outcomes: [u64; RequestOutcome::COUNT],
     /// The time to the first byte of the response. Connections have none.
     pub latency: Histogram,
-    /// The requests that have been waiting far too long for a response and aren't in `latency` yet. In a cell's counts
-    /// this is a delta, so it can be negative: a late response was already counted as slow.
+    /// The requests that have been waiting far too long for a response and aren't in `latency` yet.
+    /// In a cell's counts this is a delta, so it can be negative: a late response was already
+    /// counted as slow.
     pub hanging: i64,
 }
 
@@ -248,7 +254,8 @@ impl Counts {
         self.of(RequestOutcome::Ok) + self.of(RequestOutcome::Connected)
     }
 
-    /// Whether most of the attempts that reached a task were connections, whose requests Warren can't see.
+    /// Whether most of the attempts that reached a task were connections, whose requests Warren
+    /// can't see.
     #[must_use]
     pub fn are_connections(&self) -> bool {
         2 * self.of(RequestOutcome::Connected) > self.total() - self.of(RequestOutcome::Connect)

@@ -1,8 +1,9 @@
 //! Keeps one client from deciding a verdict by requesting a URL that has never worked.
 //!
-//! Capping each address wouldn't do: on a quiet site that client is the only one, and behind a load balancer all users
-//! have the same address. So proxies remember which URLs have worked, on any version. Failures of those always count.
-//! Other failures count once per client and revision, and the rest are *repeats*, which the judges don't see.
+//! Capping each address wouldn't do: on a quiet site that client is the only one, and behind a load
+//! balancer all users have the same address. So proxies remember which URLs have worked, on any
+//! version. Failures of those always count. Other failures count once per client and revision, and
+//! the rest are *repeats*, which the judges don't see.
 //!
 //! The same memory tells when a failing page last worked, which is a [`Relapse`].
 
@@ -61,7 +62,8 @@ impl Relapse {
 pub struct RepeatFilter {
     /// The URLs that have worked.
     urls: HashCache,
-    /// Their [patterns](Request::pattern). They're kept apart, so that unique URLs don't evict them.
+    /// Their [patterns](Request::pattern). They're kept apart, so that unique URLs don't evict
+    /// them.
     patterns: HashCache,
     /// The failures that have counted.
     failures: HashCache,
@@ -165,7 +167,8 @@ impl Request<'_> {
     }
 }
 
-/// A direct-mapped cache of fingerprints, each with a time. It forgets a key when another one needs its slot.
+/// A direct-mapped cache of fingerprints, each with a time. It forgets a key when another one needs
+/// its slot.
 #[derive(Debug)]
 struct HashCache {
     seed: u64,
@@ -186,8 +189,8 @@ impl HashCache {
         u32::try_from(slot.load(Ordering::Relaxed) ^ fingerprint).ok()
     }
 
-    /// Returns whether the key or its time is new. Otherwise nothing is written, so that cores can share the cache
-    /// line.
+    /// Returns whether the key or its time is new. Otherwise nothing is written, so that cores can
+    /// share the cache line.
     fn insert(&self, key: impl Hash, time: u32) -> bool {
         let (slot, fingerprint) = self.locate(key);
         let entry = fingerprint | u64::from(time);

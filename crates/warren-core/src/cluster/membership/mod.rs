@@ -1,22 +1,24 @@
 //! Decides Raft membership changes, one at a time.
 //!
 //! # Why it is not simply "all of them"
-//! Two voters are worse than one: if either fails, nothing can be committed. So the number of voters is odd. With an
-//! even number of managers, one of them is a learner, which can replace a failed voter. If a voter is down and such a
-//! learner has caught up, the learner replaces it. Otherwise the voter keeps its vote, since most voters come back.
-//! Warren makes no change after which the managers that are up would have no quorum.
+//! Two voters are worse than one: if either fails, nothing can be committed. So the number of
+//! voters is odd. With an even number of managers, one of them is a learner, which can replace a
+//! failed voter. If a voter is down and such a learner has caught up, the learner replaces it.
+//! Otherwise the voter keeps its vote, since most voters come back. Warren makes no change after
+//! which the managers that are up would have no quorum.
 //!
 //! # Why a lost voter keeps its vote even after it was demoted or removed
-//! Without that vote, one of the two other managers would vote alone. A committed change would then be on only one
-//! disk. With it, every change is on two disks until a new manager has the log and takes over the vote.
+//! Without that vote, one of the two other managers would vote alone. A committed change would then
+//! be on only one disk. With it, every change is on two disks until a new manager has the log and
+//! takes over the vote.
 
 use crate::id::NodeId;
 use crate::objects::node::Role;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The maximum number of voters. Seven survive the loss of three, and each write waits for four disks. More voters only
-/// slow it down.
+/// The maximum number of voters. Seven survive the loss of three, and each write waits for four
+/// disks. More voters only slow it down.
 pub const VOTERS_MAX: usize = 7;
 
 /// A node of the cluster, with what matters for voting.
@@ -71,15 +73,16 @@ pub enum MembershipChange {
         /// The new address. Empty if nobody should connect to it any more.
         address: String,
     },
-    /// Transfer leadership to another voter. The leader will lose its vote, but does not remove itself. The next leader
-    /// finishes the change.
+    /// Transfer leadership to another voter. The leader will lose its vote, but does not remove
+    /// itself. The next leader finishes the change.
     TransferLeadership {
         /// The candidates: voters that stay.
         to: BTreeSet<NodeId>,
     },
 }
 
-/// The next change towards the right set of voters. `None` if the members are right, or if nothing can be done.
+/// The next change towards the right set of voters. `None` if the members are right, or if nothing
+/// can be done.
 #[must_use]
 pub fn next(managers: &[VoterCandidate], raft: &RaftMembers) -> Option<MembershipChange> {
     let view = View::new(managers, raft);
@@ -130,7 +133,8 @@ impl<'a> View<'a> {
         Self { managers, up, down }
     }
 
-    /// Whether these voters may have a quorum, as far as is known. They had one a moment ago, since there is a leader.
+    /// Whether these voters may have a quorum, as far as is known. They had one a moment ago, since
+    /// there is a leader.
     fn may_have_quorum<'b>(&self, voters: impl IntoIterator<Item = &'b NodeId>) -> bool {
         let mut all = 0_usize;
         let mut down = 0;
@@ -161,7 +165,8 @@ impl<'a> View<'a> {
     /// The nodes that should vote: the most suitable ones first, truncated to the right number.
     fn desired_voters(&self, raft: &RaftMembers) -> Option<BTreeSet<NodeId>> {
         let is_manager = |id: &NodeId| self.managers.contains_key(id);
-        // This includes managers that were demoted or removed while they were down. The top of this file explains why.
+        // This includes managers that were demoted or removed while they were down. The top of this
+        // file explains why.
         let is_lost = |id: &NodeId| !self.up.contains(id);
         let voters = || raft.voters.keys().copied().filter(|id| is_manager(id) || is_lost(id));
 
@@ -180,8 +185,8 @@ impl<'a> View<'a> {
         }
         ranked.extend(may_return.into_iter().chain(gone));
 
-        // As many voters as there are suitable nodes up. Voters that are down count until another node takes their
-        // place. The nodes that are up must always form a quorum.
+        // As many voters as there are suitable nodes up. Voters that are down count until another
+        // node takes their place. The nodes that are up must always form a quorum.
         let count_max = (up_count * 2 - 1).min(odd(VOTERS_MAX));
         let count = odd(up_count).max(odd(voters().count())).min(count_max);
         ranked.truncate(count);
@@ -212,8 +217,9 @@ impl<'a> View<'a> {
             .then_some(MembershipChange::SetVoters(with_leader))
     }
 
-    /// Clears the address of a lost manager that was demoted or removed but still has its vote. The log is no longer
-    /// replicated to it, because its machine may be in someone else's hands by now.
+    /// Clears the address of a lost manager that was demoted or removed but still has its vote. The
+    /// log is no longer replicated to it, because its machine may be in someone else's hands by
+    /// now.
     fn disconnect_former_voter(&self, raft: &RaftMembers) -> Option<MembershipChange> {
         let is_former = |node| !self.managers.contains_key(node) && !self.up.contains(node);
         let mut former = raft.voters.iter().filter(|(node, _)| is_former(node));
@@ -321,9 +327,9 @@ impl QuorumImpact {
     }
 }
 
-/// Decides whether `leaving` may leave the cluster or stop being a manager. `voters` are the current voters with their
-/// names. `managers` are the manager nodes, with whether each is up. A voter that is no longer a manager does not count
-/// among those that stay.
+/// Decides whether `leaving` may leave the cluster or stop being a manager. `voters` are the
+/// current voters with their names. `managers` are the manager nodes, with whether each is up. A
+/// voter that is no longer a manager does not count among those that stay.
 #[must_use]
 pub fn quorum_after(
     voters: &BTreeMap<NodeId, String>,

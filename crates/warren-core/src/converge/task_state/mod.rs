@@ -25,13 +25,15 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_secs(1);
 /// The maximum backoff. A runtime that recovers is used again within half a minute.
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// The wait after a step whose container was gone. The next listing shows the real state. The wait prevents a busy loop
-/// if the runtime contradicts itself.
+/// The wait after a step whose container was gone. The next listing shows the real state. The wait
+/// prevents a busy loop if the runtime contradicts itself.
 const RELIST_DELAY: Duration = Duration::from_millis(100);
-/// The number of retries after a conflict (an address or host port in use, or a foreign container with the task's
-/// name). With the backoff above they take 15 s, which is longer than the default stop timeout of a previous task.
+/// The number of retries after a conflict (an address or host port in use, or a foreign container
+/// with the task's name). With the backoff above they take 15 s, which is longer than the default
+/// stop timeout of a previous task.
 const CONFLICTS_MAX: u32 = 4;
-/// A task that exits with 0 after this long has done some work. Docker resets its restart delay after the same time.
+/// A task that exits with 0 after this long has done some work. Docker resets its restart delay
+/// after the same time.
 const BATCH_MIN: Duration = Duration::from_secs(10);
 
 /// What a node remembers about one task. It's empty for a new task.
@@ -87,8 +89,8 @@ pub struct TaskState {
 }
 
 impl TaskState {
-    /// The state of a task that was ready in `run` when the agent last stopped. If that run continues, the task stays
-    /// ready until a check fails.
+    /// The state of a task that was ready in `run` when the agent last stopped. If that run
+    /// continues, the task stays ready until a check fails.
     #[must_use]
     pub fn adopted(run: u64) -> Self {
         Self {
@@ -136,9 +138,10 @@ impl TaskState {
         self.due.filter(|due| *due > now)
     }
 
-    /// Whether a task must keep running although the cluster has given up on it, for example because its node was
-    /// considered lost. DNS answers may still point to the task for `span`. That time starts when the node learns of
-    /// the decision, which is later than the decision itself.
+    /// Whether a task must keep running although the cluster has given up on it, for example
+    /// because its node was considered lost. DNS answers may still point to the task for `span`.
+    /// That time starts when the node learns of the decision, which is later than the decision
+    /// itself.
     pub(super) fn linger(&mut self, span: Duration, now: Tick) -> bool {
         let until = self.given_up.get_or_insert(now).after(span);
         let keeps_running = until > now && !self.phase.is_final();
@@ -310,8 +313,8 @@ impl TaskState {
             && self.smoke.needs_attempt(&assignment.smoke)
     }
 
-    /// Whether the node has to keep checking that the current run listens. It reports that like an attempt of the smoke
-    /// test which has no pages, and which nobody has asked for.
+    /// Whether the node has to keep checking that the current run listens. It reports that like an
+    /// attempt of the smoke test which has no pages, and which nobody has asked for.
     #[must_use]
     pub fn needs_port_check(&self, assignment: &Assignment) -> bool {
         self.run.is_some()
@@ -319,14 +322,16 @@ impl TaskState {
             && self.smoke.needs_port_check(&assignment.smoke)
     }
 
-    /// Records an attempt of the smoke test in the run that started at `run`. Those of earlier runs are ignored.
+    /// Records an attempt of the smoke test in the run that started at `run`. Those of earlier runs
+    /// are ignored.
     pub fn record_smoke_test(&mut self, run: u64, report: Report) {
         if self.run == Some(run) {
             self.smoke.record(report);
         }
     }
 
-    /// Records the result of a check of the run that started at `run`. Results of earlier runs are ignored.
+    /// Records the result of a check of the run that started at `run`. Results of earlier runs are
+    /// ignored.
     pub fn record_check(&mut self, run: u64, check: Check, passes: bool, detail: String) {
         if self.run != Some(run) || self.phase.is_final() {
             return;
@@ -340,8 +345,8 @@ impl TaskState {
         }
     }
 
-    /// Records that a health probe of the run that started at `run` failed, which is not enough for a restart. The task
-    /// gets no traffic until a probe succeeds, unless it's the last one.
+    /// Records that a health probe of the run that started at `run` failed, which is not enough for
+    /// a restart. The task gets no traffic until a probe succeeds, unless it's the last one.
     pub fn probe_failed(&mut self, run: u64, detail: String) {
         if self.run == Some(run) && !self.phase.is_final() {
             self.checks.fail();
@@ -349,8 +354,8 @@ impl TaskState {
         }
     }
 
-    /// Records the result of a probe of the current run while its check has no status yet. If the task was ready before
-    /// the agent restarted, a failed health probe takes it out of traffic.
+    /// Records the result of a probe of the current run while its check has no status yet. If the
+    /// task was ready before the agent restarted, a failed health probe takes it out of traffic.
     pub fn record_undecided_probe(&mut self, check: Check, detail: String) {
         if check == Check::Health && !detail.is_empty() {
             self.checks.fail();
@@ -490,7 +495,8 @@ impl TaskState {
         Cause::of(exit, failed_check)
     }
 
-    /// Decides what follows when the task's container exits on its own: a restart, or the final phase.
+    /// Decides what follows when the task's container exits on its own: a restart, or the final
+    /// phase.
     fn handle_exit(&mut self, assignment: &Assignment, mut cause: Cause, now: Tick) {
         if cause.kind == ExitKind::Finished
             && let Some(why) = self.why_unfinished(assignment)
@@ -516,7 +522,8 @@ impl TaskState {
             RestartCondition::Never => false,
         };
 
-        // There's no backoff: the task has done nothing wrong, and the runtime has only just come back.
+        // There's no backoff: the task has done nothing wrong, and the runtime has only just come
+        // back.
         if wants_restart && kind == ExitKind::Interrupted {
             self.interruptions.push_back(now);
             self.detail = message;
@@ -563,14 +570,16 @@ impl TaskState {
             return Some("a server must keep running in the foreground");
         }
 
-        // Only judge the successor of a running task, because a one-off command looks like a worker in every other way.
+        // Only judge the successor of a running task, because a one-off command looks like a worker
+        // in every other way.
         let would_complete = assignment.restart.condition != RestartCondition::Any;
         (would_complete && assignment.smoke.replaces_worker()).then_some(
             "the old version kept running (give a one-off command `restart: \"no\"` and no health check)",
         )
     }
 
-    /// Some workers exit with 0 after each batch, to be restarted. That's no crash loop, so it uses up no attempts.
+    /// Some workers exit with 0 after each batch, to be restarted. That's no crash loop, so it uses
+    /// up no attempts.
     fn reset_backoff_after_batch(&mut self, exit: ExitKind, now: Tick) {
         let uptime = self.running_since.take().map(|since| now.since(since));
         if exit == ExitKind::Finished && uptime.is_some_and(|uptime| uptime >= BATCH_MIN) {
@@ -595,7 +604,8 @@ impl TaskState {
             (Some(Some(code)), _) => code_message(code),
             (Some(None), _) => "stopped".to_owned(),
             (None, Some(cause)) => cause.message,
-            // Don't claim that an attached run never started: its client may have started it since the last listing.
+            // Don't claim that an attached run never started: its client may have started it since
+            // the last listing.
             (None, None) if assignment.run.is_some_and(|run| run.is_attached) => {
                 "stopped".to_owned()
             }

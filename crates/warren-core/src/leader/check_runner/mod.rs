@@ -1,5 +1,5 @@
-//! Measures the metrics of all rollouts. It lives in the leader's memory, and keeps the values of the last few minutes.
-//! The results are part of the state.
+//! Measures the metrics of all rollouts. It lives in the leader's memory, and keeps the values of
+//! the last few minutes. The results are part of the state.
 
 use crate::analysis::checks::{
     Measurement, Measurements, MetricQuery, MetricResponses, RequestWindow, Rule, Sample, Series,
@@ -20,15 +20,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strum::IntoEnumIterator as _;
 
-/// The retry intervals for a failing source: at first, and once the metric counts as errored. Each measurement is a log
-/// entry, and a source can be broken for hours.
+/// The retry intervals for a failing source: at first, and once the metric counts as errored. Each
+/// measurement is a log entry, and a source can be broken for hours.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL_ERRORED: Duration = Duration::from_secs(60);
-/// Nodes read each task every 10 s, but a compromised one could flood the leader. Reports that follow the previous one
-/// sooner than this are dropped.
+/// Nodes read each task every 10 s, but a compromised one could flood the leader. Reports that
+/// follow the previous one sooner than this are dropped.
 const READ_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// The maximum number of series across all rollouts. Each takes about 500 bytes of the leader's memory, and a thousand
-/// rollouts with five metrics have a tenth as many.
+/// The maximum number of series across all rollouts. Each takes about 500 bytes of the leader's
+/// memory, and a thousand rollouts with five metrics have a tenth as many.
 const SERIES_ALL_MAX: usize = 500_000;
 
 /// What sources have reported about each rollout.
@@ -43,7 +43,8 @@ pub(crate) struct Measurer {
 struct Samples {
     requests: RequestWindow,
     tasks: TaskWindow,
-    /// How often tasks were restarted in place. Nodes report that with the status of each task, so it needs no query.
+    /// How often tasks were restarted in place. Nodes report that with the status of each task, so
+    /// it needs no query.
     restarts: TaskWindow,
     /// When the restarts were last added.
     restarts_at: ClusterTime,
@@ -80,8 +81,8 @@ impl Measurer {
         }
     }
 
-    /// Adds what a node has read from one of its tasks. A task that is not ready does not count: applications often use
-    /// far more resources while they start.
+    /// Adds what a node has read from one of its tasks. A task that is not ready does not count:
+    /// applications often use far more resources while they start.
     pub(crate) fn add_task_metrics(
         &mut self,
         view: LeaderView<'_>,
@@ -110,8 +111,8 @@ impl Measurer {
         samples.tasks.add(track, metrics, now, longest(rollout, |source| !source.is_server()));
     }
 
-    /// Adds a server's response. It's ignored if the rollout or its traffic split has changed since the query, because
-    /// it would mix data from before and after the change.
+    /// Adds a server's response. It's ignored if the rollout or its traffic split has changed since
+    /// the query, because it would mix data from before and after the change.
     pub(crate) fn add_response(
         &mut self,
         view: LeaderView<'_>,
@@ -127,8 +128,8 @@ impl Measurer {
         }
     }
 
-    /// The server queries that are due now. Those that have waited longest come first, so that servers that hang can't
-    /// starve other metrics.
+    /// The server queries that are due now. Those that have waited longest come first, so that
+    /// servers that hang can't starve other metrics.
     pub(crate) fn queries(&self, view: LeaderView<'_>) -> Vec<MetricQuery> {
         let services = view.state.services();
         let mut open: Vec<_> =
@@ -231,7 +232,8 @@ impl Samples {
             return BTreeMap::new();
         }
 
-        // While the stable revision has a nonzero traffic weight, a missing value does not count as a good one.
+        // While the stable revision has a nonzero traffic weight, a missing value does not count as
+        // a good one.
         let has_control = match rollout.from.and_then(|from| service.split.weight_of(from)) {
             Some(weight) => weight > Weight::ZERO,
             None => has_task(view, service, rollout, Track::Stable),
@@ -294,12 +296,14 @@ impl Due {
     }
 }
 
-/// The metrics that have to be measured now. Each window begins after the traffic split has changed, except those of
-/// triggers. These watch the new revision as long as it gets requests, whatever its weight.
+/// The metrics that have to be measured now. Each window begins after the traffic split has
+/// changed, except those of triggers. These watch the new revision as long as it gets requests,
+/// whatever its weight.
 fn due(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> Vec<Due> {
     let LeaderView { observed, now, .. } = view;
     let mut attempt = rollout.attempt_at.max(observed.since);
-    // No window may include a fault of the infrastructure. A rollback doesn't record when that has ended.
+    // No window may include a fault of the infrastructure. A rollback doesn't record when that has
+    // ended.
     if rollout.infrastructure_disturbance().is_some() && !rollout.phase.is_back() {
         attempt = attempt.max(rollout.undisturbed_since(now));
     }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A canary that has just received half of the traffic. Its metrics come from a Prometheus server, and its step waits
-/// for them.
+/// A canary that has just received half of the traffic. Its metrics come from a Prometheus server,
+/// and its step waits for them.
 struct Stage {
     feed: Feed,
     observer: Observer,

@@ -1,7 +1,8 @@
 //! Finds pages that worked before a release, and have only returned 500 since (ADR-057).
 //!
-//! A quiet site has too few requests for a comparison, and a probation forgives an outage of over a minute. Neither is
-//! needed for a page that the new version has never served, so a few failures of it are enough.
+//! A quiet site has too few requests for a comparison, and a probation forgives an outage of over a
+//! minute. Neither is needed for a page that the new version has never served, so a few failures of
+//! it are enough.
 
 use super::endpoints::Report;
 use crate::analysis::request_counts::{EndpointCounts, HttpEndpoint, Relapse, RequestOutcome};
@@ -203,7 +204,8 @@ impl BrokenPages {
         let watch = view.state.timings().smoke / 3;
 
         let Some((endpoint, _)) = self.failures.iter().max_by_key(|(_, count)| **count) else {
-            // A migration that has broken the old version may have broken some pages of the new one.
+            // A migration that has broken the old version may have broken some pages of the new
+            // one.
             let is_young = self.alone_since.is_some_and(|since| view.now.since(since) < watch);
             if rollout.old_pages == OldPages::Failing && rollout.is_undecided() && is_young {
                 return Standing::Doubtful("the old version fails".to_owned());

@@ -38,8 +38,8 @@ impl<'a> Context<'a> {
         self.tasks.values().any(|judged| !judged.is_new)
     }
 
-    /// Whether certain users get the new revision. They may fail more often than others for reasons of their own, so
-    /// the requests to both revisions cannot be compared.
+    /// Whether certain users get the new revision. They may fail more often than others for reasons
+    /// of their own, so the requests to both revisions cannot be compared.
     pub(super) fn has_selection_bias(&self) -> bool {
         let update = &self.service.spec.update;
         let has_rules =

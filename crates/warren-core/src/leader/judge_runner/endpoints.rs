@@ -9,17 +9,18 @@ use crate::id::NodeId;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// How many endpoints are kept between cells. Twice what a report has, so that a scanner's paths only evict each other.
+/// How many endpoints are kept between cells. Twice what a report has, so that a scanner's paths
+/// only evict each other.
 const KEPT_MAX: usize = 2 * ENDPOINTS_MAX;
 /// The fraction of an endpoint's requests that counts as its usual behavior.
 const MOSTLY: f64 = 0.8;
 /// The minimum number of requests to draw that conclusion from.
 const REQUESTS_MIN: u64 = 3;
-/// An endpoint is blamed if its share of the new version's additional bad requests is at least half, and this much more
-/// than its share of all requests.
+/// An endpoint is blamed if its share of the new version's additional bad requests is at least
+/// half, and this much more than its share of all requests.
 const BLAME_MARGIN: f64 = 0.35;
-/// An endpoint was aimed at the new version if the stable one got less than this fraction of the requests it should
-/// have.
+/// An endpoint was aimed at the new version if the stable one got less than this fraction of the
+/// requests it should have.
 const TARGETED_BELOW: f64 = 0.2;
 /// How many removed endpoints are reported.
 const FLAGS_MAX: usize = 3;
@@ -98,7 +99,8 @@ impl Endpoints {
         }
     }
 
-    /// Evicts the least busy endpoints if there are too many. Those that only ever got 4xx go first.
+    /// Evicts the least busy endpoints if there are too many. Those that only ever got 4xx go
+    /// first.
     pub(super) fn trim(&mut self) {
         if self.0.len() <= KEPT_MAX {
             return;
@@ -136,11 +138,12 @@ impl Endpoints {
 
     /// The reports without the requests that say nothing about `metric`:
     ///
-    /// - those to endpoints that don't work on the stable version either. A broken endpoint would drown out the new
-    ///   version's own errors, and a page that used to be a 404 has no latency to live up to.
+    /// - those to endpoints that don't work on the stable version either. A broken endpoint would
+    ///   drown out the new version's own errors, and a page that used to be a 404 has no latency to
+    ///   live up to.
     /// - for stalls, long polls, which would raise the threshold for all other endpoints.
-    /// - those to endpoints that a client has aimed at the new version. `odds` is how many requests the stable version
-    ///   gets for each one to the new version, or 0 without a control group.
+    /// - those to endpoints that a client has aimed at the new version. `odds` is how many requests
+    ///   the stable version gets for each one to the new version, or 0 without a control group.
     pub(super) fn comparable<'r>(
         &self,
         metric: Metric,
@@ -171,7 +174,8 @@ impl Endpoints {
         })
     }
 
-    /// The reports without the endpoints that have never worked on the stable version. Anyone can make up one of those.
+    /// The reports without the endpoints that have never worked on the stable version. Anyone can
+    /// make up one of those.
     pub(super) fn proven<'r>(&self, reports: Reports<'r>) -> Cow<'r, [Report]> {
         self.without(reports, |Pair { stable, .. }, counts| {
             let worked = stable.of(RequestOutcome::Ok) + stable.of(RequestOutcome::Redirect);
@@ -202,7 +206,8 @@ impl Endpoints {
         rest
     }
 
-    /// The endpoint that explains why `all` requests are worse in `metric`. `None` if the fault is general.
+    /// The endpoint that explains why `all` requests are worse in `metric`. `None` if the fault is
+    /// general.
     pub(super) fn culprit(&self, metric: Metric, all: &Pair) -> Option<(&HttpEndpoint, &Pair)> {
         let excess = |pair: &Pair| pair.excess(metric);
         let (endpoint, worst) =
@@ -214,8 +219,8 @@ impl Endpoints {
             .then_some((endpoint, worst))
     }
 
-    /// Describes the endpoints that worked on the stable version and now return a 4xx or a redirect. That's often
-    /// deliberate, so it's no reason to roll back.
+    /// Describes the endpoints that worked on the stable version and now return a 4xx or a
+    /// redirect. That's often deliberate, so it's no reason to roll back.
     pub(super) fn removed(&self) -> impl Iterator<Item = String> {
         let removed = self.0.iter().filter(|(_, Pair { new, stable, .. })| {
             let was = |outcome| mostly(stable, stable.of(outcome));

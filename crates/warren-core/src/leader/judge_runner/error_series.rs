@@ -11,7 +11,8 @@ use std::time::Duration;
 const CELLS_MAX: usize = 150;
 /// Fewer errors than this are never a finding.
 const ERRORS_MIN: u64 = 3;
-/// The pseudocounts of a beta prior for the earlier error rate. Without any history, a service may have failed 1%.
+/// The pseudocounts of a beta prior for the earlier error rate. Without any history, a service may
+/// have failed 1%.
 const PRIOR_ERRORS: f64 = 0.25;
 const PRIOR_REQUESTS: f64 = 25.0;
 /// The bounds on how far the error rate may rise. Between them, it may double.
@@ -61,14 +62,15 @@ pub(super) fn tolerated_rate(before: ErrorCount) -> f64 {
     let estimate =
         (before.errors as f64 + PRIOR_ERRORS) / (before.requests as f64 + PRIOR_REQUESTS);
 
-    // The prior would understate a high rate in a short history. But one error proves no rate at all: it may be the
-    // only request of a noisy client that counts.
+    // The prior would understate a high rate in a short history. But one error proves no rate at
+    // all: it may be the only request of a noisy client that counts.
     let repeated = ErrorCount { errors: before.errors.saturating_sub(1), ..before };
     let rate = estimate.max(repeated.rate());
     rate + rate.clamp(RISE_MIN, RISE_MAX)
 }
 
-/// Whether chance can't explain so many errors at this `rate`, by the likelihood ratio of a Poisson count.
+/// Whether chance can't explain so many errors at this `rate`, by the likelihood ratio of a Poisson
+/// count.
 pub(super) fn exceeds(count: ErrorCount, rate: f64) -> bool {
     let seen = count.errors as f64;
     let expected = rate * count.requests as f64;

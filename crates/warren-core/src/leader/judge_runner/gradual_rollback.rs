@@ -1,7 +1,8 @@
-//! Watches both versions during a gradual rollback, which leaves visitors on each of them for minutes.
+//! Watches both versions during a gradual rollback, which leaves visitors on each of them for
+//! minutes.
 //!
-//! The verdict on the new version is already in, so this doesn't compare the two. It only notices that one has stopped
-//! working, which takes few requests and holds for sticky users too.
+//! The verdict on the new version is already in, so this doesn't compare the two. It only notices
+//! that one has stopped working, which takes few requests and holds for sticky users too.
 
 use super::endpoints::Report;
 use crate::id::RevisionNumber;
@@ -13,11 +14,14 @@ use std::collections::VecDeque;
 const WINDOW_REQUESTS: u64 = 20;
 /// Fewer errors than this say nothing.
 const ERRORS_MIN: u64 = 8;
-/// The percentage of errors from which the new version is failing. Hastening its rollback does little harm.
+/// The percentage of errors from which the new version is failing. Hastening its rollback does
+/// little harm.
 const NEW_ERROR_THRESHOLD_PERCENT: u64 = 50;
-/// The same for the old version. It's high, so that one bad task of two or three doesn't hold up the way back.
+/// The same for the old version. It's high, so that one bad task of two or three doesn't hold up
+/// the way back.
 const OLD_ERROR_THRESHOLD_PERCENT: u64 = 85;
-/// By how many percentage points a version has to be below that to count as working, so that it doesn't flap.
+/// By how many percentage points a version has to be below that to count as working, so that it
+/// doesn't flap.
 const HYSTERESIS_PERCENT: u64 = 25;
 
 /// The latest requests to the two versions.

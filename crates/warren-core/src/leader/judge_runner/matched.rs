@@ -1,6 +1,7 @@
 //! Counts the requests that match rules send to a new revision without a traffic weight.
 //!
-//! Anybody can send those, so they're kept from the judges, whose evidence could later roll the revision back.
+//! Anybody can send those, so they're kept from the judges, whose evidence could later roll the
+//! revision back.
 
 use super::endpoints::Report;
 use super::error_series::{exceeds, tolerated_rate};
@@ -24,7 +25,8 @@ pub(super) fn count(matched: &mut Figures, reports: &[Report], is_new: impl Fn(T
     matched.rejected += cell.rejected;
 }
 
-/// Why the `matched` requests speak against the new revision, compared with those to the `stable` one.
+/// Why the `matched` requests speak against the new revision, compared with those to the `stable`
+/// one.
 pub(super) fn objection(matched: &Figures, stable: &Counts) -> Option<String> {
     let Figures { requests, errors, rejected, .. } = *matched;
 

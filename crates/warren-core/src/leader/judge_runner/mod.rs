@@ -1,10 +1,11 @@
-//! The judges of all rollouts whose requests are analysed. They live in the leader's memory, and get what the proxies
-//! of all nodes count.
+//! The judges of all rollouts whose requests are analysed. They live in the leader's memory, and
+//! get what the proxies of all nodes count.
 //!
-//! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees (`endpoints`), when
-//! slowness counts (`warm_up`), what a late outage means (`outage`), when failures are too many to count (`successes`),
-//! and when there's enough evidence to accept a version (`rollout_analysis`). `probation` watches it afterwards,
-//! and `gradual_rollback` on its way out. `broken_pages` decides quickly about pages that it has never served.
+//! [`crate::analysis::judge`] is the statistical test. This module decides which requests it sees
+//! (`endpoints`), when slowness counts (`warm_up`), what a late outage means (`outage`), when
+//! failures are too many to count (`successes`), and when there's enough evidence to accept a
+//! version (`rollout_analysis`). `probation` watches it afterwards, and `gradual_rollback` on its
+//! way out. `broken_pages` decides quickly about pages that it has never served.
 
 mod broken_pages;
 mod context;
@@ -44,19 +45,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum number of counts, of tasks and their endpoints, that wait for the end of a cell, for all rollouts
-/// together. They usually take 200 bytes each. Beyond half of this, endpoints are ignored, and beyond all of it,
-/// reports.
+/// The maximum number of counts, of tasks and their endpoints, that wait for the end of a cell, for
+/// all rollouts together. They usually take 200 bytes each. Beyond half of this, endpoints are
+/// ignored, and beyond all of it, reports.
 const COUNTS_MAX: usize = 200_000;
-/// The maximum number of rollouts for which the leader collects history at the same time. Each one takes up to 900 KB,
-/// until the new revision gets requests. Further rollouts are judged without it.
+/// The maximum number of rollouts for which the leader collects history at the same time. Each one
+/// takes up to 900 KB, until the new revision gets requests. Further rollouts are judged without
+/// it.
 const HISTORIES_MAX: usize = 100;
-/// The maximum number of rollouts whose history is read at the end of one cell. Each one takes up to 20 ms, and nodes
-/// wait for the leader in the meantime.
+/// The maximum number of rollouts whose history is read at the end of one cell. Each one takes up
+/// to 20 ms, and nodes wait for the leader in the meantime.
 const HISTORIES_AT_ONCE: usize = 10;
 
-/// A node reports every [`CELL`](crate::analysis::judge::CELL). After this long without a report, its requests are
-/// unknown.
+/// A node reports every [`CELL`](crate::analysis::judge::CELL). After this long without a report,
+/// its requests are unknown.
 const REPORT_MISSED: Duration = Duration::from_secs(7);
 
 /// The judges of all rollouts, and the reports that they have not read yet.
@@ -123,8 +125,8 @@ impl Judges {
         }
     }
 
-    /// Adds a proxy's history of a service. It only counts until the new revision gets requests. A node that reconnects
-    /// sends its history again, and counts once.
+    /// Adds a proxy's history of a service. It only counts until the new revision gets requests. A
+    /// node that reconnects sends its history again, and counts once.
     pub(crate) fn add_history(
         &mut self,
         view: LeaderView<'_>,
@@ -169,7 +171,8 @@ impl Judges {
         standings
     }
 
-    /// Returns how the pages do that worked before each rollout. Call this before each [`Self::end_cell`].
+    /// Returns how the pages do that worked before each rollout. Call this before each
+    /// [`Self::end_cell`].
     pub(crate) fn page_standings(
         &mut self,
         view: LeaderView<'_>,
@@ -195,7 +198,8 @@ impl Judges {
         standings
     }
 
-    /// Returns how the versions in gradual rollbacks respond. Call this before each [`Self::end_cell`].
+    /// Returns how the versions in gradual rollbacks respond. Call this before each
+    /// [`Self::end_cell`].
     pub(crate) fn rollback_responses(
         &mut self,
         view: LeaderView<'_>,
@@ -233,7 +237,8 @@ impl Judges {
             let tasks = tasks_in_traffic(view, service, rollout);
             let mut reports = reports.remove(&service.spec.name).unwrap_or_default();
 
-            // The count is incomplete without a ready task, because requests are then rejected rather than counted.
+            // The count is incomplete without a ready task, because requests are then rejected
+            // rather than counted.
             let is_complete = silent.is_none() && !tasks.is_empty();
             let mut rate = old_rates.remove(&rollout.id).unwrap_or_default();
             rate.add(total_requests(&reports), is_complete);
@@ -252,7 +257,8 @@ impl Judges {
             let mut analysis = match old_analyses.remove(&rollout.id) {
                 Some(analysis) if analysis.attempt == rollout.attempt => analysis,
                 _ if knows_readiness(view, service) => RolloutAnalysis::new(&context),
-                // Wait until a new leader knows which tasks are ready, or it would seem that no stable one is left.
+                // Wait until a new leader knows which tasks are ready, or it would seem that no
+                // stable one is left.
                 _ => continue,
             };
 
@@ -303,8 +309,8 @@ fn is_history_warm(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -
         .all(|task| task.created.after(HISTORY_SPAN) <= view.now)
 }
 
-/// The tasks of both revisions that get requests now. While a node is silent, the requests to its tasks may fail, which
-/// says nothing about them.
+/// The tasks of both revisions that get requests now. While a node is silent, the requests to its
+/// tasks may fail, which says nothing about them.
 fn tasks_in_traffic(
     view: LeaderView<'_>,
     service: &Service,
@@ -328,8 +334,8 @@ fn tasks_in_traffic(
     tasks.map(|task| (task.id, judged(task))).collect()
 }
 
-/// The tasks of the stable revision whose history is read: those that have run for as long as proxies remember, or all
-/// of them if none has. If there are many, only the first ones.
+/// The tasks of the stable revision whose history is read: those that have run for as long as
+/// proxies remember, or all of them if none has. If there are many, only the first ones.
 fn stable_tasks(view: LeaderView<'_>, service: &Service, rollout: &Rollout) -> BTreeSet<TaskId> {
     let is_stable = |task: &&Arc<Task>| Some(task.revision) == rollout.from && task.is_routable();
     let tasks = view.state.tasks_of(service.id).filter(is_stable);
@@ -349,8 +355,8 @@ fn knows_readiness(view: LeaderView<'_>, service: &Service) -> bool {
     })
 }
 
-/// Whether the smoke test has followed the new revision's redirects to a page, as from `/` to `/en/`. Counts alone
-/// can't tell that from a redirect loop.
+/// Whether the smoke test has followed the new revision's redirects to a page, as from `/` to
+/// `/en/`. Counts alone can't tell that from a redirect loop.
 fn redirects_on_purpose(service: &Service, rollout: &Rollout) -> bool {
     let report = |number| service.revisions.get(&number)?.smoke.as_ref();
     let Some(new) = report(rollout.to) else { return false };

@@ -1,7 +1,7 @@
 //! Watches a version that has passed a comparison with the old one, and now has all traffic.
 //!
-//! The cause of new failures is then probably elsewhere: a dependency, or one client that keeps retrying. So it takes a
-//! high failure rate, for longer than a failover takes, to roll back.
+//! The cause of new failures is then probably elsewhere: a dependency, or one client that keeps
+//! retrying. So it takes a high failure rate, for longer than a failover takes, to roll back.
 
 use crate::analysis::judge::{Finding, Metric, Requests, Sides, WAYS};
 use crate::analysis::request_counts::Counts;
@@ -30,8 +30,8 @@ struct Streak {
 }
 
 impl Outage {
-    /// Adds the requests of a cell. `stable` are all those of the stable version, and `slow` its quantiles. Returns a
-    /// finding once the outage has lasted too long.
+    /// Adds the requests of a cell. `stable` are all those of the stable version, and `slow` its
+    /// quantiles. Returns a finding once the outage has lasted too long.
     pub(super) fn add(
         &mut self,
         metric: Metric,
@@ -66,7 +66,8 @@ impl Outage {
         Some(Finding { metric, requests, way, slow, past_limit: None })
     }
 
-    /// Whether the latest requests were bad, so recently that the rollout should wait for the next ones.
+    /// Whether the latest requests were bad, so recently that the rollout should wait for the next
+    /// ones.
     pub(super) fn is_ongoing(&self, now: ClusterTime) -> bool {
         self.ongoing.is_some_and(|streak| now.since(streak.since) < LASTING * 3)
     }

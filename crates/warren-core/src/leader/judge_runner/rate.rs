@@ -5,8 +5,8 @@ use crate::id::NodeId;
 use crate::state::State;
 use std::collections::BTreeSet;
 
-/// Below this many requests per second, a service is *quiet*: a minute's comparison would only find a version that
-/// fails nearly everything, which the smoke test does sooner.
+/// Below this many requests per second, a service is *quiet*: a minute's comparison would only find
+/// a version that fails nearly everything, which the smoke test does sooner.
 const QUIET_BELOW: f64 = 2.0;
 /// How many cells of the proxies' history count: a minute.
 const HISTORY_CELLS: usize = 30;

@@ -1,5 +1,5 @@
-//! Notices that both versions fail far more than before the rollout, as when the new one poisons a shared cache. A
-//! comparison of the two can't.
+//! Notices that both versions fail far more than before the rollout, as when the new one poisons a
+//! shared cache. A comparison of the two can't.
 
 use super::endpoints::Pair;
 use super::error_series::{ErrorSeries, exceeds, tolerated_rate};
@@ -7,7 +7,8 @@ use crate::objects::baseline::ErrorCount;
 use crate::units::percent;
 use std::time::Duration;
 
-/// By how much the error rate must exceed what's tolerated. The cause may well be elsewhere, so it's a lot.
+/// By how much the error rate must exceed what's tolerated. The cause may well be elsewhere, so
+/// it's a lot.
 const MARGIN: f64 = 0.05;
 
 /// The requests to both versions while they share the traffic.
@@ -23,7 +24,8 @@ pub(super) struct SharedFault {
 }
 
 impl SharedFault {
-    /// Adds a cell. Returns the reason to roll back once the failures have lasted longer than an `outage`.
+    /// Adds a cell. Returns the reason to roll back once the failures have lasted longer than an
+    /// `outage`.
     pub(super) fn add(
         &mut self,
         cell: &Pair,
@@ -36,8 +38,8 @@ impl SharedFault {
         self.new.push(&cell.new);
         self.stable.push(&cell.stable);
 
-        // Require the new version to fail too. If only the old one fails, perhaps on a migrated database, the new one
-        // is the cure.
+        // Require the new version to fail too. If only the old one fails, perhaps on a migrated
+        // database, the new one is the cure.
         let tolerated = tolerated_rate(before) + MARGIN;
         let window = outage / 4;
         let recent = self.combined.recent(window);

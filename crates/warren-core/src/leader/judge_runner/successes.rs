@@ -1,7 +1,8 @@
 //! Detects a version that serves almost no requests successfully.
 //!
-//! The judges count failures, which needs a few requests every block, and which a client can drown out by sending many
-//! failing requests of its own. It can't take away the successful responses of others.
+//! The judges count failures, which needs a few requests every block, and which a client can drown
+//! out by sending many failing requests of its own. It can't take away the successful responses of
+//! others.
 
 use super::endpoints::Pair;
 use crate::analysis::judge::{Finding, Metric, Sides, WAYS};
@@ -9,16 +10,19 @@ use crate::analysis::request_counts::Counts;
 
 /// The minimum number of responses to conclude anything from.
 const RESPONSES_MIN: u64 = 5;
-/// If the stable version's rate of bad responses is below this, that many without a successful one are a finding.
+/// If the stable version's rate of bad responses is below this, that many without a successful one
+/// are a finding.
 const STABLE_RATE_MAX: f64 = 0.1;
-/// How many successful responses a version without any should have had, however many others there were.
+/// How many successful responses a version without any should have had, however many others there
+/// were.
 const MISSED: f64 = 15.0;
 
 /// The new version's successful responses while there's a control group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Successes {
     actual: u64,
-    /// The expected number at the stable version's rate, stratified by cell as in the Mantel-Haenszel test.
+    /// The expected number at the stable version's rate, stratified by cell as in the
+    /// Mantel-Haenszel test.
     expected: f64,
 }
 
@@ -35,8 +39,8 @@ impl Successes {
         }
     }
 
-    /// A finding if the new version has had no successful response, or clearly fewer than half of those it should have.
-    /// `all` are the requests since the rollout began.
+    /// A finding if the new version has had no successful response, or clearly fewer than half of
+    /// those it should have. `all` are the requests since the rollout began.
     pub(super) fn finding(&self, all: &Pair) -> Option<Finding> {
         let Pair { new, stable, .. } = all;
         let are_mostly_errors = 2 * new.errors() > new.unsuccessful();

@@ -1,7 +1,8 @@
 //! Tells a version that is slow from one that is still warming up.
 //!
-//! A JIT compiler or an empty cache makes a healthy version slow for minutes, and only waiting shows the difference. So
-//! while the new tasks are young, slowness only holds the rollout. It's a reason to roll back once they've warmed up.
+//! A JIT compiler or an empty cache makes a healthy version slow for minutes, and only waiting
+//! shows the difference. So while the new tasks are young, slowness only holds the rollout. It's a
+//! reason to roll back once they've warmed up.
 
 use crate::analysis::judge::{Finding, QUANTILES};
 use crate::analysis::request_counts::Histogram;
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 /// The smallest difference in latency that users notice.
 const NOTICEABLE: Duration = Duration::from_millis(25);
-/// A version whose latency has fallen to this fraction of its initial value is still improving. Chance rarely does
-/// that.
+/// A version whose latency has fallen to this fraction of its initial value is still improving.
+/// Chance rarely does that.
 const IMPROVED: f64 = 0.75;
 /// How many responses it takes to tell.
 const SAMPLE_MIN: u64 = 50;
@@ -39,7 +40,8 @@ pub(super) struct WarmUp {
     window_began: Option<ClusterTime>,
     /// The latency at the first findings.
     first: Option<Histogram>,
-    /// How much slower it was at the last finding. Absent once it has recovered from a noticeable one.
+    /// How much slower it was at the last finding. Absent once it has recovered from a noticeable
+    /// one.
     slower: Option<String>,
     hold: Option<Hold>,
 }
@@ -63,8 +65,9 @@ impl WarmUp {
         self.window.merge(latency);
     }
 
-    /// Notes the time, and whether a new task has warmed up. Returns true if the evidence so far no longer applies,
-    /// because the first task just has, or because the version has recovered. The judge must then restart.
+    /// Notes the time, and whether a new task has warmed up. Returns true if the evidence so far no
+    /// longer applies, because the first task just has, or because the version has recovered. The
+    /// judge must then restart.
     pub(super) fn tick(&mut self, has_warm: bool, now: ClusterTime) -> bool {
         let has_recovered = self.hold.is_some_and(|hold| hold.since.after(hold.length) <= now);
         if has_recovered {
@@ -101,8 +104,8 @@ impl WarmUp {
         self.first.is_some()
     }
 
-    /// How long a task needs that starts after the first one has warmed up, given the usual `warm_up`. If the first was
-    /// slow, it may have needed the extension.
+    /// How long a task needs that starts after the first one has warmed up, given the usual
+    /// `warm_up`. If the first was slow, it may have needed the extension.
     pub(super) fn of_later_tasks(&self, warm_up: Duration) -> Duration {
         if self.was_slow() { warm_up.mul_f64(EXTENSION) } else { warm_up }
     }
@@ -112,8 +115,8 @@ impl WarmUp {
         self.hold.is_some()
     }
 
-    /// Assesses a finding that the new version is slower in one of the quantiles. The judge must restart afterwards.
-    /// `warm_up` is the usual length of the warm-up.
+    /// Assesses a finding that the new version is slower in one of the quantiles. The judge must
+    /// restart afterwards. `warm_up` is the usual length of the warm-up.
     pub(super) fn assess(
         &mut self,
         finding: &Finding,
@@ -126,8 +129,8 @@ impl WarmUp {
         let window = std::mem::take(&mut self.window);
         let window_began = self.window_began.take().unwrap_or(now);
 
-        // Check the lower quantiles too, because a general slowdown is found in the tail first. Check p99 only if the
-        // finding is about it, because it's mostly noise in one window.
+        // Check the lower quantiles too, because a general slowdown is found in the tail first.
+        // Check p99 only if the finding is about it, because it's mostly noise in one window.
         let stable_quantiles = finding.slow.map(Histogram::upper_end);
         let is_noticeable =
             |way: &usize| quantile(&window, *way) >= stable_quantiles[*way] + NOTICEABLE;
@@ -141,8 +144,8 @@ impl WarmUp {
 
         let Some(way) = noticeable_way else { return LatencyVerdict::Continue };
         if let Some(warm_since) = self.warm_since {
-            // Latency drifts with the load, so a comparison with history only fails a version that was slow from the
-            // start.
+            // Latency drifts with the load, so a comparison with history only fails a version that
+            // was slow from the start.
             if !has_control && !self.holds() {
                 return LatencyVerdict::Continue;
             }
@@ -161,7 +164,8 @@ impl WarmUp {
         let length = (now.since(window_began) * 3).clamp(RECOVERED_MIN, RECOVERED_MIN * 4);
         self.hold = Some(Hold { since: now, length });
 
-        // The first findings are the reference for any improvement. Later, a window that's too small carries over.
+        // The first findings are the reference for any improvement. Later, a window that's too
+        // small carries over.
         let first = self.first.get_or_insert_default();
         if self.warm_since.is_none() && first.total() < SAMPLE_MIN {
             first.merge(&window);

@@ -1,9 +1,9 @@
 //! Indirect probes, as in SWIM: chooses which peers probe a silent node, and evaluates the results.
 //!
-//! A leader that doesn't hear from a node can't tell a dead machine from a broken link. So once per lease, it asks two
-//! other nodes to probe it. If either reaches it, the node is alive: it stays suspect beyond the grace period, up to
-//! [`VOUCHED_MAX`], and its tasks stay where they are. If no peer is available, responds or reaches the node, the
-//! cluster behaves as if there were no probes.
+//! A leader that doesn't hear from a node can't tell a dead machine from a broken link. So once per
+//! lease, it asks two other nodes to probe it. If either reaches it, the node is alive: it stays
+//! suspect beyond the grace period, up to [`VOUCHED_MAX`], and its tasks stay where they are. If no
+//! peer is available, responds or reaches the node, the cluster behaves as if there were no probes.
 
 use super::last_heard;
 use crate::id::NodeId;
@@ -16,16 +16,18 @@ use crate::timings::Leases;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The number of peers that probe each suspect. With only one, its own link may be the broken one. A third adds little.
+/// The number of peers that probe each suspect. With only one, its own link may be the broken one.
+/// A third adds little.
 pub const PEERS: usize = 2;
-/// The longest silence for which other nodes can keep a node up: as long as a switch or a rack takes to come back. If
-/// the leader cannot start or stop tasks on a node for longer, the node blocks rollouts. Its tasks are then more useful
-/// elsewhere.
+/// The longest silence for which other nodes can keep a node up: as long as a switch or a rack
+/// takes to come back. If the leader cannot start or stop tasks on a node for longer, the node
+/// blocks rollouts. Its tasks are then more useful elsewhere.
 pub const VOUCHED_MAX: Duration = Duration::from_secs(60);
-/// How long a probe result is valid, in leases from when the leader requested it. The next result must arrive by then.
+/// How long a probe result is valid, in leases from when the leader requested it. The next result
+/// must arrive by then.
 const VALID_LEASES: u32 = 2;
-/// The maximum number of suspects to probe per lease. If there are more, their common cause is probably the leader
-/// itself, and the brake is active.
+/// The maximum number of suspects to probe per lease. If there are more, their common cause is
+/// probably the leader itself, and the brake is active.
 pub const SUSPECTS_MAX: usize = 100;
 
 impl Probes {
@@ -37,8 +39,8 @@ impl Probes {
         fresh.map(|(peer, _)| *peer).collect()
     }
 
-    /// Until when the probe results keep a node up that was last heard from at `heard`. `None` if no node has reached
-    /// it.
+    /// Until when the probe results keep a node up that was last heard from at `heard`. `None` if
+    /// no node has reached it.
     pub(super) fn keep_until(&self, heard: ClusterTime, lease: Duration) -> Option<ClusterTime> {
         let last = self.reached().values().max()?;
         Some(last.after(lease.saturating_mul(VALID_LEASES)).min(heard.after(VOUCHED_MAX)))
@@ -56,7 +58,8 @@ pub struct ProbeRequest {
     pub peers: Vec<NodeId>,
 }
 
-/// The probes that the leader on node `leader` must request at `now`. Each silent node is probed once per lease.
+/// The probes that the leader on node `leader` must request at `now`. Each silent node is probed
+/// once per lease.
 #[must_use]
 pub fn due(
     state: &State,
@@ -105,9 +108,10 @@ pub fn due(
     requests
 }
 
-/// Chooses up to [`PEERS`] of `peers`. They should run on other machines than the suspect and each other. Managers come
-/// first, since a worker may lie. Next come nodes with few labels in common, since a shared label may be a rack or a
-/// zone. A hash breaks ties, so that each suspect has its own peers, which stay the same.
+/// Chooses up to [`PEERS`] of `peers`. They should run on other machines than the suspect and each
+/// other. Managers come first, since a worker may lie. Next come nodes with few labels in common,
+/// since a shared label may be a rack or a zone. A hash breaks ties, so that each suspect has its
+/// own peers, which stay the same.
 fn choose(suspect: &Node, peers: &[&Node]) -> Vec<NodeId> {
     let mut chosen: Vec<&Node> = Vec::new();
     while chosen.len() < PEERS {

@@ -43,8 +43,8 @@ impl Site {
         self.nodes[self.nodes.len() - 1]
     }
 
-    /// Advances time by one step. Every node but the silent one sends a heartbeat, and probes return what `reaches`
-    /// says.
+    /// Advances time by one step. Every node but the silent one sends a heartbeat, and probes
+    /// return what `reaches` says.
     fn step(&mut self, reaches: impl Fn(NodeId) -> Option<bool>) -> LeaseChanges {
         self.now = self.now.after(Duration::from_millis(STEP));
         let now = self.now;
@@ -64,8 +64,8 @@ impl Site {
         check_leases(&self.feed.state, self.observer.observed(), now, LEASES)
     }
 
-    /// How long the node had been silent when it was marked down, in milliseconds. `None` if it's still up after two
-    /// minutes.
+    /// How long the node had been silent when it was marked down, in milliseconds. `None` if it's
+    /// still up after two minutes.
     fn down_after(&mut self, reaches: impl Fn(NodeId, u64) -> Option<bool>) -> Option<u64> {
         (0..120_000 / STEP).map(|nth| (nth + 1) * STEP).find(|silence| {
             let changes = self.step(|peer| reaches(peer, *silence));
@@ -127,7 +127,8 @@ fn drain_overrides_successful_probes() {
     assert_eq!(site.step(|_| Some(true)).commands, [Command::SetNodeUp { node, up: false }]);
 }
 
-/// Otherwise a task that stops for lack of a leader would stay in DNS, without a replacement, for the full minute.
+/// Otherwise a task that stops for lack of a leader would stay in DNS, without a replacement, for
+/// the full minute.
 #[test]
 fn probes_keep_node_up_only_until_stop_after() {
     for (span, down) in [(20, 20_000), (5, 9_000), (300, 60_000)] {

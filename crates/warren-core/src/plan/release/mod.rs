@@ -1,7 +1,8 @@
 //! Decides the next transitions of a release (ADR-034).
 //!
-//! A member gets its new spec as soon as its dependencies meet their conditions, and its ordinary rollout does the
-//! rest. After a failure, the members that were changed return to their old specs, dependents first.
+//! A member gets its new spec as soon as its dependencies meet their conditions, and its ordinary
+//! rollout does the rest. After a failure, the members that were changed return to their old specs,
+//! dependents first.
 
 mod data;
 mod rollback;
@@ -26,8 +27,8 @@ use crate::units::Span;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a new service may keep failing before its release does. Many compose files have no `depends_on`, and rely
-/// on restarts until the database is up.
+/// How long a new service may keep failing before its release does. Many compose files have no
+/// `depends_on`, and rely on restarts until the database is up.
 const FIRST_START_GRACE: Duration = Duration::from_secs(30);
 
 pub(super) fn plan(planner: &mut Planner<'_>, app: &App) {
@@ -110,8 +111,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         transitions
     }
 
-    /// The first dependency that `step` waits for. `earlier` has the same for all steps before it, which include its
-    /// dependencies.
+    /// The first dependency that `step` waits for. `earlier` has the same for all steps before it,
+    /// which include its dependencies.
     fn blocker_of(&self, step: &Step, earlier: &[Option<Blocker>]) -> Option<Blocker> {
         for (name, condition) in &step.member.after {
             let Some((index, dependency)) = self.release.step(name) else { continue };
@@ -133,8 +134,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         None
     }
 
-    /// Why the release must not begin anything new: a transfer, a freeze, or a failure that somebody has to decide
-    /// about. None of them stops a rollback.
+    /// Why the release must not begin anything new: a transfer, a freeze, or a failure that
+    /// somebody has to decide about. None of them stops a rollback.
     fn reason_to_hold(&self) -> Option<String> {
         if self.release.restores.is_some() {
             return None;
@@ -180,8 +181,9 @@ impl<'a> ReleasePlanner<'_, 'a> {
         Some("waiting for the smoke test of the running version, for comparison".to_owned())
     }
 
-    /// Holds a step while one of its peers changes, so that they keep their quorum. `planned` are the transitions of
-    /// this round. A peer that isn't ready has nothing to lose, and the others may need it to become ready themselves.
+    /// Holds a step while one of its peers changes, so that they keep their quorum. `planned` are
+    /// the transitions of this round. A peer that isn't ready has nothing to lose, and the others
+    /// may need it to become ready themselves.
     fn await_peer(&self, step: &Step, planned: &[Transition]) -> Option<String> {
         let serves = |step: &Step| {
             self.service(step)
@@ -194,7 +196,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         for (index, other) in self.release.steps.iter().enumerate() {
             let is_changing = other.progress == Progress::Updating
                 || planned.contains(&Transition::Step(index, Progress::Updating));
-            // One that's down goes first. With the same dependencies, it can't be waiting for this step.
+            // One that's down goes first. With the same dependencies, it can't be waiting for this
+            // step.
             let goes_first = other.progress == Progress::Pending
                 && other.member.after == step.member.after
                 && !serves(other);
@@ -212,7 +215,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         None
     }
 
-    /// Holds a step that would interrupt a migration which wasn't running when the release was checked.
+    /// Holds a step that would interrupt a migration which wasn't running when the release was
+    /// checked.
     fn await_migration(&self, step: &Step) -> Option<String> {
         let service = self.service(step)?;
         let name = &service.spec.name;
@@ -222,7 +226,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
             return None;
         }
 
-        // Within one release, `depends_on` decides the order: the other service may need this step to finish starting.
+        // Within one release, `depends_on` decides the order: the other service may need this step
+        // to finish starting.
         let migrating = self.planner.state.migration_using(&service)?;
         let rollout = migrating.rollout.as_ref().map(|rollout| rollout.id);
         let has_started_it = |other: &Step| {
@@ -316,12 +321,14 @@ impl<'a> ReleasePlanner<'_, 'a> {
         if Some(service.current) != step.revision {
             return Some(match step_rollout.and_then(|rollout| rollout.abort.as_ref()) {
                 Some(abort) => Transition::Fail(index, abort.reason.clone()),
-                // Somebody else has changed the service. End without a rollback, which would undo their hotfix.
+                // Somebody else has changed the service. End without a rollback, which would undo
+                // their hotfix.
                 None => Transition::End(Outcome::Superseded),
             });
         }
 
-        // Fail a stalled rollback only after a deadline: this release may be repairing its cause, such as a database.
+        // Fail a stalled rollback only after a deadline: this release may be repairing its cause,
+        // such as a database.
         let is_stalled =
             service.rollout.as_ref().is_some_and(|rollout| rollout.phase == Phase::RollbackStalled);
         if is_stalled && self.has_passed(step.since.after(service.spec.update.healthy_deadline)) {
@@ -343,7 +350,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         Some(Transition::Step(index, Progress::Done))
     }
 
-    /// Fails a step whose rollout has failed, once restarts have had [`FIRST_START_GRACE`] to recover from that.
+    /// Fails a step whose rollout has failed, once restarts have had [`FIRST_START_GRACE`] to
+    /// recover from that.
     fn check_failed_start(
         &mut self,
         index: usize,
@@ -379,7 +387,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         self.wait(step, "waiting until its new tasks are ready".to_owned())
     }
 
-    /// Whether a step only adds or restarts tasks, so that no rollout watches them, and some aren't ready yet.
+    /// Whether a step only adds or restarts tasks, so that no rollout watches them, and some aren't
+    /// ready yet.
     fn has_unready_new_tasks(&self, step: &Step, service: &Service) -> bool {
         let before = step.before.as_ref().and_then(|before| before.mode.replicas());
         let is_ready = |task: &TaskView<'_>| {
@@ -426,7 +435,8 @@ impl<'a> ReleasePlanner<'_, 'a> {
         Some(Transition::Step(index, Progress::Running))
     }
 
-    /// Stops a service for a job, as soon as its nodes have the image that it will start with afterwards.
+    /// Stops a service for a job, as soon as its nodes have the image that it will start with
+    /// afterwards.
     fn stop_for_job(&mut self, index: usize, service: &Service) -> Option<Transition> {
         let step = &self.release.steps[index];
         let prefetches = Prefetches::of(self.planner.state, service, self.tasks(service));

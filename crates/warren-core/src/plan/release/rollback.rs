@@ -1,4 +1,5 @@
-//! Rolls back a failed release, dependents first. A member keeps its new spec if going back could harm data.
+//! Rolls back a failed release, dependents first. A member keeps its new spec if going back could
+//! harm data.
 
 use super::ReleasePlanner;
 use crate::objects::app::{Outcome, Progress, Step, Transition};
@@ -20,7 +21,8 @@ impl ReleasePlanner<'_, '_> {
             return vec![Transition::End(Outcome::Failed)];
         }
 
-        // Whether each step, or anything that depends on it, still has to go back. Dependents come later in `steps`.
+        // Whether each step, or anything that depends on it, still has to go back. Dependents come
+        // later in `steps`.
         let mut is_busy = vec![false; steps.len()];
         let mut transitions = Vec::new();
         for (index, step) in steps.iter().enumerate().rev() {
@@ -53,8 +55,9 @@ impl ReleasePlanner<'_, '_> {
         afterwards::end_release(self.planner, self.app, self.release, outcome)
     }
 
-    /// Keeps a service that was stopped for a job down while a new image is leaving the data that they share. Its held
-    /// requests would write there at once, and the node can't tell that from a conversion by the new image.
+    /// Keeps a service that was stopped for a job down while a new image is leaving the data that
+    /// they share. Its held requests would write there at once, and the node can't tell that from a
+    /// conversion by the new image.
     fn delay_restarts(&mut self, planned: Vec<Transition>) -> Vec<Transition> {
         let mut transitions = Vec::new();
         for transition in &planned {
@@ -91,7 +94,8 @@ impl ReleasePlanner<'_, '_> {
 
     /// Whether the release is undone, rather than left as it is.
     fn may_roll_back(&self, failed: Option<&Step>) -> bool {
-        // Either it has changed no service yet, or the newer images would migrate the restored data again.
+        // Either it has changed no service yet, or the newer images would migrate the restored data
+        // again.
         if self.release.restores_data() {
             return false;
         }
@@ -137,7 +141,8 @@ impl ReleasePlanner<'_, '_> {
         Some(Transition::Step(index, Progress::Reverting))
     }
 
-    /// The running job for which a step's service was stopped. Only its end tells whether the old image may start.
+    /// The running job for which a step's service was stopped. Only its end tells whether the old
+    /// image may start.
     fn converting_job(&self, step: &Step) -> Option<ServiceName> {
         let spec = &step.member.spec;
         if step.progress != Progress::Stopped || !spec.guards_mounts() {
@@ -152,7 +157,8 @@ impl ReleasePlanner<'_, '_> {
         Some(self.release.steps.iter().find(is_converting)?.member.spec.name.clone())
     }
 
-    /// A service that's running a migration, and would lose its database if the step's `service` went back.
+    /// A service that's running a migration, and would lose its database if the step's `service`
+    /// went back.
     fn run_in_the_way(
         &self,
         step: &Step,
@@ -167,7 +173,8 @@ impl ReleasePlanner<'_, '_> {
         Some(self.planner.state.run_using(service)?.spec.name.clone())
     }
 
-    /// Holds the rollback of a database for the run of `client`. If that takes too long, the database stays as it is.
+    /// Holds the rollback of a database for the run of `client`. If that takes too long, the
+    /// database stays as it is.
     fn await_run(&mut self, index: usize, client: &ServiceName) -> Option<Transition> {
         let step = &self.release.steps[index];
         let since = self.release.changed.max(self.planner.observed.since);
@@ -249,7 +256,8 @@ impl ReleasePlanner<'_, '_> {
         Some(format!("it runs the same image as {}", tied.member.spec.name))
     }
 
-    /// A service that gave a published port to `front` and won't roll back. Its new image may not serve that port.
+    /// A service that gave a published port to `front` and won't roll back. Its new image may not
+    /// serve that port.
     fn kept_backend(&self, front: &Service, failed: Option<&Step>) -> Option<&ServiceName> {
         for moved in &self.release.moved_ports {
             let Some((_, step)) = self.release.step(&moved.from) else { continue };
@@ -265,13 +273,15 @@ impl ReleasePlanner<'_, '_> {
         None
     }
 
-    /// Whether a service with data has started with a new image that isn't to blame, like an upgraded database.
+    /// Whether a service with data has started with a new image that isn't to blame, like an
+    /// upgraded database.
     fn is_upgraded_store(&self, step: &Step, service: &Service, failed: Option<&Step>) -> bool {
         let new = &step.member.spec.template;
         let is_blamed = failed.is_some_and(|failed| failed.member.spec.template.has_image_of(new));
         let may_return = service.spec.update.on_changed_data == OnChangedData::Rollback;
 
-        // Its files may be converted as soon as the new image has started, whether it became ready or not.
+        // Its files may be converted as soon as the new image has started, whether it became ready
+        // or not.
         let has_started =
             |task: &TaskView<'_>| task.revision == service.current && task.is_routable();
         let has_run = service.spec.template.has_image_of(new)
@@ -280,7 +290,8 @@ impl ReleasePlanner<'_, '_> {
         step.changes_image_of_data() && has_run && !is_blamed && !may_return
     }
 
-    /// A service with changed mounts that Warren may yet restore. That decides what the release has to keep.
+    /// A service with changed mounts that Warren may yet restore. That decides what the release has
+    /// to keep.
     fn restoring_service(&self) -> Option<ServiceName> {
         let mut services = self.release.steps.iter().filter_map(|step| self.service(step));
         let restoring = services.find(|service| {
@@ -293,8 +304,8 @@ impl ReleasePlanner<'_, '_> {
         Some(restoring.spec.name.clone())
     }
 
-    /// A service that may be migrating, within its deadline, and has the step's new image or may use its `service` as a
-    /// database. It may be that service itself.
+    /// A service that may be migrating, within its deadline, and has the step's new image or may
+    /// use its `service` as a database. It may be that service itself.
     fn migration_in_the_way(&self, step: &Step, service: &Service) -> Option<ServiceName> {
         let state = self.planner.state;
         let client = if step.changes_template() { state.migration_using(service) } else { None };

@@ -1,5 +1,5 @@
-//! Tests of the planner. A model cluster applies its plans, with losses and delays, and must converge: everything
-//! wanted runs and nothing is left to plan.
+//! Tests of the planner. A model cluster applies its plans, with losses and delays, and must
+//! converge: everything wanted runs and nothing is left to plan.
 
 mod disconnect;
 mod images;
@@ -128,8 +128,8 @@ impl World {
             let settings = live.map_or(&was.spec.update, |live| &live.settings);
             let limits = ReplacementLimits::new(settings, &was.spec.template, report.desired);
             let serving = |state| serving(state, &self.observed, service.id);
-            // Tasks that outlast a drain deadline are evicted regardless of the limits, as are those that no other node
-            // can replace.
+            // Tasks that outlast a drain deadline are evicted regardless of the limits, as are
+            // those that no other node can replace.
             let evicted = |task: &Task| {
                 let node = before.node(task.node);
                 let drains = node.is_some_and(|node| node.availability == Availability::Drain);
@@ -312,7 +312,8 @@ pub(super) fn perform(world: &mut World, web: ServiceId, op: &Op) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// After any sequence of operations and crashes a quiet system reaches desired = running with an empty plan.
+    /// After any sequence of operations and crashes a quiet system reaches desired = running with
+    /// an empty plan.
     #[test]
     fn idle_cluster_converges(ops in prop::collection::vec(op(), 0..40)) {
         let mut world = World::new();
@@ -372,7 +373,8 @@ fn an_update_never_serves_with_fewer_tasks() {
     assert_eq!(most, 5, "max_surge is 1");
 }
 
-/// A service of 12 tasks, this many seconds after the start of an update that replaces one at a time.
+/// A service of 12 tasks, this many seconds after the start of an update that replaces one at a
+/// time.
 fn updated_for(seconds: usize, drain: Duration) -> (World, ServiceId) {
     let mut world = World::new();
     let web = world.feed.create("web", 12);
@@ -390,7 +392,8 @@ fn updated_for(seconds: usize, drain: Duration) -> (World, ServiceId) {
 
 #[test]
 fn tasks_that_have_left_traffic_do_not_delay_the_next_ones() {
-    // The world needs three seconds for a task: to start it, to count it, and to take the old one out of traffic.
+    // The world needs three seconds for a task: to start it, to count it, and to take the old one
+    // out of traffic.
     let (world, web) = updated_for(45, Duration::ZERO);
     let new = world.feed.state.tasks_of(web).filter(|task| task.revision.0 == 2);
     assert_eq!(new.filter(|task| task.is_routable()).count(), 12);
@@ -572,8 +575,8 @@ fn a_drained_task_stops_only_after_every_ack_and_the_ttl() {
     assert!(next.wake_at.unwrap() <= since.after(given_up + let_go));
 }
 
-/// The simulator doesn't need this rule, because a DNS server that misses the start of a rollout also loses its traffic
-/// lease, and then uses the short TTL by itself.
+/// The simulator doesn't need this rule, because a DNS server that misses the start of a rollout
+/// also loses its traffic lease, and then uses the short TTL by itself.
 #[test]
 fn new_leader_waits_for_the_long_ttl_during_a_rollout() {
     let mut world = World::new();

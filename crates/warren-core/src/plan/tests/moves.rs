@@ -1,4 +1,5 @@
-//! Tests of `warren rebalance`: it only improves the spread, respects all limits, and converges in one pass.
+//! Tests of `warren rebalance`: it only improves the spread, respects all limits, and converges in
+//! one pass.
 
 use super::World;
 use crate::command::{Command, Rejection};
@@ -154,7 +155,8 @@ fn wanted() -> impl Strategy<Value = Wanted> {
         })
 }
 
-/// Nodes in two zones, services with limits and constraints, and nodes that were unavailable for a while.
+/// Nodes in two zones, services with limits and constraints, and nodes that were unavailable for a
+/// while.
 fn lived_through(services: &[Wanted], away: &[usize]) -> World {
     const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
     let mut world = World::with_nodes(&NAMES);

@@ -1,5 +1,5 @@
-//! Tests of planning with volumes: no task starts without its predecessors' data, and an exclusive volume never has two
-//! writers.
+//! Tests of planning with volumes: no task starts without its predecessors' data, and an exclusive
+//! volume never has two writers.
 
 use super::{Op, World, op, perform};
 use crate::command::{Command, TaskEdge};

@@ -8,8 +8,9 @@ use crate::units::{Weight, span};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How many requests the new revision needs before an error rate of 50%, or of 5%, is detected, for each block that
-/// would suffice at a high request rate. Measured with a quarter of the traffic (`docs/reference/statistics.md`).
+/// How many requests the new revision needs before an error rate of 50%, or of 5%, is detected, for
+/// each block that would suffice at a high request rate. Measured with a quarter of the traffic
+/// (`docs/reference/statistics.md`).
 const REQUESTS_IF_HALF_FAIL: u32 = 5;
 const REQUESTS_IF_5_PERCENT_FAIL: u32 = 42;
 /// A block lasts until each new task can expect this many requests.
@@ -26,7 +27,8 @@ const SUGGESTED_WEIGHTS: [u16; 3] = [100, 250, 500];
 pub(super) struct Detection {
     /// The number of requests to the service per second.
     per_second: f64,
-    /// The number of nodes that run the service. New tasks on different nodes are judged separately, which is faster.
+    /// The number of nodes that run the service. New tasks on different nodes are judged
+    /// separately, which is faster.
     nodes: u32,
 }
 
@@ -44,8 +46,8 @@ impl Detection {
         self.per_second <= 0.0
     }
 
-    /// Describes how soon a fault is found in a step with the traffic weight `weight` and `tasks` of the new revision.
-    /// `None` without requests.
+    /// Describes how soon a fault is found in a step with the traffic weight `weight` and `tasks`
+    /// of the new revision. `None` without requests.
     pub(super) fn describe(self, weight: Weight, tasks: u32) -> Option<String> {
         if self.is_idle() {
             return None;
@@ -56,7 +58,8 @@ impl Detection {
         Some(format!("50% errors are found in about {half}, 5% in {few}"))
     }
 
-    /// Describes what to change if a step ends before the analysis can find that half of the requests fail.
+    /// Describes what to change if a step ends before the analysis can find that half of the
+    /// requests fail.
     pub(super) fn too_short(self, step: &Step, weight: Weight, tasks: u32) -> Option<String> {
         if self.is_idle() {
             let text =
@@ -88,8 +91,8 @@ impl Detection {
         ))
     }
 
-    /// How long the analysis takes: until there were enough blocks, and `requests` for each of them. Tasks on different
-    /// nodes need fewer blocks, but as many requests.
+    /// How long the analysis takes: until there were enough blocks, and `requests` for each of
+    /// them. Tasks on different nodes need fewer blocks, but as many requests.
     fn time_for(self, requests: u32, weight: Weight, tasks: u32) -> Duration {
         let rate = self.per_second * f64::from(weight.per_mille());
         let seconds_for = |requests: u32| f64::from(requests) * 1000.0 / rate;

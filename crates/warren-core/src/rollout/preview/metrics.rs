@@ -46,8 +46,8 @@ fn proofs(spec: &ServiceSpec, new: &str) -> BTreeSet<String> {
     notes
 }
 
-/// Adds which values of metrics would roll back from `new`, and which metrics have no source. A first deployment
-/// measures none.
+/// Adds which values of metrics would roll back from `new`, and which metrics have no source. A
+/// first deployment measures none.
 pub(super) fn describe(spec: &ServiceSpec, new: &str, preview: &mut Preview) {
     if preview.from.is_none() {
         return;

@@ -1,5 +1,5 @@
-//! The preview of an update. It describes in sentences the settings, steps and limits that the rollout would have, and
-//! changes nothing.
+//! The preview of an update. It describes in sentences the settings, steps and limits that the
+//! rollout would have, and changes nothing.
 
 mod detection;
 mod metrics;
@@ -37,8 +37,8 @@ pub struct Preview {
     pub to: Option<RevisionNumber>,
     /// The steps of the rollout, in order.
     pub steps: Vec<Planned>,
-    /// The peak number of tasks during the rollout, of both revisions together. Tasks that have left traffic and are
-    /// stopping do not count.
+    /// The peak number of tasks during the rollout, of both revisions together. Tasks that have
+    /// left traffic and are stopping do not count.
     pub tasks_max: u32,
     /// The wanted number of tasks.
     pub replicas: u32,
@@ -53,8 +53,8 @@ pub struct Preview {
 pub struct Planned {
     /// The description, a sentence without a full stop.
     pub text: String,
-    /// The minimum duration. The time for tasks to start, for DNS servers to acknowledge and for users to approve is
-    /// not included.
+    /// The minimum duration. The time for tasks to start, for DNS servers to acknowledge and for
+    /// users to approve is not included.
     pub at_least: Duration,
 }
 
@@ -66,11 +66,12 @@ impl Preview {
     }
 }
 
-/// Previews the update of `service` to `spec`. With `ignores_freeze`, freezes are ignored. `per_second` is the
-/// service's request rate, if it was measured.
+/// Previews the update of `service` to `spec`. With `ignores_freeze`, freezes are ignored.
+/// `per_second` is the service's request rate, if it was measured.
 ///
 /// # Errors
-/// The same as those of the update: another name, a service that is being deleted, or a strategy that does not fit.
+/// The same as those of the update: another name, a service that is being deleted, or a strategy
+/// that does not fit.
 pub fn preview(
     state: &State,
     service: &Service,
@@ -131,7 +132,8 @@ pub fn preview(
     Ok(preview)
 }
 
-/// Adds the steps, triggers and notes of the rollout to `spec`, whose analysis templates are resolved.
+/// Adds the steps, triggers and notes of the rollout to `spec`, whose analysis templates are
+/// resolved.
 fn describe_rollout(
     state: &State,
     service: &Service,
@@ -187,8 +189,8 @@ fn probation(service: &Service, describer: &Describer<'_>) -> Option<String> {
     Some(format!("afterwards, {} is on probation for {}", describer.new, span(length)))
 }
 
-/// Warns if the update also removes tasks. The old version loses them before the new one has proved itself, and gets
-/// them back only after a rollback.
+/// Warns if the update also removes tasks. The old version loses them before the new one has proved
+/// itself, and gets them back only after a rollback.
 fn fewer_tasks(service: &Service, spec: &ServiceSpec) -> Option<String> {
     let Mode::Replicated { replicas: now } = service.spec.mode else { return None };
     let Mode::Replicated { replicas: then } = spec.mode else { return None };
@@ -353,7 +355,8 @@ impl Describer<'_> {
         self.monitor(preview);
     }
 
-    /// Describes the steps in which the first new task of a rolling update is analysed, if there are any.
+    /// Describes the steps in which the first new task of a rolling update is analysed, if there
+    /// are any.
     fn trial(&self, preview: &mut Preview) {
         let settings = &self.spec.update;
         if let Some(first) = self.steps().first() {
@@ -415,7 +418,8 @@ impl Describer<'_> {
         }
     }
 
-    /// Whether the only old task of a rolling update keeps running until the new revision is stable.
+    /// Whether the only old task of a rolling update keeps running until the new revision is
+    /// stable.
     fn keeps_only_task(&self) -> bool {
         self.steps().last().is_some_and(|last| last.weight.is_some())
     }
@@ -508,7 +512,8 @@ impl Describer<'_> {
         preview.notes.extend(self.traffic_note());
     }
 
-    /// Says how much traffic the first step that compares the versions needs, or that it's too short.
+    /// Says how much traffic the first step that compares the versions needs, or that it's too
+    /// short.
     fn traffic_note(&self) -> Option<String> {
         let steps = self.steps();
 
@@ -529,7 +534,8 @@ impl Describer<'_> {
         }
     }
 
-    /// Describes a step for which `tasks` of the new revision are needed, and how soon its requests show a fault.
+    /// Describes a step for which `tasks` of the new revision are needed, and how soon its requests
+    /// show a fault.
     fn describe_step(&self, step: &Step, weight: Weight, tasks: u32) -> String {
         let match_rules = [&self.spec.update.match_rules[..], &step.match_rules].concat();
         let step = Step { match_rules, ..step.clone() };

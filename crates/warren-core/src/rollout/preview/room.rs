@@ -11,8 +11,8 @@ use crate::units::counted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Warns if `max_per_node` leaves too little room for the rollout in `preview`. The limit also counts the tasks of the
-/// old version, so new ones would wait for a node until the rollout fails.
+/// Warns if `max_per_node` leaves too little room for the rollout in `preview`. The limit also
+/// counts the tasks of the old version, so new ones would wait for a node until the rollout fails.
 pub(super) fn note(
     state: &State,
     service: &Service,

@@ -6,12 +6,15 @@ use crate::spec::{ApprovalRule, FailureAction, Step, Strategy, UpdateSettings};
 use crate::time::millis;
 use crate::units::{Weight, counted, span};
 
-/// How many requests each new task needs until the analysis finds that all of them fail: two in each of four blocks.
+/// How many requests each new task needs until the analysis finds that all of them fail: two in
+/// each of four blocks.
 const REQUESTS_TO_FAIL: u64 = 8;
 
-/// Describes how many requests the analysis needs in a step. `tasks` of the new revision share them.
+/// Describes how many requests the analysis needs in a step. `tasks` of the new revision share
+/// them.
 pub(super) fn traffic(step: &Step, weight: Weight, tasks: u32) -> String {
-    // The requests that the service gets in a minute if the new revision gets enough during the step.
+    // The requests that the service gets in a minute if the new revision gets enough during the
+    // step.
     let needed = REQUESTS_TO_FAIL * u64::from(tasks) * 60_000 * 1000;
     let part = u64::from(weight.per_mille()).saturating_mul(millis(step.hold));
     let requests = counted(needed.div_ceil(part.max(1)), "request");
@@ -21,8 +24,8 @@ pub(super) fn traffic(step: &Step, weight: Weight, tasks: u32) -> String {
     )
 }
 
-/// Describes a step: its traffic weight, its duration and the gate at its end, which may wait for requests and for
-/// `metrics`.
+/// Describes a step: its traffic weight, its duration and the gate at its end, which may wait for
+/// requests and for `metrics`.
 pub(super) fn describe_step(
     step: &Step,
     weight: Weight,

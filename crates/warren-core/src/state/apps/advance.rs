@@ -39,7 +39,8 @@ impl State {
                         step.since = now.at;
                     }
                     Err(error @ Rejection::Stale(_)) => return Err(error),
-                    // A service that can't be reverted keeps its new spec, and the rollback goes on.
+                    // A service that can't be reverted keeps its new spec, and the rollback goes
+                    // on.
                     Err(error) if progress == Progress::Reverting => {
                         step.progress = Progress::Kept;
                         step.detail = error.to_string();
@@ -117,7 +118,8 @@ impl State {
         app.releases.last_mut().map(Arc::make_mut)
     }
 
-    /// Marks a release as failed because of the step at `index`. If it has failed before, the first reason stays.
+    /// Marks a release as failed because of the step at `index`. If it has failed before, the first
+    /// reason stays.
     fn fail_release(
         &mut self,
         now: Now,
@@ -130,7 +132,8 @@ impl State {
         let service = step.member.spec.name.clone();
         let event = AppEvent::Failed(release.number, format!("{service}: {why}"));
 
-        // Keep the app's source from reapplying what is rolled back. Without an earlier success, nothing is.
+        // Keep the app's source from reapplying what is rolled back. Without an earlier success,
+        // nothing is.
         if self.app(name).is_ok_and(|app| app.succeeded().next().is_some()) {
             let suspects = release
                 .steps
@@ -158,7 +161,8 @@ impl State {
         self.record_app(now, name, Actor::warren(), event);
     }
 
-    /// Recreates a service that a release has pruned before it failed its probation. Its volumes are still there.
+    /// Recreates a service that a release has pruned before it failed its probation. Its volumes
+    /// are still there.
     fn restore_pruned(
         &mut self,
         now: Now,
@@ -194,7 +198,8 @@ impl State {
         self.with_handover(now, app, &spec, |state| state.put_service(now, app, None, update))
     }
 
-    /// The service with this name, if it belongs to `app`. Somebody may have replaced it with one of their own.
+    /// The service with this name, if it belongs to `app`. Somebody may have replaced it with one
+    /// of their own.
     pub(crate) fn own_service(&self, app: &AppName, name: &ServiceName) -> Option<Arc<Service>> {
         self.service_named(name).filter(|service| service.app.as_ref() == Some(app)).cloned()
     }
@@ -210,8 +215,8 @@ impl State {
     ) -> Result<(), Rejection> {
         let by = release.by.clone();
 
-        // Like `docker compose up`, a release starts what was stopped, each service when it's its turn.
-        // `Progress::Stopped` is something else: scaled down for a migration.
+        // Like `docker compose up`, a release starts what was stopped, each service when it's its
+        // turn. `Progress::Stopped` is something else: scaled down for a migration.
         let is_its_turn =
             matches!(to, Progress::Stopped | Progress::Updating) && release.failure.is_none();
         if is_its_turn
@@ -232,7 +237,8 @@ impl State {
             }
             (Progress::Updating, _) => self.apply_member(now, app, release, step, cause)?,
             (Progress::Stopped, Some(service)) => {
-                // `scale_service` refuses autoscaled services. The next spec, new or old, restores the setting.
+                // `scale_service` refuses autoscaled services. The next spec, new or old, restores
+                // the setting.
                 self.service_mut(service.id)?.spec.autoscale = None;
                 self.scale_service(now, service.id, None, 0, by)?;
                 step.is_applied = true;
@@ -358,7 +364,8 @@ impl State {
         // A rollout keeps the checks that it began with, so overruling them takes a new one.
         let is_overruled =
             update.spec.update.once.is_some() && service.stable != Some(service.current);
-        // Retry a failure even with the same template: the fix may be in another service, or in a setting.
+        // Retry a failure even with the same template: the fix may be in another service, or in a
+        // setting.
         let has_failed =
             service.rollout.as_ref().is_some_and(|rollout| rollout.is_paused_by_failure());
         let has_never_deployed = service.stable.is_none() && service.rollout.is_none();
@@ -396,8 +403,8 @@ impl State {
             self.service_changed(now, id, by.clone(), ServiceChange::Updated(old_revision.number))?;
         }
 
-        // On probation, reverse the existing rollout instead of starting another: it keeps watching the mounts
-        // until the new tasks have exited.
+        // On probation, reverse the existing rollout instead of starting another: it keeps watching
+        // the mounts until the new tasks have exited.
         if service.may_revoke_to(&old_spec.template) {
             self.revoke_acceptance(now, id)?;
         }
@@ -409,8 +416,8 @@ impl State {
     }
 }
 
-/// The spec to return to when `step` is undone. It keeps what users have scaled or set by hand since the step, which
-/// shows in the `current` spec.
+/// The spec to return to when `step` is undone. It keeps what users have scaled or set by hand
+/// since the step, which shows in the `current` spec.
 fn with_later_changes(before: &ServiceSpec, step: &Step, current: &ServiceSpec) -> ServiceSpec {
     if step.revision.is_none() {
         return before.clone();
@@ -435,8 +442,8 @@ fn has_accepted(service: &Service, spec: &ServiceSpec) -> bool {
     !service.deleting && accepted.any(|old| old.template == spec.template)
 }
 
-/// Whether `step` may have caused the failure of `failed`. If the failed service got a new template, that's to blame.
-/// Otherwise any service whose spec has changed may be.
+/// Whether `step` may have caused the failure of `failed`. If the failed service got a new
+/// template, that's to blame. Otherwise any service whose spec has changed may be.
 fn is_suspect(step: &Step, failed: &Step) -> bool {
     if failed.changes_template() {
         step.member.spec.name == failed.member.spec.name

@@ -1,5 +1,5 @@
-//! Refuses to let services mount one directory by two paths. Hazards and renames go by the path in a spec, so they
-//! wouldn't know that the data is shared.
+//! Refuses to let services mount one directory by two paths. Hazards and renames go by the path in
+//! a spec, so they wouldn't know that the data is shared.
 
 use crate::command::Rejection;
 use crate::objects::volume::Volume;
@@ -14,8 +14,9 @@ struct PathMount<'s> {
 }
 
 impl State {
-    /// Refuses a release in which a service starts to mount what's also mounted by another path, unless both only read.
-    /// The services with `specs` are its members, and those in `removed` are pruned.
+    /// Refuses a release in which a service starts to mount what's also mounted by another path,
+    /// unless both only read. The services with `specs` are its members, and those in `removed` are
+    /// pruned.
     pub(in crate::state) fn check_aliases(
         &self,
         app: &AppName,

@@ -1,5 +1,5 @@
-//! Tracks which release an app's data is from. A restore changes no spec, so nothing else shows that the running code
-//! expects a migration, or a password, that the data doesn't have.
+//! Tracks which release an app's data is from. A restore changes no spec, so nothing else shows
+//! that the running code expects a migration, or a password, that the data doesn't have.
 
 use super::snapshots::writes_to;
 use crate::objects::app::{App, Release};
@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Volumes that a restore gives the data of an earlier release than the one that's running. It prints as a warning.
+/// Volumes that a restore gives the data of an earlier release than the one that's running. It
+/// prints as a warning.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OutdatedData {
     app: AppName,

@@ -1,4 +1,5 @@
-//! Drafts a release: checks its members, and works out a step for each. Nothing here changes the state.
+//! Drafts a release: checks its members, and works out a step for each. Nothing here changes the
+//! state.
 
 use super::handover::check_distinct_ports;
 use crate::command::Rejection;
@@ -121,7 +122,8 @@ impl State {
             )));
         }
 
-        // A rollback must not return to what an unfinished release has changed, so inherit that release's `before`.
+        // A rollback must not return to what an unfinished release has changed, so inherit that
+        // release's `before`.
         let unfinished = last_release.and_then(|last_release| unfinished_step(last_release, &name));
         let before = match unfinished {
             Some(step) => step.before.clone(),
@@ -174,8 +176,8 @@ impl State {
         self.set_spec(now, service.id, spec.clone()).map(drop)
     }
 
-    /// Whether a job has to run: it or a dependent changes, or its last run didn't succeed. A version that came while
-    /// the job was switched off hasn't succeeded yet.
+    /// Whether a job has to run: it or a dependent changes, or its last run didn't succeed. A
+    /// version that came while the job was switched off hasn't succeeded yet.
     fn is_due(&self, job: &Step, steps: &[Step]) -> bool {
         let name = &job.member.spec.name;
         let is_changed = |step: &Step| {
@@ -194,14 +196,15 @@ impl State {
     }
 }
 
-/// Gives the `old` spec of a rollback the gates of the `current` one. An operator may roll back, but not remove a gate
-/// from later updates.
+/// Gives the `old` spec of a rollback the gates of the `current` one. An operator may roll back,
+/// but not remove a gate from later updates.
 fn keep_gates(old: &mut ServiceSpec, current: &ServiceSpec) {
     if !current.update.has_gates() {
         return;
     }
 
-    // Steps and metrics may not suit the old template, but an approval before the start always does.
+    // Steps and metrics may not suit the old template, but an approval before the start always
+    // does.
     let combined = ServiceSpec { update: current.update.clone(), ..old.clone() };
     if let Ok(combined) = combined.checked() {
         *old = combined;
@@ -213,7 +216,8 @@ fn keep_gates(old: &mut ServiceSpec, current: &ServiceSpec) {
     }
 }
 
-/// Whether a service that would keep its tasks must restart, because one of the `earlier` steps replaces a dependency.
+/// Whether a service that would keep its tasks must restart, because one of the `earlier` steps
+/// replaces a dependency.
 fn follows_restart(step: &Step, earlier: &[Step]) -> bool {
     let mut dependencies =
         earlier.iter().filter(|other| step.member.restarts_with.contains(&other.member.spec.name));
@@ -231,7 +235,8 @@ fn unfinished_step<'a>(release: &'a Release, service: &ServiceName) -> Option<&'
 
 /// The spec of a service, without the rollout that's in progress.
 fn stable_spec(service: &Service) -> ServiceSpec {
-    // A release takes back the acceptance of a revision that's down, so that's not the one to return to.
+    // A release takes back the acceptance of a revision that's down, so that's not the one to
+    // return to.
     let stable = service.accepted_but_down().map_or(service.stable, |rollout| rollout.from);
     let stable = stable.and_then(|stable| service.revisions.get(&stable));
     let mut spec = service.spec.clone();

@@ -1,8 +1,10 @@
-//! Moves published ports between the services of an app, as when a web server is put in front of another.
+//! Moves published ports between the services of an app, as when a web server is put in front of
+//! another.
 //!
-//! A port belongs to one service at a time, and a release updates its members in the order of their dependencies. So
-//! whichever service gets its spec takes its ports from its siblings. Routes don't move: between two steps, requests
-//! for a guarded path would fall through to a route without the guard.
+//! A port belongs to one service at a time, and a release updates its members in the order of their
+//! dependencies. So whichever service gets its spec takes its ports from its siblings. Routes don't
+//! move: between two steps, requests for a guarded path would fall through to a route without the
+//! guard.
 
 use crate::command::Rejection;
 use crate::objects::app::{Member, MovedPort, Release};
@@ -12,7 +14,8 @@ use crate::spec::{AppName, NodePorts, PublishedPort, ServiceSpec};
 use crate::state::{Now, State};
 
 impl State {
-    /// Like [`Self::check_ports`], for a member of a release, which may take the published ports of its siblings.
+    /// Like [`Self::check_ports`], for a member of a release, which may take the published ports of
+    /// its siblings.
     ///
     /// # Errors
     /// As for [`Self::check_ports`].
@@ -26,7 +29,8 @@ impl State {
         trial.check_ports(member)
     }
 
-    /// The ports that a release of these members moves, after those of the unfinished release that it replaces.
+    /// The ports that a release of these members moves, after those of the unfinished release that
+    /// it replaces.
     pub(super) fn moved_ports(&self, app: &AppName, members: &[Member]) -> Vec<MovedPort> {
         let unfinished = self.app(app).ok().and_then(|app| app.active_release());
         let mut moved = unfinished.map(|release| release.moved_ports.clone()).unwrap_or_default();
@@ -50,7 +54,8 @@ impl State {
         moved
     }
 
-    /// Refuses to take a port from a frozen service that isn't a member. A release only waits for the freezes of those.
+    /// Refuses to take a port from a frozen service that isn't a member. A release only waits for
+    /// the freezes of those.
     pub(super) fn check_holders_not_frozen(
         &self,
         app: &AppName,
@@ -72,8 +77,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes the published ports of `taker` from the app's other services, and then runs `apply`, which gives them to
-    /// it. If that fails, nothing changes.
+    /// Takes the published ports of `taker` from the app's other services, and then runs `apply`,
+    /// which gives them to it. If that fails, nothing changes.
     pub(super) fn with_handover(
         &mut self,
         now: Now,
@@ -93,8 +98,9 @@ impl State {
         Ok(())
     }
 
-    /// Gives the ports that a failed release has moved back to their old services, once they're free. Rolling those
-    /// back isn't enough: the release may not have reached them, or they may keep their new version.
+    /// Gives the ports that a failed release has moved back to their old services, once they're
+    /// free. Rolling those back isn't enough: the release may not have reached them, or they may
+    /// keep their new version.
     pub(super) fn restore_moved_ports(
         &mut self,
         now: Now,
@@ -111,7 +117,8 @@ impl State {
             spec.publish.push(port.clone());
             let Ok(spec) = spec.checked() else { continue };
 
-            // Take the port from services that a replaced release has left behind: no step would free it.
+            // Take the port from services that a replaced release has left behind: no step would
+            // free it.
             for name in &release.removed {
                 if let Some(orphan) = self.own_service(app, name)
                     && let Some(orphan_spec) = yield_ports(&orphan, &spec)

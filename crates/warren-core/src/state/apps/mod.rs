@@ -48,8 +48,8 @@ impl State {
         self.services().filter(move |service| service.app.as_ref() == Some(app))
     }
 
-    /// Whether `command` is an `entrypoint` that a compose file has given `service`. It isn't if it came from a
-    /// manifest or from `service update`.
+    /// Whether `command` is an `entrypoint` that a compose file has given `service`. It isn't if it
+    /// came from a manifest or from `service update`.
     #[must_use]
     pub fn is_entrypoint(&self, service: &Service, command: &[String]) -> bool {
         let Some(app) = service.app.as_ref().and_then(|name| self.stored.apps.get(name)) else {
@@ -62,8 +62,9 @@ impl State {
         latest.is_some_and(|member| member.has_entrypoint)
     }
 
-    /// The routes that an app's next release has to repeat, because they came from `--route`. That excludes those of a
-    /// release that was rolled back, and those that somebody has since removed from their service.
+    /// The routes that an app's next release has to repeat, because they came from `--route`. That
+    /// excludes those of a release that was rolled back, and those that somebody has since removed
+    /// from their service.
     #[must_use]
     pub fn added_routes(&self, app: &AppName) -> BTreeMap<ServiceName, Vec<IngressRoute>> {
         let mut by_service = BTreeMap::new();
@@ -138,7 +139,8 @@ impl State {
         last.map_or(0, |release| release.number)
     }
 
-    /// Refuses a change whose author has planned it before the app's last release, which it might undo.
+    /// Refuses a change whose author has planned it before the app's last release, which it might
+    /// undo.
     fn check_last_release(&self, name: &AppName, expect: Option<u32>) -> Result<(), Rejection> {
         let last = self.last_release_number(name);
         if expect.is_none_or(|expected| expected == last) {
@@ -281,7 +283,8 @@ impl State {
         self.stored.apps.insert(name.clone(), Arc::new(app));
         self.record_app(now, name, release.by.clone(), AppEvent::Started(number));
 
-        // Apply the `advance` of unchanged members here, because they get no update that would carry it.
+        // Apply the `advance` of unchanged members here, because they get no update that would
+        // carry it.
         for step in &release.steps {
             if step.progress == Progress::Unchanged {
                 self.apply_advance(now, name, &release, step);
@@ -290,8 +293,9 @@ impl State {
         Ok(Applied::Release { number, changed: true })
     }
 
-    /// Applies a member's `advance` without updating it: to its pending step in the app's last release, and to its
-    /// service if that already has the member's template. Returns whether anything changed.
+    /// Applies a member's `advance` without updating it: to its pending step in the app's last
+    /// release, and to its service if that already has the member's template. Returns whether
+    /// anything changed.
     fn apply_advance(&mut self, now: Now, app: &AppName, release: &Release, step: &Step) -> bool {
         let ServiceSpec { name, advance, template, .. } = &step.member.spec;
         let mut changed = false;

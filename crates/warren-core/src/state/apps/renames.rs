@@ -1,5 +1,5 @@
-//! Services that take over another's data in a release, as after a rename. The two must never run at once, which would
-//! corrupt a database.
+//! Services that take over another's data in a release, as after a rename. The two must never run
+//! at once, which would corrupt a database.
 
 use crate::command::Rejection;
 use crate::objects::app::{Release, Step};
@@ -8,8 +8,9 @@ use crate::spec::{AppName, Mode, Mount, ServiceName, ServiceSpec};
 use crate::state::{Now, State};
 
 impl State {
-    /// Refuses a release in which a service starts to write where another one stops to, unless that's only renamed.
-    /// Nothing would guard the data against a new image, or stop a service that stays in the app.
+    /// Refuses a release in which a service starts to write where another one stops to, unless
+    /// that's only renamed. Nothing would guard the data against a new image, or stop a service
+    /// that stays in the app.
     pub(super) fn check_writers(&self, app: &AppName, release: &Release) -> Result<(), Rejection> {
         for old in self.services_of(app).filter(|old| old.spec.mode != Mode::Job) {
             let name = &old.spec.name;
@@ -39,8 +40,8 @@ impl State {
         Ok(())
     }
 
-    /// Deletes the services that the one of `step` is a new name for. Others are only pruned once a release has
-    /// succeeded, but this one can't start before. A failure brings them back.
+    /// Deletes the services that the one of `step` is a new name for. Others are only pruned once a
+    /// release has succeeded, but this one can't start before. A failure brings them back.
     pub(super) fn prune_old_names(
         &mut self,
         now: Now,

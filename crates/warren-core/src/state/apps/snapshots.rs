@@ -12,7 +12,8 @@ use crate::state::{Now, State};
 use crate::units::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The largest volume that `before_release: auto` saves. More would slow down every migration, and fill small disks.
+/// The largest volume that `before_release: auto` saves. More would slow down every migration, and
+/// fill small disks.
 const AUTO_SIZE_MAX: Bytes = Bytes(2 << 30);
 /// How many of the latest snapshots by releases a volume keeps.
 const SNAPSHOTS_KEPT: usize = 2;
@@ -99,8 +100,8 @@ impl State {
         }
     }
 
-    /// The first snapshot since the last good release, and the one that a rollback would restore. The snapshots before
-    /// a series of failed fixes may all have ruined data.
+    /// The first snapshot since the last good release, and the one that a rollback would restore.
+    /// The snapshots before a series of failed fixes may all have ruined data.
     fn pinned_snapshots(&self, name: &VolumeName) -> BTreeSet<CopyId> {
         let mut pinned = BTreeSet::new();
         pinned.extend(
@@ -153,7 +154,8 @@ impl State {
         }
     }
 
-    /// The migrations, the writers and the clients of databases with new images, and everything that they depend on.
+    /// The migrations, the writers and the clients of databases with new images, and everything
+    /// that they depend on.
     fn steps_at_risk<'s>(&self, steps: &'s [Step]) -> Vec<&'s Step> {
         let mut at_risk: Vec<&Step> = Vec::new();
 
@@ -195,7 +197,8 @@ impl State {
             && step.before.as_ref().is_some_and(|old| !old.template.has_image_of(&spec.template))
     }
 
-    /// A volume that's too large, among those that tasks mount together with `name`. One without the others is useless.
+    /// A volume that's too large, among those that tasks mount together with `name`. One without
+    /// the others is useless.
     fn oversized_with(&self, steps: &[Step], name: &VolumeName) -> Option<&Volume> {
         self.linked_volumes(name).into_iter().find(|volume| {
             before_release(steps, &volume.name) == BeforeRelease::Auto

@@ -79,7 +79,8 @@ impl State {
         self.service_changed(now, service.id, by.clone(), ServiceChange::Stopped).map(drop)
     }
 
-    /// This covers the whole app, so that a client that stops one service after another doesn't fail halfway.
+    /// This covers the whole app, so that a client that stops one service after another doesn't
+    /// fail halfway.
     fn check_no_rollout(&self, app: &AppName) -> Result<(), Rejection> {
         let is_busy =
             |service: &Service| service.active_rollout().is_some() || service.queued.is_some();

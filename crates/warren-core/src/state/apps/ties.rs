@@ -12,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl State {
-    /// The volumes that have to change nodes along with `name`: those that tasks link to it, and the others of every
-    /// app that's tied to their node. The search ends once there are too many for a transfer.
+    /// The volumes that have to change nodes along with `name`: those that tasks link to it, and
+    /// the others of every app that's tied to their node. The search ends once there are too many
+    /// for a transfer.
     #[must_use]
     pub fn volumes_moving_with(&self, name: &VolumeName) -> Vec<&Volume> {
         let mut moving = BTreeMap::new();
@@ -37,8 +38,9 @@ impl State {
         moving.into_values().collect()
     }
 
-    /// The per-task volumes on its node of the services whose tasks all mount `shared`. Those of slots that are scaled
-    /// away count too, because such a task could never start with its volumes on two nodes.
+    /// The per-task volumes on its node of the services whose tasks all mount `shared`. Those of
+    /// slots that are scaled away count too, because such a task could never start with its volumes
+    /// on two nodes.
     fn per_task_volumes_with(&self, shared: &Volume) -> Vec<&Volume> {
         let mut found: Vec<&Volume> = Vec::new();
         for service in self.services() {
@@ -50,7 +52,8 @@ impl State {
             for mount in mounts {
                 let MountKind::VolumePerTask(base) = &mount.kind else { continue };
 
-                // A name such as `db-2024` may be anybody's, so beyond the replicas only take the service's own.
+                // A name such as `db-2024` may be anybody's, so beyond the replicas only take the
+                // service's own.
                 let slots = (1..=service.spec.mode.replicas().unwrap_or(1)).map(Slot);
                 let current: BTreeSet<_> = slots.map(|slot| base.of_slot(slot)).collect();
                 for volume in self.volumes_of_slots(base) {
@@ -135,7 +138,8 @@ impl State {
         on_node.map(AsRef::as_ref).filter(is_mounted).collect()
     }
 
-    /// Ties the apps of [`Self::tied_apps_with`] to `node`. Returns those that were tied to another.
+    /// Ties the apps of [`Self::tied_apps_with`] to `node`. Returns those that were tied to
+    /// another.
     pub(in crate::state) fn tie_apps_with(
         &mut self,
         volumes: &[&VolumeName],
@@ -153,8 +157,9 @@ impl State {
         self.stop_tasks(now, &strays, StopReason::VolumeSwitch);
     }
 
-    /// Ties an app to `node` in place of its old one, unless that's the same. This starts no rollouts, and includes
-    /// the earlier versions, so that a rollback doesn't ask for the old node.
+    /// Ties an app to `node` in place of its old one, unless that's the same. This starts no
+    /// rollouts, and includes the earlier versions, so that a rollback doesn't ask for the old
+    /// node.
     pub(in crate::state) fn tie_app(&mut self, name: &AppName, node: NodeId) -> bool {
         let Some(host) = self.node(node).map(|node| node.facts.hostname.clone()) else {
             return false;
@@ -198,7 +203,8 @@ impl State {
         true
     }
 
-    /// Gives the paths of an app that are on a network filesystem to `node`. Nothing has to be copied.
+    /// Gives the paths of an app that are on a network filesystem to `node`. Nothing has to be
+    /// copied.
     fn rehome_network_paths(&mut self, app: &AppName, node: NodeId) {
         let mounts = self.services_of(app).flat_map(|service| &service.spec.template.mounts);
         let names: Vec<_> = mounts.filter_map(|mount| mount.as_volume.clone()).collect();

@@ -1,5 +1,5 @@
-//! Takes a release's snapshots before an update of one of an app's services too, so that protection doesn't depend on
-//! the command that brings a new image.
+//! Takes a release's snapshots before an update of one of an app's services too, so that protection
+//! doesn't depend on the command that brings a new image.
 
 use super::snapshots::record_copy;
 use crate::id::{CopyId, RevisionNumber, ServiceId};
@@ -30,8 +30,8 @@ impl State {
         self.draft_snapshots(app, &steps)
     }
 
-    /// Whether a release in progress brings the image of the revision `to`, or returns to it. That release has its own
-    /// snapshots.
+    /// Whether a release in progress brings the image of the revision `to`, or returns to it. That
+    /// release has its own snapshots.
     fn is_image_of_release(&self, service: &Service, to: RevisionNumber) -> bool {
         let release = self.last_release_of(service).filter(|release| release.end.is_none());
         let Some((_, step)) = release.and_then(|release| release.step(&service.spec.name)) else {
@@ -43,7 +43,8 @@ impl State {
         specs.any(|spec| spec.template.has_image_of(&revision.template))
     }
 
-    /// The steps of a release that would do the same as an update of `service` to the revision `to`.
+    /// The steps of a release that would do the same as an update of `service` to the revision
+    /// `to`.
     fn steps_of_update(&self, service: &Service, to: RevisionNumber) -> Option<Vec<Step>> {
         let app = service.app.as_ref()?;
         let with = |template| ServiceSpec { template, ..service.spec.clone() };
@@ -131,7 +132,8 @@ impl State {
 }
 
 impl Service {
-    /// The first snapshot of a volume that its updates have taken since the last one that completed.
+    /// The first snapshot of a volume that its updates have taken since the last one that
+    /// completed.
     pub(super) fn first_snapshot_since_success(&self, volume: &VolumeName) -> Option<CopyId> {
         let mut first = None;
         for rollout in self.past.iter().chain(&self.rollout) {

@@ -11,8 +11,9 @@ use crate::state::{Now, State};
 use std::sync::Arc;
 
 impl AppName {
-    /// Whether a volume has a name that Compose would give one of this app: the project's name, and an underscore. That
-    /// says nothing about who owns it, since `shop_admin_data` fits both `shop` and `shop_admin`.
+    /// Whether a volume has a name that Compose would give one of this app: the project's name, and
+    /// an underscore. That says nothing about who owns it, since `shop_admin_data` fits both `shop`
+    /// and `shop_admin`.
     #[must_use]
     pub fn may_name(&self, volume: &VolumeName) -> bool {
         let Some((project, rest)) = volume.as_str().split_at_checked(self.as_str().len()) else {
@@ -23,8 +24,8 @@ impl AppName {
 }
 
 impl State {
-    /// The volumes that may be deleted with an app: those that it owns, unless a service outside it mounts them too,
-    /// now or after a rollback.
+    /// The volumes that may be deleted with an app: those that it owns, unless a service outside it
+    /// mounts them too, now or after a rollback.
     pub fn exclusive_volumes<'s>(
         &'s self,
         app: &'s AppName,
@@ -48,7 +49,8 @@ impl State {
     /// Finds a volume that may be deleted.
     ///
     /// # Errors
-    /// Those of [`Self::unused_volume`], or an app marks it as external, and its next task would create it again.
+    /// Those of [`Self::unused_volume`], or an app marks it as external, and its next task would
+    /// create it again.
     pub fn deletable_volume(&self, name: &VolumeName) -> Result<&Arc<Volume>, Rejection> {
         let volume = self.unused_volume(name)?;
 
@@ -84,7 +86,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether the last release of the service's app that mounted a volume has marked it as external.
+    /// Whether the last release of the service's app that mounted a volume has marked it as
+    /// external.
     fn is_external_to(&self, service: &Service, name: &VolumeName) -> bool {
         let Some(Ok(app)) = service.app.as_ref().map(|app| self.app(app)) else { return false };
 
@@ -107,7 +110,8 @@ impl State {
         (!is_external).then(|| app.name.clone())
     }
 
-    /// Refuses a release whose external volumes are missing, or whose own ones collide with those of another app.
+    /// Refuses a release whose external volumes are missing, or whose own ones collide with those
+    /// of another app.
     pub(super) fn check_volumes(&self, app: &AppName, release: &Release) -> Result<(), Rejection> {
         // Sharing a path is a hazard rather than a mistake.
         let mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
@@ -138,7 +142,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses to change the options of a volume. Its node would too, but only after it has stopped the old task.
+    /// Refuses to change the options of a volume. Its node would too, but only after it has stopped
+    /// the old task.
     pub(super) fn check_driver_opts(&self, release: &Release) -> Result<(), Rejection> {
         for step in &release.steps {
             let old_mounts = step.before.iter().flat_map(|before| &before.template.mounts);
@@ -159,7 +164,8 @@ impl State {
         Ok(())
     }
 
-    /// Gives up the app's volumes that the release marks as external, which is how Compose users protect their data.
+    /// Gives up the app's volumes that the release marks as external, which is how Compose users
+    /// protect their data.
     pub(super) fn disown_external_volumes(&mut self, app: &AppName, release: &Release) {
         for name in release.external_volumes() {
             if self.volume(name).is_some_and(|volume| volume.app.as_ref() == Some(app)) {
@@ -168,8 +174,8 @@ impl State {
         }
     }
 
-    /// Gives the release's new volumes their nodes. Left to their first tasks, two volumes could land on different
-    /// nodes, and a service with both could never start.
+    /// Gives the release's new volumes their nodes. Left to their first tasks, two volumes could
+    /// land on different nodes, and a service with both could never start.
     pub(super) fn place_new_volumes(&mut self, now: Now, app: &AppName, release: &Release) {
         // A path outlives its app, and then belongs to the next one that mounts it.
         let mounts = release.steps.iter().flat_map(|step| &step.member.spec.template.mounts);
@@ -195,7 +201,8 @@ impl State {
         }
     }
 
-    /// The node that was proposed for the volumes of `users`, unless it has turned out not to suit their images.
+    /// The node that was proposed for the volumes of `users`, unless it has turned out not to suit
+    /// their images.
     fn new_home(&self, users: &[&Member]) -> Option<NodeId> {
         let eligible: Vec<_> = users.iter().map(|user| eligible_nodes(self, &user.spec)).collect();
         let suits_all = |node: &NodeId| eligible.iter().all(|nodes| nodes.contains(node));
@@ -234,8 +241,8 @@ impl State {
             .any(|step| step.member.spec.template.may_mount(volume))
     }
 
-    /// Whether a release treats a volume as its app's own. Whatever its name, a second app that writes to it would
-    /// run a second database on it.
+    /// Whether a release treats a volume as its app's own. Whatever its name, a second app that
+    /// writes to it would run a second database on it.
     fn claims(&self, release: &Release, name: &VolumeName) -> bool {
         let is_on_all_nodes = self.volume(name).is_some_and(|volume| volume.node.is_none());
         let is_claim =

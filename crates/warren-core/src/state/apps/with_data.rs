@@ -1,5 +1,5 @@
-//! Rollbacks that include data (ADR-050). The snapshots are copied while the app runs. Then the newer versions stop,
-//! the volumes switch, and the steps of an ordinary rollback follow.
+//! Rollbacks that include data (ADR-050). The snapshots are copied while the app runs. Then the
+//! newer versions stop, the volumes switch, and the steps of an ordinary rollback follow.
 
 use crate::command::Rejection;
 use crate::id::RevisionNumber;
@@ -13,7 +13,8 @@ use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A release that starts this soon after one that was rolled back is a retry, whose data may be damaged already.
+/// A release that starts this soon after one that was rolled back is a retry, whose data may be
+/// damaged already.
 const RETRY_WINDOW: Duration = Duration::from_hours(1);
 
 impl State {
@@ -52,15 +53,16 @@ impl State {
         }
         self.check_whole_tasks(rollback)?;
 
-        // If this fails, the next release still has to know that they're only scaled down for a migration.
+        // If this fails, the next release still has to know that they're only scaled down for a
+        // migration.
         for step in rollback.steps.iter_mut().filter(|step| self.is_stranded(step)) {
             step.progress = Progress::Stopped;
         }
         Ok(())
     }
 
-    /// Refuses to choose the release `target` for a user who probably wants to undo a later `service update`. The
-    /// snapshots of releases may be months older than those of that update.
+    /// Refuses to choose the release `target` for a user who probably wants to undo a later
+    /// `service update`. The snapshots of releases may be months older than those of that update.
     pub(super) fn check_no_later_update(&self, app: &App, target: u32) -> Result<(), Rejection> {
         // A rollback has no snapshots to return to.
         let last = app.releases.iter().rfind(|release| release.restores.is_none());
@@ -114,7 +116,8 @@ impl State {
         rollback.restores_data() && written.all(is_covered)
     }
 
-    /// Whether a task of this revision must not start, because its app's data is returning to an older release.
+    /// Whether a task of this revision must not start, because its app's data is returning to an
+    /// older release.
     pub(crate) fn is_barred_by_rollback(
         &self,
         service: &Service,
@@ -139,8 +142,8 @@ impl State {
 }
 
 impl App {
-    /// The target of the last release, if that's a rollback that hasn't restored data. Whoever then asks for the data
-    /// means the same release, rather than the one before it.
+    /// The target of the last release, if that's a rollback that hasn't restored data. Whoever then
+    /// asks for the data means the same release, rather than the one before it.
     pub(super) fn target_without_data(&self) -> Option<u32> {
         let last = self.releases.last()?;
         let original = last.restores?;
@@ -189,7 +192,8 @@ impl App {
                 back_since = ended;
             }
 
-            // Steps wait for the snapshots, so a release with an unfinished one has changed no data.
+            // Steps wait for the snapshots, so a release with an unfinished one has changed no
+            // data.
             let has_ended = |step: &DataStep| {
                 matches!(step.progress, DataProgress::Done | DataProgress::Skipped(_))
             };
@@ -208,7 +212,8 @@ impl Release {
         service.revisions.get(&revision).is_some_and(|revision| Some(&revision.template) == wanted)
     }
 
-    /// Whether it may have changed data although it was rolled back. Only a service's own mounts are watched.
+    /// Whether it may have changed data although it was rolled back. Only a service's own mounts
+    /// are watched.
     fn may_damage_data_unnoticed(&self) -> bool {
         let stores = self.steps.iter().filter(|step| step.member.spec.template.writes_data());
         let has_several_stores = stores.count() > 1;

@@ -1,5 +1,6 @@
-//! Extra backups, which volumes without a schedule get between the nightly ones: every hour while that's cheap, and
-//! after a migration. Visitors must not notice them, so only the nightly ones are guaranteed.
+//! Extra backups, which volumes without a schedule get between the nightly ones: every hour while
+//! that's cheap, and after a migration. Visitors must not notice them, so only the nightly ones are
+//! guaranteed.
 
 use crate::objects::backup::{Catalog, Repository};
 use crate::objects::transfer::{Transfer, TransferPhase};
@@ -17,7 +18,8 @@ const MIGRATION_DELAY: Duration = Duration::from_mins(15);
 const CHEAP_PAUSE: Duration = Duration::from_secs(1);
 /// The largest cheap backup. Each writes a full copy to the node's disk, so this is 12 GiB a day.
 const CHEAP_SIZE_MAX: Bytes = Bytes::from_mib(512);
-/// How many extra backups may give up before the next nightly one. A single one may only have met a reboot.
+/// How many extra backups may give up before the next nightly one. A single one may only have met a
+/// reboot.
 const GIVE_UPS_MAX: usize = 2;
 
 impl State {
@@ -71,8 +73,8 @@ impl State {
         }
     }
 
-    /// Whether a user has chosen when a volume's writers may be paused: it has a schedule, or one that tasks mount with
-    /// it has.
+    /// Whether a user has chosen when a volume's writers may be paused: it has a schedule, or one
+    /// that tasks mount with it has.
     pub(in crate::state) fn is_bound_to_schedule(&self, name: &VolumeName) -> bool {
         let linked = self.linked_volumes(name);
         linked.iter().any(|volume| self.volume_settings(&volume.name).backup.schedule.is_some())
@@ -91,8 +93,8 @@ impl State {
         self.check_turn(volume, now, now).err()
     }
 
-    /// When the last release that may have migrated a volume has succeeded. Such a release has saved it first, or has
-    /// run a job on it although it's too large for that.
+    /// When the last release that may have migrated a volume has succeeded. Such a release has
+    /// saved it first, or has run a job on it although it's too large for that.
     fn last_migration(&self, volume: &Volume) -> Option<WallTime> {
         let app = self.app(self.app_of(volume)?).ok()?;
         let migration = app.succeeded().find(|release| {

@@ -1,5 +1,5 @@
-//! Keeps backups and jobs out of each other's way. A database recovers from a copy of any instant, but half a dump is
-//! useless, and users tend to give both the same schedule.
+//! Keeps backups and jobs out of each other's way. A database recovers from a copy of any instant,
+//! but half a dump is useless, and users tend to give both the same schedule.
 
 use crate::leader::schedules;
 use crate::objects::run::Run;
@@ -20,7 +20,8 @@ impl State {
         is_job_writing_to(service, volume) && self.transfer_of(volume).is_some_and(is_copying)
     }
 
-    /// A job that `backup` should wait for, because it writes to one of its volumes, and is running or due at `now`.
+    /// A job that `backup` should wait for, because it writes to one of its volumes, and is running
+    /// or due at `now`.
     pub(super) fn job_before(&self, backup: &Transfer, now: WallTime) -> Option<&ServiceName> {
         let job = self.services().find(|service| {
             backup.volumes().any(|volume| is_job_writing_to(service, volume))
@@ -29,7 +30,8 @@ impl State {
         Some(&job.spec.name)
     }
 
-    /// A job that has been writing to `volume` at any time after `since`. A live backup reads it all that time.
+    /// A job that has been writing to `volume` at any time after `since`. A live backup reads it
+    /// all that time.
     pub(in crate::state) fn job_since(
         &self,
         volume: &VolumeName,

@@ -1,4 +1,5 @@
-//! Records the bucket and the backups in it. The state decides which backups expire, and restic is only told their IDs.
+//! Records the bucket and the backups in it. The state decides which backups expire, and restic is
+//! only told their IDs.
 
 mod coverage;
 mod extra;
@@ -29,7 +30,8 @@ use crate::time::WallTime;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a repository's data is sampled and pruned. Both download data, which many providers charge for.
+/// How often a repository's data is sampled and pruned. Both download data, which many providers
+/// charge for.
 const CHECK_INTERVAL: Duration = Duration::from_hours(7 * 24);
 
 impl State {
@@ -94,12 +96,13 @@ impl State {
         } else if !catalog.checked.is_some_and(is_recent) {
             CheckDepth::Sample
         } else {
-            // restic doesn't upload what its index already lists, so a lost file would silently be missing from
-            // every later backup too.
+            // restic doesn't upload what its index already lists, so a lost file would silently be
+            // missing from every later backup too.
             CheckDepth::Structure
         };
 
-        // While the state in the bucket is outdated, a restored cluster would ask for the expired backups.
+        // While the state in the bucket is outdated, a restored cluster would ask for the expired
+        // backups.
         let is_state_current = self.stored.backups.cluster.failure.is_none();
         let expired = if is_state_current { catalog.expired.clone() } else { Vec::new() };
 
@@ -198,7 +201,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Has the leader upload the state soon, because a restored cluster shouldn't miss the current entry.
+    /// Has the leader upload the state soon, because a restored cluster shouldn't miss the current
+    /// entry.
     pub(super) fn request_state_backup(&mut self, now: Now) {
         if self.backup_target().is_some() {
             self.stored.backups.state_request = Some(now.index);
@@ -217,7 +221,8 @@ impl State {
         Ok(())
     }
 
-    /// Two clusters that were restored from the same backup have the same ID and epoch, but not the same time.
+    /// Two clusters that were restored from the same backup have the same ID and epoch, but not the
+    /// same time.
     fn writer_tag(&self) -> String {
         let epoch = self.cluster().map_or(0, |cluster| cluster.epoch);
         format!("epoch-{epoch}-{}", self.stored.backups.restored.0)
@@ -273,8 +278,9 @@ impl State {
         Ok(())
     }
 
-    /// Refuses to start over in the current bucket. Its user only means to change the credentials, perhaps after an
-    /// attack, and needs the list of backups to restore them from the bucket's older versions.
+    /// Refuses to start over in the current bucket. Its user only means to change the credentials,
+    /// perhaps after an attack, and needs the list of backups to restore them from the bucket's
+    /// older versions.
     fn check_not_emptied(&self, target: &BackupTarget) -> Result<(), Rejection> {
         let Some(current) = self.backup_target() else { return Ok(()) };
         if current.bucket != target.bucket

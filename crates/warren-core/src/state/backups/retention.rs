@@ -15,17 +15,21 @@ use std::time::Duration;
 const EXPIRED_MAX: usize = 1_000;
 /// The maximum number of backups in a catalog, which is twice what any policy keeps.
 const BACKUPS_MAX: usize = 1_000;
-/// How long every backup stays, so that backups of wiped data don't displace the good one of the same day.
+/// How long every backup stays, so that backups of wiped data don't displace the good one of the
+/// same day.
 const KEPT_AT_LEAST: Duration = Duration::from_hours(48);
-/// By which factor a volume has to shrink for a [`SizeDrop`]. A database that recycles its log can halve.
+/// By which factor a volume has to shrink for a [`SizeDrop`]. A database that recycles its log can
+/// halve.
 const DROP_FACTOR: u64 = 4;
-/// The size below which a volume may shrink by any factor, as a queue or a directory of sessions does.
+/// The size below which a volume may shrink by any factor, as a queue or a directory of sessions
+/// does.
 const DROP_FROM_MIN: Bytes = Bytes::from_mib(1);
 /// How long a [`SizeDrop`] is reported. After that, it was probably meant.
 const DROP_REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
 
 impl Catalog {
-    /// `created` is when the volume was. The backups of an earlier one of its name may be all that's left of it.
+    /// `created` is when the volume was. The backups of an earlier one of its name may be all
+    /// that's left of it.
     pub(in crate::state) fn add(
         &mut self,
         backup: Backup,
@@ -36,8 +40,8 @@ impl Catalog {
         self.failure = None;
         self.caveat = None;
 
-        // Somebody may have emptied the bucket. The earlier backups stay listed until they expire, because only a
-        // worker says so, and a bucket with versioning can get them back.
+        // Somebody may have emptied the bucket. The earlier backups stay listed until they expire,
+        // because only a worker says so, and a bucket with versioning can get them back.
         if self.backups.last().is_some_and(|last| last.repository_id != backup.repository_id) {
             let backups = std::mem::take(&mut self.backups);
             *self = Self { backups, caveat: Some(Caveat::NewRepository), ..Self::default() };
@@ -115,8 +119,8 @@ impl Catalog {
         self.give_up(&ids);
     }
 
-    /// Drops one backup from a full catalog. If the policy can spare any, that's the one that came soonest after its
-    /// predecessor, so a flood of backups only displaces its own.
+    /// Drops one backup from a full catalog. If the policy can spare any, that's the one that came
+    /// soonest after its predecessor, so a flood of backups only displaces its own.
     fn make_room(&mut self, keep: Keep, created: WallTime) {
         let surplus: BTreeSet<_> =
             self.beyond_policy(keep, created).iter().map(|backup| backup.id).collect();
@@ -132,9 +136,9 @@ impl Catalog {
         }
     }
 
-    /// The backups that the policy doesn't keep. It only applies to those that are like the latest. So an app that
-    /// takes over a volume's name doesn't displace the backups of the one before, and empty backups never displace
-    /// those with data.
+    /// The backups that the policy doesn't keep. It only applies to those that are like the latest.
+    /// So an app that takes over a volume's name doesn't displace the backups of the one before,
+    /// and empty backups never displace those with data.
     fn beyond_policy(&self, keep: Keep, created: WallTime) -> Vec<&Backup> {
         let Some(latest) = self.backups.last() else { return Vec::new() };
         let is_comparable = |backup: &&Backup| {
@@ -169,7 +173,8 @@ fn has_same_origin(old: &Backup, latest: &Backup, created: WallTime) -> bool {
     old.taken >= created && old.owner.app == latest.owner.app
 }
 
-/// The rules of `restic forget`, in UTC. They count periods that have a backup, so a gap expires nothing.
+/// The rules of `restic forget`, in UTC. They count periods that have a backup, so a gap expires
+/// nothing.
 fn kept_by(keep: Keep, newest_first: &[&Backup]) -> BTreeSet<CopyId> {
     let week = |date: Date| (date.iso_week_date().year(), date.iso_week_date().week());
 

@@ -11,7 +11,8 @@ use crate::state::{Now, State};
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// The delay after a volume's backup has failed. By then, restic regards the locks of a killed run as stale.
+/// The delay after a volume's backup has failed. By then, restic regards the locks of a killed run
+/// as stale.
 const RETRY_DELAY: Duration = Duration::from_mins(35);
 /// The same for the cluster's state, whose backup pauses nothing.
 const STATE_RETRY_DELAY: Duration = Duration::from_mins(5);
@@ -21,7 +22,8 @@ const STATE_INTERVAL: Duration = Duration::from_hours(24);
 const ROLLOUT_WAIT_MAX: Duration = Duration::from_hours(1);
 /// How long an upload may keep the next backup of its node waiting.
 const UPLOAD_WAIT_MAX: Duration = Duration::from_hours(1);
-/// How long another writer is reported. Each cluster uploads its state at least daily, so this lasts until the next.
+/// How long another writer is reported. Each cluster uploads its state at least daily, so this
+/// lasts until the next.
 const RIVAL_REPORTED_FOR: Duration = Duration::from_hours(26);
 /// How late a backup may start before that's reported.
 const OVERDUE_AFTER: Duration = Duration::from_hours(2);
@@ -33,7 +35,8 @@ pub struct BackupStatus {
     pub last: Option<WallTime>,
     /// When the next one is due, which may be in the past.
     pub next: Option<WallTime>,
-    /// How often it's backed up: its cron expression, or a phrase such as `hourly`. Empty if it gets no backups.
+    /// How often it's backed up: its cron expression, or a phrase such as `hourly`. Empty if it
+    /// gets no backups.
     pub frequency: String,
     /// Why it gets no backups, if it doesn't.
     pub exclusion: Option<&'static str>,
@@ -191,9 +194,9 @@ impl State {
         if settings.disable { Err("it has opted out") } else { Ok(settings) }
     }
 
-    /// The volumes that a backup of `first` includes: those that tasks mount together with it and, so that a database
-    /// matches its uploads, the rest of its app on that node. After a failure, only the former stay together, or one
-    /// huge volume would leave all others without backups.
+    /// The volumes that a backup of `first` includes: those that tasks mount together with it and,
+    /// so that a database matches its uploads, the rest of its app on that node. After a failure,
+    /// only the former stay together, or one huge volume would leave all others without backups.
     #[must_use]
     pub fn backup_group<'s>(&'s self, first: &'s Volume) -> Vec<&'s Volume> {
         let has_failed = |volume: &Volume| {
@@ -239,7 +242,8 @@ impl State {
         let first_chance = volume.created.max(self.stored.backups.since);
         let last = failed.or(taken).unwrap_or(first_chance);
 
-        // Waiting for the clock to get there would stop the backups for as long as it has been wrong.
+        // Waiting for the clock to get there would stop the backups for as long as it has been
+        // wrong.
         if last.is_far_ahead_of(now) {
             return Some(now);
         }
@@ -249,7 +253,8 @@ impl State {
         scheduled.into_iter().chain(retry).min()
     }
 
-    /// A node makes one backup at a time, to save disk space, but one huge upload must not hold up all others.
+    /// A node makes one backup at a time, to save disk space, but one huge upload must not hold up
+    /// all others.
     fn has_room_for_backup(&self, node: NodeId, now: WallTime) -> bool {
         let running: Vec<_> = self
             .active_transfers()
@@ -261,7 +266,8 @@ impl State {
             })
     }
 
-    /// Checks that the backup of `volume` that's been `due` can start at `wall`. An error says what it waits for.
+    /// Checks that the backup of `volume` that's been `due` can start at `wall`. An error says what
+    /// it waits for.
     pub(super) fn check_turn(
         &self,
         volume: &Volume,
@@ -277,7 +283,8 @@ impl State {
             return Err("its app is in a rollout".to_owned());
         }
 
-        // A job that never rests costs every second backup. The others are taken anyway, and reported.
+        // A job that never rests costs every second backup. The others are taken anyway, and
+        // reported.
         if let Some(job) = self.job_before(&backup, wall)
             && let Ok(calendar) = self.volume_settings(&volume.name).backup.calendar()
             && calendar.next(due).is_some_and(|following| wall < following)

@@ -37,7 +37,8 @@ impl State {
         self.stored.certificates.hosts.get(host)
     }
 
-    /// The secret whose certificate serves `host` after a switch to `tls=auto`, until the first order succeeds.
+    /// The secret whose certificate serves `host` after a switch to `tls=auto`, until the first
+    /// order succeeds.
     #[must_use]
     pub fn interim_secret(&self, host: &RouteHost) -> Option<&FileName> {
         let name = self.stored.certificates.interim.get(host)?;
@@ -46,7 +47,8 @@ impl State {
         (exists && !is_issued).then_some(name)
     }
 
-    /// Remembers the secrets of the routes that `next`, the service's new spec, switches to `tls=auto`.
+    /// Remembers the secrets of the routes that `next`, the service's new spec, switches to
+    /// `tls=auto`.
     pub(super) fn keep_interim_secrets(&mut self, id: ServiceId, next: &ServiceSpec) {
         let mut interim = self.stored.certificates.interim.clone();
         if !interim.is_empty() {
@@ -66,7 +68,8 @@ impl State {
         self.stored.certificates.interim = interim;
     }
 
-    /// Checks that the state has room for the certificate of a hostname. Without it, an order would be wasted.
+    /// Checks that the state has room for the certificate of a hostname. Without it, an order would
+    /// be wasted.
     ///
     /// # Errors
     /// Too many other hostnames have a certificate.
@@ -96,7 +99,8 @@ impl State {
         self.acme_account().filter(|account| !self.has_current_seal(&account.credentials))
     }
 
-    /// The number of secrets, private keys, accounts and logins that are sealed with a key other than the current one.
+    /// The number of secrets, private keys, accounts and logins that are sealed with a key other
+    /// than the current one.
     #[must_use]
     pub fn left_to_reseal(&self) -> usize {
         let account = usize::from(self.account_to_reseal().is_some());
@@ -148,7 +152,8 @@ impl State {
             CertificateChange::Resealed { host, key } => {
                 self.check_sealed(&key)?;
 
-                // Ignore `key` if the certificate was renewed in the meantime: it belongs to the old one.
+                // Ignore `key` if the certificate was renewed in the meantime: it belongs to the
+                // old one.
                 let needs_reseal =
                     self.certificates_to_reseal().any(|(other_host, _)| *other_host == host);
                 if needs_reseal
@@ -204,8 +209,8 @@ impl State {
         }
     }
 
-    /// Deletes the records of hostnames without a route. While there is room, valid certificates stay, because their
-    /// routes may return.
+    /// Deletes the records of hostnames without a route. While there is room, valid certificates
+    /// stay, because their routes may return.
     fn drop_unused_certificates(&mut self, now: WallTime) {
         let used = self.https_hosts();
         let has_room = self.stored.certificates.hosts.len() < HOSTS_MAX;

@@ -1,4 +1,5 @@
-//! Chooses the copies for a recovery: the newest set from one pause in which there's no reason to doubt any.
+//! Chooses the copies for a recovery: the newest set from one pause in which there's no reason to
+//! doubt any.
 
 use super::LostVolume;
 use crate::id::CopyId;
@@ -15,8 +16,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How far a volume goes back in order to match another of its app that its own tasks don't mount. If their backups
-/// haven't succeeded together since the last night, a mismatch is the lesser harm.
+/// How far a volume goes back in order to match another of its app that its own tasks don't mount.
+/// If their backups haven't succeeded together since the last night, a mismatch is the lesser harm.
 const MATCH_WITHIN: Duration = Duration::from_hours(25);
 /// How many of a volume's newer copies are named.
 const PASSED_OVER_MAX: usize = 3;
@@ -159,7 +160,8 @@ impl State {
         }
 
         for copy in self.copies_of(&volume.name) {
-            // A restored manager has the old one's ID, but whatever is at that path now isn't this copy.
+            // A restored manager has the old one's ID, but whatever is at that path now isn't this
+            // copy.
             let is_on_old_disk = copy.path().is_some() && copy.taken < self.stored.backups.restored;
             if copy.exists() && self.is_up(copy.node) && !is_on_old_disk {
                 let is_moved = copy.cause == CopyCause::Moved;

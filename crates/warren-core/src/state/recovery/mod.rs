@@ -1,4 +1,5 @@
-//! Works out how to bring back volumes that were lost: from which copies, and on which node (ADR-059).
+//! Works out how to bring back volumes that were lost: from which copies, and on which node
+//! (ADR-059).
 
 mod choice;
 mod space;
@@ -24,7 +25,8 @@ pub struct LostGroup {
     pub node: NodeId,
     /// The volumes.
     pub volumes: Vec<LostVolume>,
-    /// The restores that would bring them back, all on the same node, or else why that's impossible now.
+    /// The restores that would bring them back, all on the same node, or else why that's impossible
+    /// now.
     pub restores: Result<Vec<Transfer>, String>,
 }
 
@@ -42,8 +44,9 @@ pub struct LostVolume {
 }
 
 impl State {
-    /// Plans to restore the `lost` volumes on `to`. Without that, they stay on their nodes if those are up. `vanished`
-    /// has the copies that are known to be gone, although that isn't recorded yet.
+    /// Plans to restore the `lost` volumes on `to`. Without that, they stay on their nodes if those
+    /// are up. `vanished` has the copies that are known to be gone, although that isn't recorded
+    /// yet.
     #[must_use]
     pub fn plan_recovery(
         &self,
@@ -102,7 +105,8 @@ impl State {
         remaining.extract_if(.., |volume| names.contains(&volume.name)).collect()
     }
 
-    /// A restore reads from one place, so there's one for the bucket, and one for each node with snapshots.
+    /// A restore reads from one place, so there's one for the bucket, and one for each node with
+    /// snapshots.
     fn draft_restores(
         &self,
         volumes: &[LostVolume],

@@ -28,7 +28,8 @@ impl State {
         self.stored.files.get(&(kind, name.clone()))
     }
 
-    /// The content to which `file` refers. `None` if it names no version, or one that no longer exists.
+    /// The content to which `file` refers. `None` if it names no version, or one that no longer
+    /// exists.
     #[must_use]
     pub fn content(&self, file: &FileRef) -> Option<&Arc<StoredVersion>> {
         self.stored_file(file.kind, &file.name)?.versions.get(&file.version?)
@@ -68,8 +69,8 @@ impl State {
         missing.map_or(Ok(()), |name| Err(no_item(FileKind::Secret, name)))
     }
 
-    /// Every secret that `spec` mounts, serves as a certificate or sends to a metrics server, including through a
-    /// template.
+    /// Every secret that `spec` mounts, serves as a certificate or sends to a metrics server,
+    /// including through a template.
     #[must_use]
     pub fn secrets_of(&self, spec: &ServiceSpec) -> BTreeSet<FileName> {
         let files = spec.template.files.iter().filter(|file| file.kind == FileKind::Secret);
@@ -123,8 +124,8 @@ impl State {
         uses.into_iter().collect()
     }
 
-    /// The content of a secret or a config, for a node. `None` unless the node has this live task, and the task uses
-    /// that version.
+    /// The content of a secret or a config, for a node. `None` unless the node has this live task,
+    /// and the task uses that version.
     #[must_use]
     pub fn content_for_task(
         &self,
@@ -159,7 +160,8 @@ impl State {
         for Resealed { name, version, body } in secrets {
             let item = self.stored.files.get_mut(&(FileKind::Secret, name));
             let content = item.and_then(|item| Arc::make_mut(item).versions.get_mut(&version));
-            // In the meantime, the key may have been replaced again, or the secret by another one with its name.
+            // In the meantime, the key may have been replaced again, or the secret by another one
+            // with its name.
             if let Some(content) = content
                 && has_current_seal(&body)
                 && !has_current_seal(&content.body)
@@ -195,8 +197,8 @@ impl State {
         Ok(Applied::File { kind, name })
     }
 
-    /// Adds a version. The author sealed the content for the number `version`. If this is not the next one, nothing
-    /// changes.
+    /// Adds a version. The author sealed the content for the number `version`. If this is not the
+    /// next one, nothing changes.
     pub(super) fn update_file(
         &mut self,
         now: Now,
@@ -258,7 +260,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Checks the seal and the size of a new version. Old versions of `freed` bytes are removed for it.
+    /// Checks the seal and the size of a new version. Old versions of `freed` bytes are removed for
+    /// it.
     fn check_content(&self, new: &NewVersion, freed: usize) -> Result<(), Rejection> {
         let kind = new.kind;
         let bytes_max = match kind {
@@ -298,7 +301,8 @@ fn no_item(kind: FileKind, name: &FileName) -> Rejection {
     Rejection::NoFile { kind, name: name.clone() }
 }
 
-/// The maximum number of services that a rejection lists. Rejections are stored with their requests.
+/// The maximum number of services that a rejection lists. Rejections are stored with their
+/// requests.
 const USERS_NAMED_MAX: usize = 20;
 
 /// Formats the services that use a file, as in `web (v1, v3), api (v2)`.

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// Backups outlive their volumes, so the limit for those doesn't bound them.
 const REPOSITORIES_MAX: usize = 10_000;
-/// How long an extra backup may pause tasks. Requests wait meanwhile, and few clients time out this soon.
+/// How long an extra backup may pause tasks. Requests wait meanwhile, and few clients time out this
+/// soon.
 pub(super) const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl State {
@@ -106,7 +107,8 @@ impl State {
         }
     }
 
-    /// Records the result for a backup's next item. Each counts on its own, whatever happens to the others.
+    /// Records the result for a backup's next item. Each counts on its own, whatever happens to the
+    /// others.
     pub(super) fn record_upload(
         &mut self,
         now: Now,
@@ -148,7 +150,8 @@ impl State {
             release: item.release,
         };
 
-        // With a creation time from a wrong clock, this would pass for the backup of an earlier volume.
+        // With a creation time from a wrong clock, this would pass for the backup of an earlier
+        // volume.
         if let Some(volume) = self.stored.volumes.get_mut(&item.volume)
             && volume.created > backup.taken
         {

@@ -1,4 +1,5 @@
-//! What must hold for a transfer to start, to stop tasks and to switch. Each error is a message for the user.
+//! What must hold for a transfer to start, to stop tasks and to switch. Each error is a message for
+//! the user.
 
 use crate::id::{NodeId, Slot};
 use crate::objects::service::Service;
@@ -39,8 +40,8 @@ impl State {
         self.services().filter(is_affected).cloned().collect()
     }
 
-    /// A volume, and all on its node that are connected to it by tasks that mount several. The search ends once there
-    /// are too many for a transfer.
+    /// A volume, and all on its node that are connected to it by tasks that mount several. The
+    /// search ends once there are too many for a transfer.
     #[must_use]
     pub fn linked_volumes(&self, name: &VolumeName) -> Vec<&Volume> {
         let Some(first) = self.volume(name) else { return Vec::new() };
@@ -85,7 +86,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a snapshot or a move in the middle of a rollout, and any switch that would interrupt a run.
+    /// Refuses a snapshot or a move in the middle of a rollout, and any switch that would interrupt
+    /// a run.
     pub(super) fn check_undisturbed(&self, transfer: &Transfer) -> Result<(), String> {
         // Such a transfer belongs to the rollout, or undoes the migration that's running.
         if transfer.parent.is_some() {
@@ -95,7 +97,8 @@ impl State {
         for service in self.services_affected_by(transfer) {
             let name = &service.spec.name;
 
-            // A restore or an import doesn't wait, because the rollout may never end without its data.
+            // A restore or an import doesn't wait, because the rollout may never end without its
+            // data.
             if matches!(transfer.kind, TransferKind::Snapshot | TransferKind::Move)
                 && let Some(rollout) = service.active_rollout()
                 && !rollout.is_stuck()
@@ -137,7 +140,8 @@ impl State {
         }
     }
 
-    /// Checks that the tasks could start on the new copies, and that no data is left behind unawares.
+    /// Checks that the tasks could start on the new copies, and that no data is left behind
+    /// unawares.
     pub(super) fn check_switch(&self, transfer: &Transfer) -> Result<(), String> {
         self.check_can_copy(transfer.to)?;
         let services = self.services_mounting(transfer);
@@ -287,7 +291,8 @@ impl State {
     }
 }
 
-/// The slots whose tasks mount `volume`. A job, or a service without replicas, counts as having one slot.
+/// The slots whose tasks mount `volume`. A job, or a service without replicas, counts as having one
+/// slot.
 fn slots_with(spec: &ServiceSpec, volume: &VolumeName) -> Vec<Slot> {
     if !spec.template.may_mount(volume) {
         return Vec::new();

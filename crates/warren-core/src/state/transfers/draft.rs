@@ -8,7 +8,8 @@ use crate::spec::VolumeName;
 use crate::state::State;
 use std::time::Duration;
 
-/// How long a restore or an import waits for tasks to exit. Their own stop timeouts normally end that much earlier.
+/// How long a restore or an import waits for tasks to exit. Their own stop timeouts normally end
+/// that much earlier.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// The parts of a transfer that depend on its kind.

@@ -1,5 +1,6 @@
-//! The part of a transfer that replaces users' own directories. That takes more than one entry: the transfer first
-//! enters [`TransferPhase::Exchanging`], which keeps tasks away until its node has said how the exchange has ended.
+//! The part of a transfer that replaces users' own directories. That takes more than one entry: the
+//! transfer first enters [`TransferPhase::Exchanging`], which keeps tasks away until its node has
+//! said how the exchange has ended.
 
 use crate::command::Rejection;
 use crate::id::NodeId;
@@ -38,7 +39,8 @@ impl State {
         ExchangeOrder { id: transfer.id, items }
     }
 
-    /// The relative paths of the volumes on `node` that are below `name`, and that no service mounts.
+    /// The relative paths of the volumes on `node` that are below `name`, and that no service
+    /// mounts.
     fn unmounted_paths_below(&self, node: NodeId, name: &VolumeName) -> Vec<String> {
         let mut found = Vec::new();
         for inner in self.volumes().filter(|volume| volume.node == Some(node)) {
@@ -51,12 +53,14 @@ impl State {
         found
     }
 
-    /// Whether a node was removed, or is down and has been drained, so that nothing waits for it any longer.
+    /// Whether a node was removed, or is down and has been drained, so that nothing waits for it
+    /// any longer.
     pub(crate) fn is_given_up(&self, node: NodeId) -> bool {
         self.node(node).is_none_or(|node| !node.up && node.availability == Availability::Drain)
     }
 
-    /// Refuses to end a transfer whose exchange may be half done, since tasks would then start on a mix.
+    /// Refuses to end a transfer whose exchange may be half done, since tasks would then start on a
+    /// mix.
     pub(super) fn check_may_fail(&self, transfer: &Transfer) -> Result<(), Rejection> {
         if transfer.phase != TransferPhase::Exchanging || self.is_given_up(transfer.to) {
             return Ok(());

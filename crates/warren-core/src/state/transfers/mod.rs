@@ -1,4 +1,5 @@
-//! Moves transfers through their phases. One entry switches a volume, and only while no task mounts it.
+//! Moves transfers through their phases. One entry switches a volume, and only while no task mounts
+//! it.
 
 mod backup;
 mod checks;
@@ -80,7 +81,8 @@ impl State {
         (transfer.is_in_downtime() || slot.is_run() || !has_data).then_some(transfer)
     }
 
-    /// The live tasks that mount the volumes of a transfer, or that its rollback replaces. One may be listed twice.
+    /// The live tasks that mount the volumes of a transfer, or that its rollback replaces. One may
+    /// be listed twice.
     #[must_use]
     pub fn tasks_in_transfer(&self, transfer: &Transfer) -> Vec<&Arc<Task>> {
         let mut volumes = Vec::new();
@@ -174,7 +176,8 @@ impl State {
                 return Err(format!("the backup of {volume} may be damaged: {why}"));
             }
             (Backup, _, TransferStep::Unreachable(why)) => {
-                // The nightly backup would fail in the same way, so users shouldn't have to wait for it to find out.
+                // The nightly backup would fail in the same way, so users shouldn't have to wait
+                // for it to find out.
                 transfer.is_extra = false;
                 return Err(why);
             }
@@ -270,7 +273,8 @@ impl State {
         Ok(())
     }
 
-    /// Makes the new copies current, and keeps those that they replace. `displaced` is the result of the exchange.
+    /// Makes the new copies current, and keeps those that they replace. `displaced` is the result
+    /// of the exchange.
     fn switch_volumes(&mut self, now: Now, transfer: &mut Transfer, displaced: &[Option<String>]) {
         if transfer.volumes().any(|name| self.is_lost(name)) {
             self.restart_clients(now, transfer);
@@ -399,8 +403,9 @@ impl State {
         self.end_transfer(now, transfer, TransferPhase::Failed);
     }
 
-    /// Keeps the tasks that were waiting for a volume's first data from starting with an empty one. It gets a current
-    /// copy that doesn't exist, so they find it missing until a user tries again or forgets it.
+    /// Keeps the tasks that were waiting for a volume's first data from starting with an empty one.
+    /// It gets a current copy that doesn't exist, so they find it missing until a user tries again
+    /// or forgets it.
     fn keep_tasks_waiting(&mut self, now: Now, transfer: &Transfer) {
         if self.services_mounting(transfer).is_empty()
             || !self.tasks_in_transfer(transfer).is_empty()

@@ -36,7 +36,8 @@ impl State {
         (release.number == *number && release.failure.is_none()).then_some(release)
     }
 
-    /// What the release or the update that a transfer is a part of does with each volume, while it's going forward.
+    /// What the release or the update that a transfer is a part of does with each volume, while
+    /// it's going forward.
     pub(crate) fn parent_steps(
         &self,
         transfer: &Transfer,
@@ -70,8 +71,8 @@ impl State {
         if is_wanted { Ok(()) } else { Err("the change that it was for has ended".to_owned()) }
     }
 
-    /// The live tasks of the versions that a transfer's rollback leaves. Even without mounting the restored volumes,
-    /// they could migrate a database again.
+    /// The live tasks of the versions that a transfer's rollback leaves. Even without mounting the
+    /// restored volumes, they could migrate a database again.
     pub(super) fn tasks_replaced_with(&self, transfer: &Transfer) -> Vec<&Arc<Task>> {
         let Some(Parent::Release(app, _)) = &transfer.parent else { return Vec::new() };
         let Some(release) = self.parent_release(transfer).filter(|release| release.restores_data())

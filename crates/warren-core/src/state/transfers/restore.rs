@@ -88,8 +88,8 @@ impl State {
         volume.node.is_some_and(|home| !self.is_up(home)) || self.is_missing(volume)
     }
 
-    /// Replaces the tasks without data in the apps of a lost volume. A dead server resets no connection, so a client
-    /// that only waits for data would never notice that it's gone.
+    /// Replaces the tasks without data in the apps of a lost volume. A dead server resets no
+    /// connection, so a client that only waits for data would never notice that it's gone.
     pub(super) fn restart_clients(&mut self, now: Now, transfer: &mut Transfer) {
         let mut clients = Vec::new();
         for service in self.services_affected_by(transfer) {
@@ -112,7 +112,8 @@ impl State {
         self.stop_tasks(now, &clients, StopReason::VolumeSwitch);
     }
 
-    /// When a kept copy or a backup was taken. Any other data is as unrelated to its volume as the oldest.
+    /// When a kept copy or a backup was taken. Any other data is as unrelated to its volume as the
+    /// oldest.
     pub(super) fn time_of(&self, source: &DataSource) -> WallTime {
         let taken = match source {
             DataSource::Volume(location) => {
@@ -130,7 +131,8 @@ impl State {
         taken.unwrap_or_default()
     }
 
-    /// Gives restored data to the owner of its volume, unless that would move it from one app to another.
+    /// Gives restored data to the owner of its volume, unless that would move it from one app to
+    /// another.
     fn hand_to_current_owner(&self, item: &mut TransferItem) -> Result<(), Rejection> {
         let owner = self.data_owner(&item.volume);
         if let (Some(theirs), Some(ours)) = (&item.owner.app, &owner.app)
@@ -148,7 +150,8 @@ impl State {
         Ok(())
     }
 
-    /// Keeps deployers from restored data that needed the permission `host`, if no such service mounts it any more.
+    /// Keeps deployers from restored data that needed the permission `host`, if no such service
+    /// mounts it any more.
     fn protect_new_volumes(
         &self,
         items: &mut [TransferItem],
@@ -205,7 +208,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses to restart a task on one half of a snapshot, such as a database's tables without their WAL.
+    /// Refuses to restart a task on one half of a snapshot, such as a database's tables without
+    /// their WAL.
     fn check_complete(
         &self,
         name: &VolumeName,

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// Copies outlive their volumes, so the limit for those doesn't bound them.
 const VOLUMES_WITH_COPIES_MAX: usize = 10_000;
-/// How long the snapshots from before releases outlast their volume, in case its deletion was a mistake.
+/// How long the snapshots from before releases outlast their volume, in case its deletion was a
+/// mistake.
 const KEPT_AFTER_DELETION: Duration = Duration::from_hours(7 * 24);
 
 impl State {
@@ -60,7 +61,8 @@ impl State {
         }
     }
 
-    /// Whether a copy's retention has ended. It's extended for as long as the current copy may be lost or unusable.
+    /// Whether a copy's retention has ended. It's extended for as long as the current copy may be
+    /// lost or unusable.
     #[must_use]
     pub fn has_expired(&self, copy: &VolumeCopy, now: WallTime) -> bool {
         let Retention::Until(end) = copy.retention else { return false };
@@ -120,7 +122,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Records a volume's current copy as a kept one. The caller then gives the volume another, or removes it.
+    /// Records a volume's current copy as a kept one. The caller then gives the volume another, or
+    /// removes it.
     pub(in crate::state) fn retire_current(
         &mut self,
         now: Now,
@@ -152,8 +155,8 @@ impl State {
         self.add_copy(copy);
     }
 
-    /// Drops the records of the kept copies that are about to be current on `node`, or on all nodes. Removing one would
-    /// otherwise delete the volume's data.
+    /// Drops the records of the kept copies that are about to be current on `node`, or on all
+    /// nodes. Removing one would otherwise delete the volume's data.
     pub(super) fn reclaim(
         &mut self,
         name: &VolumeName,
@@ -180,7 +183,8 @@ impl State {
                 )));
             }
 
-            // Only the last data that the volume had may return, and only by `--adopt` or `--all-nodes`.
+            // Only the last data that the volume had may return, and only by `--adopt` or
+            // `--all-nodes`.
             let is_requested = storage.is_adopted() || node.is_none();
             if copy.cause != CopyCause::Forgotten || !is_requested {
                 return Err(Rejection::NotNow(format!(
@@ -197,8 +201,9 @@ impl State {
         Ok(())
     }
 
-    /// Calls off all deletions when the cluster continues from an old state. A copy that was incomplete then may have
-    /// become current since, and a name that was being deleted may have been used again.
+    /// Calls off all deletions when the cluster continues from an old state. A copy that was
+    /// incomplete then may have become current since, and a name that was being deleted may have
+    /// been used again.
     pub(in crate::state) fn keep_all_copies(&mut self, now: Now) {
         for transfer in std::mem::take(&mut self.stored.transfers)
             .values()
@@ -241,7 +246,8 @@ impl State {
         )))
     }
 
-    /// An ID that no copy or transfer has. The leader's wall clock makes it differ in a restored cluster.
+    /// An ID that no copy or transfer has. The leader's wall clock makes it differ in a restored
+    /// cluster.
     pub(in crate::state) fn new_copy_id(&self, now: Now) -> CopyId {
         let mut generator = SplitMix::new(mix(now.index.0) ^ now.wall.0);
         loop {
@@ -287,10 +293,11 @@ impl State {
             .any(|item| item.source == source)
     }
 
-    /// Sets an expiry date on the snapshots that Warren took by itself, because their volume is about to be deleted.
-    /// Only later releases would replace them.
+    /// Sets an expiry date on the snapshots that Warren took by itself, because their volume is
+    /// about to be deleted. Only later releases would replace them.
     pub(super) fn schedule_expiry_of_release_snapshots(&mut self, now: Now, name: &VolumeName) {
-        // The user only gives up the data that's there now. Snapshots of lost data may be all that's left of it.
+        // The user only gives up the data that's there now. Snapshots of lost data may be all
+        // that's left of it.
         let Some(volume) = self.volume(name) else { return };
         if self.is_missing(volume) {
             return;

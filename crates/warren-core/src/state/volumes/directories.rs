@@ -1,5 +1,5 @@
-//! Volumes that stand for bind-mounted paths (ADR-058). A mount's `as_volume` ties the two together, so that such a
-//! path is placed, copied and backed up like any other volume.
+//! Volumes that stand for bind-mounted paths (ADR-058). A mount's `as_volume` ties the two
+//! together, so that such a path is placed, copied and backed up like any other volume.
 
 use crate::command::{Command, Rejection};
 use crate::id::{NodeId, Slot};
@@ -15,7 +15,8 @@ use crate::units::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The largest directory that's backed up unasked. More is probably a media library, which may be costly to upload.
+/// The largest directory that's backed up unasked. More is probably a media library, which may be
+/// costly to upload.
 const BACKUP_UNASKED_MAX: Bytes = Bytes(10 << 30);
 
 impl State {
@@ -26,7 +27,8 @@ impl State {
         volumes.find(|volume| volume.node == Some(node) && volume.path() == Some(path))
     }
 
-    /// The paths on a node's own disks that services mount. Resolving one on a network filesystem could hang.
+    /// The paths on a node's own disks that services mount. Resolving one on a network filesystem
+    /// could hang.
     #[must_use]
     pub fn mounted_paths(&self, node: NodeId) -> BTreeSet<String> {
         let mut paths = BTreeSet::new();
@@ -52,8 +54,8 @@ impl State {
         mounts.find(|mount| mount.as_volume.as_ref() == Some(name))?.app_path()
     }
 
-    /// The volumes for the paths below that of `name`, each with its relative path. Only those that a service mounts
-    /// count, since the others get no backups of their own.
+    /// The volumes for the paths below that of `name`, each with its relative path. Only those that
+    /// a service mounts count, since the others get no backups of their own.
     pub(in crate::state) fn nested_volumes(&self, name: &VolumeName) -> Vec<(&Volume, &str)> {
         if self.path_of(name).is_none() {
             return Vec::new();
@@ -75,7 +77,8 @@ impl State {
         nested
     }
 
-    /// Like [`Volume::relative_paths`], for a volume that may have no record because it's about to be restored.
+    /// Like [`Volume::relative_paths`], for a volume that may have no record because it's about to
+    /// be restored.
     pub(in crate::state) fn paths_below<'i>(
         &self,
         outer: &VolumeName,
@@ -88,7 +91,8 @@ impl State {
         self.path_of(outer).and_then(|outer| path_below(&outer, inner_path)).into_iter().collect()
     }
 
-    /// The other volumes for paths at, above and below that of `volume`. Their tasks have its files mounted too.
+    /// The other volumes for paths at, above and below that of `volume`. Their tasks have its files
+    /// mounted too.
     pub(in crate::state) fn overlapping_volumes(&self, volume: &Volume) -> Vec<&Volume> {
         if volume.path().is_none() {
             return Vec::new();
@@ -102,8 +106,8 @@ impl State {
         self.volumes().map(AsRef::as_ref).filter(overlaps).collect()
     }
 
-    /// Whether a task needs a volume to be from the same instant as its others. A path doesn't if no task can write to
-    /// it, or if it's the project itself.
+    /// Whether a task needs a volume to be from the same instant as its others. A path doesn't if
+    /// no task can write to it, or if it's the project itself.
     #[must_use]
     pub fn is_restored_with_others(&self, volume: &Volume) -> bool {
         if volume.path().is_none() {
@@ -126,15 +130,16 @@ impl State {
         mounts.any(|mount| mount.may_be(name) && !mount.read_only)
     }
 
-    /// What to do about a path that [needs a choice](Self::needs_choice) although backups are set up.
+    /// What to do about a path that [needs a choice](Self::needs_choice) although backups are set
+    /// up.
     pub(in crate::state) fn choice_advice(&self, volume: &Volume) -> Option<String> {
         self.backup_target()?;
         self.check_copyable(volume).ok()?;
         Some(ask_for_choice(volume, self.needs_choice(volume)?))
     }
 
-    /// Why a user has to say whether a path is backed up. Once it has a backup, it keeps getting them, so that a
-    /// database doesn't lose its protection by growing.
+    /// Why a user has to say whether a path is backed up. Once it has a backup, it keeps getting
+    /// them, so that a database doesn't lose its protection by growing.
     pub(in crate::state) fn needs_choice(&self, volume: &Volume) -> Option<&'static str> {
         if self.declared_settings(&volume.name).is_some() {
             return None;
@@ -187,8 +192,8 @@ impl State {
             .any(|own| own == path || path_below(path, &own).is_some())
     }
 
-    /// Refuses a mount whose volume is something other than it expects. A task would otherwise run on other data than
-    /// what's backed up.
+    /// Refuses a mount whose volume is something other than it expects. A task would otherwise run
+    /// on other data than what's backed up.
     pub(super) fn check_same_storage(
         &self,
         spec: &ServiceSpec,
@@ -247,7 +252,8 @@ impl State {
         Ok(())
     }
 
-    /// The commands that record the symlinks which have changed on `node`. `resolved` maps paths to canonical ones.
+    /// The commands that record the symlinks which have changed on `node`. `resolved` maps paths to
+    /// canonical ones.
     #[must_use]
     pub fn link_changes(&self, node: NodeId, resolved: BTreeMap<String, String>) -> Vec<Command> {
         let mut commands = Vec::new();

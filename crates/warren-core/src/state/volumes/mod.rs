@@ -1,7 +1,8 @@
 //! Records which node has the data of each volume.
 //!
-//! A volume belongs to a node from the entry that places the first task with it there. So no leader ever plans without
-//! knowing where it is. Only [`VolumeChange::Forgotten`] lets a task start without the data.
+//! A volume belongs to a node from the entry that places the first task with it there. So no leader
+//! ever plans without knowing where it is. Only [`VolumeChange::Forgotten`] lets a task start
+//! without the data.
 
 mod copies;
 mod directories;
@@ -43,7 +44,8 @@ impl State {
         revision.into_iter().flat_map(|revision| revision.template.volumes(task.slot)).collect()
     }
 
-    /// The tasks that mount a volume and have not exited. For a path, that includes those that mount it as no volume.
+    /// The tasks that mount a volume and have not exited. For a path, that includes those that
+    /// mount it as no volume.
     #[must_use]
     pub fn users(&self, volume: &Volume) -> Vec<&Arc<Task>> {
         let has_volume = |node: NodeId| volume.node.is_none_or(|home| home == node);
@@ -72,13 +74,14 @@ impl State {
     pub fn mounted_copies(&self, task: &Task) -> BTreeMap<VolumeName, CopyId> {
         let volumes = self.mounted(task).into_iter().filter_map(|name| self.volume(&name));
 
-        // An exited task may be on a node that its volume has left, and that node isn't told of later changes.
+        // An exited task may be on a node that its volume has left, and that node isn't told of
+        // later changes.
         let local = volumes.filter(|volume| volume.node == Some(task.node));
         local.filter_map(|volume| Some((volume.name.clone(), volume.current.id()?))).collect()
     }
 
-    /// Whether the node of a volume has reported that the volume and its data are gone. No task starts there until an
-    /// operator restores or forgets it.
+    /// Whether the node of a volume has reported that the volume and its data are gone. No task
+    /// starts there until an operator restores or forgets it.
     #[must_use]
     pub fn is_missing(&self, volume: &Volume) -> bool {
         volume.used.is_some() && self.ended_without(volume).next().is_some()
@@ -106,7 +109,8 @@ impl State {
         })
     }
 
-    /// Whether the task's service shares a volume that only the task's node has. Then the task cannot move.
+    /// Whether the task's service shares a volume that only the task's node has. Then the task
+    /// cannot move.
     #[must_use]
     pub(crate) fn shares_volume_of_node(&self, task: &Task) -> bool {
         let service = self.service(task.service);
@@ -216,7 +220,8 @@ impl State {
         self.check_constraints_allow_volumes(spec)
     }
 
-    /// Refuses constraints that exclude the node of a volume. The running task would stay, but have no successor.
+    /// Refuses constraints that exclude the node of a volume. The running task would stay, but have
+    /// no successor.
     fn check_constraints_allow_volumes(&self, spec: &ServiceSpec) -> Result<(), FieldError> {
         let constraints = &spec.placement.constraints;
         let Some(replicas) = spec.mode.replicas() else { return Ok(()) };
@@ -224,7 +229,8 @@ impl State {
             return Ok(());
         }
 
-        // Stopping at the first missing volume bounds the work by what exists, rather than by what a client asks for.
+        // Stopping at the first missing volume bounds the work by what exists, rather than by what
+        // a client asks for.
         let volumes = spec.template.mounts.iter().flat_map(|mount| {
             let slots =
                 if matches!(mount.kind, MountKind::VolumePerTask(_)) { replicas.max(1) } else { 1 };
@@ -234,7 +240,8 @@ impl State {
         for volume in volumes {
             let name = &volume.name;
 
-            // The volume of a node that's down may be about to be restored where the constraints allow.
+            // The volume of a node that's down may be about to be restored where the constraints
+            // allow.
             let Some(node) = volume.node.and_then(|node| self.node(node)).filter(|node| node.up)
             else {
                 continue;
@@ -350,11 +357,13 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Checks that a user may create a volume. It may replace an unused one that is missing, or whose node is gone.
+    /// Checks that a user may create a volume. It may replace an unused one that is missing, or
+    /// whose node is gone.
     fn check_creation(&self, name: &VolumeName, node: Option<NodeId>) -> Result<(), Rejection> {
         self.check_no_transfer(name)?;
         if let Some(existing) = self.volume(name) {
-            // Allow replacing the volume of a removed node: its machine may have joined again as another node.
+            // Allow replacing the volume of a removed node: its machine may have joined again as
+            // another node.
             let has_home = existing.node.is_none_or(|home| self.node(home).is_some());
             if has_home && !self.is_missing(existing) {
                 return Err(Rejection::VolumeTaken(name.clone()));
@@ -377,8 +386,9 @@ impl State {
         Ok(())
     }
 
-    /// A service that already mounts a name which is about to need the permission `host`. Anybody may have written that
-    /// service, and scaling it up or rolling it back doesn't need the permission.
+    /// A service that already mounts a name which is about to need the permission `host`. Anybody
+    /// may have written that service, and scaling it up or rolling it back doesn't need the
+    /// permission.
     pub(super) fn service_awaiting(&self, name: &VolumeName) -> Option<&ServiceName> {
         // Its services have needed the permission all along.
         if host_access::protection(self, name).is_some() {
@@ -407,8 +417,8 @@ impl State {
         node: Option<NodeId>,
         by: Actor,
     ) -> Result<(), Rejection> {
-        // The user may have prepared a Docker volume of this name, so only avoid that where it may be stale. A
-        // removed node's machine may have rejoined as this one.
+        // The user may have prepared a Docker volume of this name, so only avoid that where it may
+        // be stale. A removed node's machine may have rejoined as this one.
         let has_stale_data = |node| {
             self.named_copies(name).any(|copy| copy.node == node || self.node(copy.node).is_none())
         };
@@ -442,7 +452,8 @@ impl State {
             return self.create_volume(now, name, Some(node), by);
         }
 
-        // After a switch, the data under the volume's own name is stale. The user means the current copy then.
+        // After a switch, the data under the volume's own name is stale. The user means the current
+        // copy then.
         let switched = self.volume(name).and_then(|known| known.current.id());
         let current = switched.map_or(storage, Storage::Copy);
         let was_protected = self.copies_of(name).iter().any(|copy| copy.owner.is_protected);
@@ -482,8 +493,8 @@ impl State {
         let app = service.as_ref().and_then(|service| self.owner_of_new_volume(service, &name));
         let app = app.or_else(|| self.volume(&name)?.app.clone());
 
-        // A new volume must not find the data of a forgotten one. Any node may have that, since a machine that rejoins
-        // gets another ID.
+        // A new volume must not find the data of a forgotten one. Any node may have that, since a
+        // machine that rejoins gets another ID.
         let current = if let Some(path) = self.path_of(&name) {
             self.reclaim_path(&name, node, &path);
             Storage::Directory(path)

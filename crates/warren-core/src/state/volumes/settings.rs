@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl State {
-    /// The settings of the oldest service that has some. If an app owns the volume, only its own services count, so
-    /// that another can't turn off its backups.
+    /// The settings of the oldest service that has some. If an app owns the volume, only its own
+    /// services count, so that another can't turn off its backups.
     #[must_use]
     pub fn volume_settings(&self, name: &VolumeName) -> VolumeSettings {
         self.declared_settings(name).cloned().unwrap_or_else(|| VolumeSettings::new(name.clone()))

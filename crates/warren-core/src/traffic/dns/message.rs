@@ -17,15 +17,16 @@ pub struct Question<'a> {
 /// How many endpoints an answer may contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AnswerLimit {
-    /// As over UDP: [`ANSWER_SIZE_MAX`](super::ANSWER_SIZE_MAX) addresses, or the SRV records that fit into a message
-    /// of this many bytes.
+    /// As over UDP: [`ANSWER_SIZE_MAX`](super::ANSWER_SIZE_MAX) addresses, or the SRV records that
+    /// fit into a message of this many bytes.
     Packet(u16),
     /// All of them, as over TCP.
     Stream,
 }
 
 impl<'a> Question<'a> {
-    /// A question over UDP about a name in its text form, in lower case, with or without the final dot.
+    /// A question over UDP about a name in its text form, in lower case, with or without the final
+    /// dot.
     #[must_use]
     pub fn new(name: &'a str, kind: QueryType) -> Self {
         let name = name.strip_suffix('.').unwrap_or(name);

@@ -8,16 +8,16 @@
 //! | `_PORT._PROTOCOL.` before any of the first two rows | the same tasks, with a named port |
 //! | `HOST.node` | a machine |
 //!
-//! During a rollout, `blue.` is the revision that it started from, and `green.` (or `preview.`, `canary.`) is the new
-//! one, whatever the traffic split. Otherwise, `blue.` is the stable revision. Reverse lookups work for tasks and
-//! nodes.
+//! During a rollout, `blue.` is the revision that it started from, and `green.` (or `preview.`,
+//! `canary.`) is the new one, whatever the traffic split. Otherwise, `blue.` is the stable
+//! revision. Reverse lookups work for tasks and nodes.
 //!
-//! Each of these names also resolves without the zone, as `db` or `canary.web`. A search domain can't do that: Docker
-//! sets `ndots:0`, with which musl never searches and glibc asks for the bare name first, and nginx's `resolver` has no
-//! search list at all.
+//! Each of these names also resolves without the zone, as `db` or `canary.web`. A search domain
+//! can't do that: Docker sets `ndots:0`, with which musl never searches and glibc asks for the bare
+//! name first, and nginx's `resolver` has no search list at all.
 //!
-//! A known service never gets NXDOMAIN. Without a ready task the answer is NODATA, so a brief outage can't make
-//! resolvers cache that the service doesn't exist.
+//! A known service never gets NXDOMAIN. Without a ready task the answer is NODATA, so a brief
+//! outage can't make resolvers cache that the service doesn't exist.
 
 mod message;
 mod names;
@@ -38,8 +38,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The TTL of negative answers. It equals the shortest TTL of positive ones, so that clients find a service within a
-/// second of its first ready task.
+/// The TTL of negative answers. It equals the shortest TTL of positive ones, so that clients find a
+/// service within a second of its first ready task.
 pub const TTL_NEGATIVE: Duration = crate::traffic::TTL_LIVE;
 
 /// Answers one question from a view. To answer many, keep an [`Index`].
@@ -64,14 +64,14 @@ pub struct Index {
 struct Hosts {
     by_name: BTreeMap<HostName, Host>,
     by_address: BTreeMap<IpAddr, Vec<HostName>>,
-    /// The parents of hostnames with several labels, as in `example` for `a.example`. These are empty non-terminals:
-    /// they exist, but have no records.
+    /// The parents of hostnames with several labels, as in `example` for `a.example`. These are
+    /// empty non-terminals: they exist, but have no records.
     suffixes: BTreeSet<String>,
 }
 
 impl Index {
-    /// Indexes a view. Tasks in `unready` are left out even if the view lists them as ready, because this node's own
-    /// agent knows better. Unchanged parts of `previous` are reused.
+    /// Indexes a view. Tasks in `unready` are left out even if the view lists them as ready,
+    /// because this node's own agent knows better. Unchanged parts of `previous` are reused.
     #[must_use]
     pub fn new(view: &TrafficView, unready: &BTreeSet<TaskId>, previous: Option<&Self>) -> Self {
         let mut tasks = previous.map(|index| index.tasks.clone()).unwrap_or_default();
@@ -89,7 +89,8 @@ impl Index {
             let excluded = unready_of(traffic, unready);
             let old = previous.and_then(|index| index.names(name.as_str().as_bytes()));
             let names = match old {
-                // `old` holds a reference, so any change to the service's traffic has moved it to a new `Arc`.
+                // `old` holds a reference, so any change to the service's traffic has moved it to a
+                // new `Arc`.
                 Some(old) if Arc::ptr_eq(&old.traffic, traffic) && old.unready == excluded => {
                     old.clone()
                 }
@@ -117,14 +118,16 @@ impl Index {
         Self { epoch: view.epoch, zone, services, hosts, aliases, tasks }
     }
 
-    /// The name of the service that `name` is an alias of for the task at `caller`, or else `name` itself.
+    /// The name of the service that `name` is an alias of for the task at `caller`, or else `name`
+    /// itself.
     #[must_use]
     pub fn unalias<'a>(&'a self, caller: IpAddr, name: &'a [u8]) -> &'a [u8] {
         let IpAddr::V4(caller) = caller.to_canonical() else { return name };
         self.aliases.resolve(caller, name).map_or(name, |service| service.as_str().as_bytes())
     }
 
-    /// Like [`Self::unalias`] for a whole name. An alias stands on its own, or right before the zone.
+    /// Like [`Self::unalias`] for a whole name. An alias stands on its own, or right before the
+    /// zone.
     #[must_use]
     pub fn unalias_labels<'a>(&'a self, caller: IpAddr, mut name: Vec<&'a [u8]>) -> Vec<&'a [u8]> {
         if let Some(at) = self.strip_zone(&name).and_then(|labels| labels.len().checked_sub(1)) {
@@ -156,8 +159,9 @@ impl Index {
         &self.zone
     }
 
-    /// The endpoints of `SERVICE` or `QUALIFIER.SERVICE`, their TTL, and the position of the service in the view.
-    /// Labels are in lower case. `None` if there is no such name. Names of single tasks are not found here.
+    /// The endpoints of `SERVICE` or `QUALIFIER.SERVICE`, their TTL, and the position of the
+    /// service in the view. Labels are in lower case. `None` if there is no such name. Names of
+    /// single tasks are not found here.
     #[must_use]
     pub fn pool(
         &self,
@@ -210,7 +214,8 @@ impl Index {
         };
 
         match answer {
-            // Leave unknown short names to the upstream servers: a service named `app` must not hide `example.app`.
+            // Leave unknown short names to the upstream servers: a service named `app` must not
+            // hide `example.app`.
             Answer::NoSuchName if is_short => Answer::Foreign,
             _ if question.kind == QueryType::Any => Answer::Refused,
             Answer::Foreign
@@ -306,7 +311,8 @@ impl Index {
         }
     }
 
-    /// Answers a reverse lookup. For addresses outside of the cluster, an upstream server has to answer.
+    /// Answers a reverse lookup. For addresses outside of the cluster, an upstream server has to
+    /// answer.
     fn answer_reverse(&self, address: IpAddr, kind: QueryType) -> Answer {
         let mut data = Vec::new();
         if let IpAddr::V4(address) = address
@@ -399,8 +405,8 @@ fn reverse_address(labels: &[&[u8]]) -> Option<IpAddr> {
     }
 }
 
-/// Whether a service with this name could shadow real domains, as a service `com` would `blue.com`. That covers every
-/// country code and the common generic domains.
+/// Whether a service with this name could shadow real domains, as a service `com` would `blue.com`.
+/// That covers every country code and the common generic domains.
 fn is_top_level_domain(label: &[u8]) -> bool {
     const GENERIC: &str =
         "app biz cloud com dev edu gov info int mil net online org page site store tech xyz";

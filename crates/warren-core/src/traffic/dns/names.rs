@@ -25,7 +25,8 @@ impl Names {
     pub(super) fn new(traffic: &Arc<ServiceTraffic>, unready: BTreeSet<TaskId>) -> Self {
         let is_ready = |endpoint: &&Endpoint| endpoint.ready && !unready.contains(&endpoint.task);
 
-        // A known revision without ready tasks gets an empty pool, so that its name is NODATA rather than NXDOMAIN.
+        // A known revision without ready tasks gets an empty pool, so that its name is NODATA
+        // rather than NXDOMAIN.
         let mut by_revision: BTreeMap<RevisionNumber, Vec<Target>> = BTreeMap::new();
         let known_revisions = traffic
             .weights

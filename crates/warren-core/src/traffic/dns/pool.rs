@@ -1,9 +1,9 @@
 //! Chooses endpoints for answers, so that traffic follows the split for every client.
 //!
-//! An answer with `n` endpoints can match a weight of `w` only on average: at 10%, one of eight endpoints is sometimes
-//! from that revision, and often none is. So the number of endpoints per track is random, with its mean set by the
-//! weight, and their order is shuffled. Clients that take the first record and clients that take any record then see
-//! the same, exact split.
+//! An answer with `n` endpoints can match a weight of `w` only on average: at 10%, one of eight
+//! endpoints is sometimes from that revision, and often none is. So the number of endpoints per
+//! track is random, with its mean set by the weight, and their order is shuffled. Clients that take
+//! the first record and clients that take any record then see the same, exact split.
 
 use crate::id::TaskId;
 use crate::split_mix::SplitMix;
@@ -11,8 +11,8 @@ use crate::units::Weight;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-/// The maximum number of addresses in one answer over UDP. Eight addresses take 128 bytes, so the answer fits into
-/// one packet of 512 bytes, which every client accepts.
+/// The maximum number of addresses in one answer over UDP. Eight addresses take 128 bytes, so the
+/// answer fits into one packet of 512 bytes, which every client accepts.
 pub const ANSWER_SIZE_MAX: usize = 8;
 
 /// One ready endpoint.
@@ -72,8 +72,8 @@ impl Pool {
         self.targets.first().is_some_and(Target::is_task)
     }
 
-    /// Creates a pool in which each track has its weight. A track without a ready target leaves its share to the
-    /// others.
+    /// Creates a pool in which each track has its weight. A track without a ready target leaves its
+    /// share to the others.
     #[must_use]
     pub fn weighted<'a>(tracks: impl Iterator<Item = (Weight, &'a [Target])>) -> Self {
         let mut pool = Self::default();
@@ -86,7 +86,8 @@ impl Pool {
             }
         }
 
-        // No track may have to supply more endpoints than it has. This limits the size of the answer.
+        // No track may have to supply more endpoints than it has. This limits the size of the
+        // answer.
         let affordable = pool.tracks.iter().map(|track| track.ready * pool.total / track.weight);
         pool.size = affordable.min().map_or(0, |least| least.max(1));
         pool
@@ -108,8 +109,8 @@ impl Pool {
         })
     }
 
-    /// Chooses the targets of an answer over UDP, all different, in the order of the answer. It is empty if no target
-    /// is ready.
+    /// Chooses the targets of an answer over UDP, all different, in the order of the answer. It is
+    /// empty if no target is ready.
     #[must_use]
     pub fn draw(&self, draw: u64) -> Drawn<'_> {
         let mut random = SplitMix::new(draw);
@@ -122,8 +123,8 @@ impl Pool {
         drawn
     }
 
-    /// Chooses as many targets as possible, all different. While traffic is split, some are left out, so that every
-    /// track has its share.
+    /// Chooses as many targets as possible, all different. While traffic is split, some are left
+    /// out, so that every track has its share.
     #[must_use]
     pub fn draw_all(&self, draw: u64) -> Vec<&Target> {
         let mut random = SplitMix::new(draw);
@@ -138,11 +139,12 @@ impl Pool {
         drawn
     }
 
-    /// The index range of each track's targets, and how many of them go into an answer with `size` targets.
+    /// The index range of each track's targets, and how many of them go into an answer with `size`
+    /// targets.
     ///
-    /// This is systematic sampling. Imagine a line on which each track covers `size · weight`. Points at distance
-    /// `total`, from a random start, hit each track ⌊size · share⌋ times or once more. The mean is exactly its share,
-    /// and all tracks together are hit `size` times.
+    /// This is systematic sampling. Imagine a line on which each track covers `size · weight`.
+    /// Points at distance `total`, from a random start, hit each track ⌊size · share⌋ times or once
+    /// more. The mean is exactly its share, and all tracks together are hit `size` times.
     fn hits(&self, size: usize, start: usize) -> impl Iterator<Item = (Range<usize>, usize)> {
         let mut point = start;
         let mut end = 0;
@@ -172,7 +174,8 @@ impl<'a> Drawn<'a> {
         self.picked[..self.len].iter().map(|at| &self.pool.targets[*at])
     }
 
-    /// Adds `count` distinct targets of a track. Every combination is equally likely (Floyd's algorithm).
+    /// Adds `count` distinct targets of a track. Every combination is equally likely (Floyd's
+    /// algorithm).
     fn sample(&mut self, random: &mut SplitMix, track: &Range<usize>, count: usize) {
         debug_assert!(count <= track.len(), "a track is not asked for more than it has");
         let start = self.len;

@@ -1,17 +1,20 @@
 //! SRV answers (RFC 2782).
 //!
-//! Load balancers such as HAProxy take an SRV answer as the list of their servers, and mark one down as soon as it's
-//! missing. So unlike an address answer, this one is no random sample: it lists every ready task that has traffic, as
-//! far as they fit in the message, and the split is in the records' weights.
+//! Load balancers such as HAProxy take an SRV answer as the list of their servers, and mark one
+//! down as soon as it's missing. So unlike an address answer, this one is no random sample: it
+//! lists every ready task that has traffic, as far as they fit in the message, and the split is in
+//! the records' weights.
 
 use super::message::{Answer, AnswerLimit, Data, Question};
 use super::pool::{Pool, Target};
 use crate::split_mix::SplitMix;
 use std::time::Duration;
 
-/// The bytes of a message's header, the fixed part of its question, and an OPT record (RFC 1035 §4.1, RFC 6891 §6.1).
+/// The bytes of a message's header, the fixed part of its question, and an OPT record (RFC 1035
+/// §4.1, RFC 6891 §6.1).
 const MESSAGE_BYTES: usize = 12 + 4 + 11;
-/// The bytes of an SRV record besides its target, if its owner is a compression pointer. Targets are never compressed.
+/// The bytes of an SRV record besides its target, if its owner is a compression pointer. Targets
+/// are never compressed.
 const SRV_BYTES: usize = 2 + 10 + 6;
 /// The bytes of an address record besides its owner.
 const ADDRESS_BYTES: usize = 10 + 4;
@@ -24,7 +27,8 @@ struct Listed<'p> {
     track: usize,
 }
 
-/// Lists the targets of `pool` at `port`. Their names are below `domain`, which is the service's full name.
+/// Lists the targets of `pool` at `port`. Their names are below `domain`, which is the service's
+/// full name.
 pub(super) fn answer(
     pool: &Pool,
     port: u16,
@@ -74,7 +78,8 @@ pub(super) fn answer(
     Answer::Records { ttl, data: data.collect(), extra, is_truncated }
 }
 
-/// The targets of all tracks in turns, so that each track is in any answer with room for one of each.
+/// The targets of all tracks in turns, so that each track is in any answer with room for one of
+/// each.
 fn round_robin<'p>(pool: &'p Pool, domain: &str) -> impl Iterator<Item = Listed<'p>> {
     let longest = pool.tracks().map(|(_, targets)| targets.len()).max().unwrap_or(0);
     (0..longest).flat_map(move |turn| {

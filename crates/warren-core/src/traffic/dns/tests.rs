@@ -269,7 +269,8 @@ fn all_names_are_foreign_before_cluster_init() {
     }
 }
 
-/// The fraction of 100,000 draws in which the first record, and in which a random record, is a canary.
+/// The fraction of 100,000 draws in which the first record, and in which a random record, is a
+/// canary.
 fn shares(weight: u16, stable: u64, canary: u64) -> (f64, f64) {
     const DRAWS: u32 = 100_000;
     let endpoints = (1..=stable).map(|task| endpoint(task, 1, true));
@@ -532,7 +533,8 @@ proptest! {
             for (name, kind) in NAMES.into_iter().flat_map(|name| KINDS.map(|kind| (name, kind))) {
                 let question = Question::new(name, kind);
                 let answer = grown.answer(&question, draw);
-                // If two services have a task at the same address, it's unspecified which name is returned.
+                // If two services have a task at the same address, it's unspecified which name is
+                // returned.
                 if !name.ends_with("arpa") {
                     prop_assert_eq!(&answer, &fresh.answer(&question, draw), "{} {:?}", name, kind);
                 }
@@ -566,7 +568,8 @@ proptest! {
         prop_assert_eq!(index.answer(&Question::new(&own, QueryType::A), draw), Answer::NoData);
     }
 
-    /// Without a leader every task that was ready is kept, and a split falls back to the stable revision if it can.
+    /// Without a leader every task that was ready is kept, and a split falls back to the stable
+    /// revision if it can.
     #[test]
     fn cut_off_resolver_falls_back_to_stable(traffic in any_traffic(), draw: u64) {
         let before = view([("web", traffic.clone())]);

@@ -1,21 +1,23 @@
 //! Recognises fingerprinted assets, for skew protection.
 //!
-//! A page references the scripts of its own build, as in `/app.9f3c.js`. While two versions share the traffic, the
-//! request for the script may reach the other one, which doesn't have it.
+//! A page references the scripts of its own build, as in `/app.9f3c.js`. While two versions share
+//! the traffic, the request for the script may reach the other one, which doesn't have it.
 
-/// The kinds of files that bundlers fingerprint. Pages and JSON aren't listed, because their 404 may be deliberate.
+/// The kinds of files that bundlers fingerprint. Pages and JSON aren't listed, because their 404
+/// may be deliberate.
 const EXTENSIONS: [&str; 21] = [
     "js", "mjs", "cjs", "css", "map", "wasm", "woff", "woff2", "ttf", "otf", "eot", "svg", "png",
     "jpg", "jpeg", "gif", "webp", "avif", "ico", "mp4", "webm",
 ];
 
-/// Whether `path` looks like a static file with a content hash or build ID in its name or in a directory. A false
-/// positive only costs a second request for a file that's missing.
+/// Whether `path` looks like a static file with a content hash or build ID in its name or in a
+/// directory. A false positive only costs a second request for a file that's missing.
 #[must_use]
 pub fn is_fingerprinted(path: &str) -> bool {
     let Some((stem, extension)) = path.rsplit_once('.') else { return false };
     let has_hash = |segment: &str| {
-        // The hashes of Vite and Rollup are eight characters of base64url, which may include the separators.
+        // The hashes of Vite and Rollup are eight characters of base64url, which may include the
+        // separators.
         let name = segment.split('.').next().unwrap_or_default().as_bytes();
         let is_vite = matches!(name, [.., b'-', _, _, _, _, _, _, _, _])
             && !name[name.len() - 8..].iter().all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'_'));

@@ -1,8 +1,10 @@
-//! Keeps a browser on one version during a rollout, because a page's forms may only work on the build that served it.
+//! Keeps a browser on one version during a rollout, because a page's forms may only work on the
+//! build that served it.
 //!
-//! Its first page comes from the traffic split like any request, so the split stays exact for clients without cookies.
-//! The response carries a ticket: a random number that's below the new revision's weight if that served the page. The
-//! browser moves at its first navigation after the weight has passed the ticket, and so only once.
+//! Its first page comes from the traffic split like any request, so the split stays exact for
+//! clients without cookies. The response carries a ticket: a random number that's below the new
+//! revision's weight if that served the page. The browser moves at its first navigation after the
+//! weight has passed the ticket, and so only once.
 
 use super::{Backend, Caller, Route, less_busy};
 use crate::id::RevisionNumber;
@@ -10,7 +12,8 @@ use crate::id::RevisionNumber;
 /// Tickets and weights are in thousandths.
 const TICKETS: u64 = 1000;
 
-/// The content of the cookie. It needs no signature, because it only selects among revisions with public traffic.
+/// The content of the cookie. It needs no signature, because it only selects among revisions with
+/// public traffic.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Ticket {
     number: u64,
@@ -19,8 +22,9 @@ struct Ticket {
 }
 
 impl Route {
-    /// A task of the revision that the caller's cookie asks for. `None` without a cookie of this rollout, or if that
-    /// revision has no traffic or no usable task. The other arguments are those of [`Self::choose`].
+    /// A task of the revision that the caller's cookie asks for. `None` without a cookie of this
+    /// rollout, or if that revision has no traffic or no usable task. The other arguments are those
+    /// of [`Self::choose`].
     #[must_use]
     pub fn choose_for_browser(
         &self,
@@ -45,7 +49,8 @@ impl Route {
         less_busy(backends(), backends().count(), random, load)
     }
 
-    /// The cookie to set, as `NAME=VALUE`, if `chosen` serves a page to a browser whose cookie says otherwise.
+    /// The cookie to set, as `NAME=VALUE`, if `chosen` serves a page to a browser whose cookie says
+    /// otherwise.
     #[must_use]
     pub fn browser_cookie(&self, caller: &Caller<'_>, chosen: &Backend) -> Option<String> {
         let new = self.incoming_for(caller)?;
@@ -96,7 +101,8 @@ impl Route {
     }
 }
 
-/// Whether a browser is loading a page, rather than submitting a form or fetching something for one.
+/// Whether a browser is loading a page, rather than submitting a form or fetching something for
+/// one.
 fn is_navigation(caller: &Caller<'_>) -> bool {
     // Browsers only send `Sec-Fetch-*` over HTTPS.
     let wants_page = match (caller.headers)("sec-fetch-dest").first() {

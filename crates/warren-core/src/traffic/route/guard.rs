@@ -1,11 +1,13 @@
-//! Which requests a route's `allow` and `basic-auth` apply to, and which clients its lists of networks include.
+//! Which requests a route's `allow` and `basic-auth` apply to, and which clients its lists of
+//! networks include.
 
 use super::{Route, Routes};
 use crate::spec::url_path::{is_below, may_be_below};
 use std::net::IpAddr;
 
 impl Routes {
-    /// Whether a connection from `peer` to the ports of routes must start with a PROXY protocol header.
+    /// Whether a connection from `peer` to the ports of routes must start with a PROXY protocol
+    /// header.
     #[must_use]
     pub fn expects_proxy_header(&self, peer: IpAddr) -> bool {
         self.proxies.proxy_protocol && self.insiders.is_listed(&self.proxies.trusted, peer)
@@ -41,7 +43,8 @@ impl Route {
         self.has_path(path) || (self.is_guarded() && may_be_below(path, self.path()))
     }
 
-    /// Whether this route would pass a request on just as `other` does, and skip no guard of that one.
+    /// Whether this route would pass a request on just as `other` does, and skip no guard of that
+    /// one.
     pub(super) fn can_stand_in_for(&self, other: &Self) -> bool {
         let strips = |route: &Self| route.ingress.as_ref().is_some_and(|route| route.rules.strip);
         self.service == other.service

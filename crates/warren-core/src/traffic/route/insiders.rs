@@ -20,8 +20,9 @@ impl Insiders {
         Self { pool: view.pool.map(IpNet::from), nodes: others.map(|host| host.address).collect() }
     }
 
-    /// Whether `address` is in one of these `networks`. Whoever writes `10.0.0.0/8` means their office or VPN and not
-    /// every app in the cluster, so an insider only counts if a network singles it out, or is the whole internet.
+    /// Whether `address` is in one of these `networks`. Whoever writes `10.0.0.0/8` means their
+    /// office or VPN and not every app in the cluster, so an insider only counts if a network
+    /// singles it out, or is the whole internet.
     pub(super) fn is_listed(&self, networks: &[IpNet], address: IpAddr) -> bool {
         let address = address.to_canonical();
         let is_meant = |network: &IpNet| match self.pool {

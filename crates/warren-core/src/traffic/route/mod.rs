@@ -1,8 +1,10 @@
-//! Chooses the task that gets a request or a connection on a published port, a route or a virtual address. This is the
-//! counterpart of [`answer`](crate::traffic::dns) for traffic that goes through the proxy of a node.
+//! Chooses the task that gets a request or a connection on a published port, a route or a virtual
+//! address. This is the counterpart of [`answer`](crate::traffic::dns) for traffic that goes
+//! through the proxy of a node.
 //!
-//! The revision is chosen first, and then the less busy of two random tasks of that revision (power of two choices). So
-//! load never skews the split. During a rollout, the first of these that applies picks the revision:
+//! The revision is chosen first, and then the less busy of two random tasks of that revision (power
+//! of two choices). So load never skews the split. During a rollout, the first of these that
+//! applies picks the revision:
 //!
 //! 1. The request satisfies a match rule. It gets the new revision.
 //! 2. Users are sticky. A user whose hash is below the new revision's weight gets the new revision.
@@ -77,19 +79,21 @@ pub struct Route {
     pub incoming: Option<RevisionNumber>,
     /// How long a task that has lost its traffic may keep its open connections.
     pub drain: Duration,
-    /// The groups with at least one ready task. All have a nonzero weight, except the new revision if there are rules.
+    /// The groups with at least one ready task. All have a nonzero weight, except the new revision
+    /// if there are rules.
     groups: Vec<WeightedGroup>,
     /// The sum of the weights of `groups`.
     total: u64,
     /// Who gets the new revision regardless of its weight.
     rules: Option<Arc<Rules>>,
-    /// The ready tasks of revisions that have or recently had public traffic, while there's more than one revision.
+    /// The ready tasks of revisions that have or recently had public traffic, while there's more
+    /// than one revision.
     public: Vec<Backend>,
     insiders: Arc<Insiders>,
 }
 
-/// The tasks that share one weight: those of a revision, or all of them while there is neither a traffic split nor a
-/// rule.
+/// The tasks that share one weight: those of a revision, or all of them while there is neither a
+/// traffic split nor a rule.
 #[derive(Clone, Debug)]
 struct WeightedGroup {
     weight: u64,
@@ -132,8 +136,8 @@ pub struct Draw {
 }
 
 impl Routes {
-    /// Builds the routing table from a traffic view for the node `own`. Tasks in `unready` get nothing, whatever the
-    /// view says: this node's own agent knows better.
+    /// Builds the routing table from a traffic view for the node `own`. Tasks in `unready` get
+    /// nothing, whatever the view says: this node's own agent knows better.
     #[must_use]
     pub fn new(view: &TrafficView, own: NodeId, unready: &BTreeSet<TaskId>) -> Self {
         let own_host = view.hosts.values().find(|host| host.node == own);
@@ -165,8 +169,8 @@ impl Routes {
             routes.add(&Origin { name, service, usable, own, rules, insiders });
         }
 
-        // A port bound to a specific address takes precedence over one bound to all addresses, and a longer path over a
-        // shorter one.
+        // A port bound to a specific address takes precedence over one bound to all addresses, and
+        // a longer path over a shorter one.
         for ports in routes.ports.values_mut() {
             ports.sort_by_key(|route| route.port.address.is_none());
         }
@@ -208,8 +212,9 @@ impl Routes {
         Arc::new(port)
     }
 
-    /// The address from which to connect to `backend`, so that it sees `client`. `None` if the replies wouldn't come
-    /// back to the proxy: from another node, or to a neighbour on the same bridge.
+    /// The address from which to connect to `backend`, so that it sees `client`. `None` if the
+    /// replies wouldn't come back to the proxy: from another node, or to a neighbour on the same
+    /// bridge.
     #[must_use]
     pub fn transparent_source(&self, client: IpAddr, backend: &Backend) -> Option<Ipv4Addr> {
         let subnet = self.transparent.filter(|subnet| subnet.contains(backend.address.ip()))?;
@@ -223,7 +228,8 @@ impl Routes {
         self.epoch
     }
 
-    /// Whether the view lists a task, with or without traffic. One that has left the view is about to stop.
+    /// Whether the view lists a task, with or without traffic. One that has left the view is about
+    /// to stop.
     #[must_use]
     pub fn lists(&self, task: TaskId) -> bool {
         self.tasks.contains(&task)
@@ -235,7 +241,8 @@ impl Routes {
         &self.held
     }
 
-    /// The route for the local address that a client connected to. `None` if no service publishes that port.
+    /// The route for the local address that a client connected to. `None` if no service publishes
+    /// that port.
     #[must_use]
     pub fn find(&self, address: SocketAddr, transport: Protocol) -> Option<&Arc<Route>> {
         let routes = self.ports.get(&(transport, address.port()))?;
@@ -243,10 +250,10 @@ impl Routes {
         routes.iter().find(|route| route.port.address.is_none_or(|own| own == ip))
     }
 
-    /// The route of an HTTP request: the longest matching path prefix for its hostname, or failing that for a wildcard,
-    /// or for `*`.
-    /// `host` is what the client has sent, with or without a port, and `path` has no query. `None` if no service has
-    /// such a route.
+    /// The route of an HTTP request: the longest matching path prefix for its hostname, or failing
+    /// that for a wildcard, or for `*`.
+    /// `host` is what the client has sent, with or without a port, and `path` has no query. `None`
+    /// if no service has such a route.
     #[must_use]
     pub fn find_host(&self, host: &str, path: &str) -> Option<&Arc<Route>> {
         let found = self.first_match(host, path, Route::has_or_guards_path)?;
@@ -259,8 +266,9 @@ impl Routes {
         Some(if found.can_stand_in_for(exact) { found } else { exact })
     }
 
-    /// Whether some server would read `path` as one that belongs to another route. `//admin` and `/x/../admin` would
-    /// otherwise bypass the route for `/admin`, to a service that then normalises them.
+    /// Whether some server would read `path` as one that belongs to another route. `//admin` and
+    /// `/x/../admin` would otherwise bypass the route for `/admin`, to a service that then
+    /// normalises them.
     #[must_use]
     pub fn is_ambiguous(&self, host: &str, path: &str) -> bool {
         let chosen = self.find_host(host, path).map(Arc::as_ptr);
@@ -284,7 +292,8 @@ impl Routes {
             return Some(route);
         }
 
-        // Neither the catch-all nor a wildcard gets a path of somebody else's hostname, with their cookies.
+        // Neither the catch-all nor a wildcard gets a path of somebody else's hostname, with their
+        // cookies.
         if !self.knows_host(&host) {
             return at("");
         }
@@ -294,8 +303,8 @@ impl Routes {
         self.hosts.get(&*host).is_none_or(is_own).then_some(wildcard)
     }
 
-    /// The TLS setting for a request to `host` that matched `route`, or `None` for plain HTTP. All paths of a hostname
-    /// share it.
+    /// The TLS setting for a request to `host` that matched `route`, or `None` for plain HTTP. All
+    /// paths of a hostname share it.
     #[must_use]
     pub fn tls(&self, host: &str, route: &IngressRoute) -> Option<&RouteTls> {
         let hosts = [&*normalize_host(host), route.host.as_str().trim_start_matches('*')]
@@ -329,8 +338,9 @@ fn normalize_host(host: &str) -> Cow<'_, str> {
     }
 }
 
-/// Whether node `me` can reach the tasks of `other`. Processes listen on loopback addresses, so they're only reachable
-/// from their own machine. Containers are reachable from nodes that run containers.
+/// Whether node `me` can reach the tasks of `other`. Processes listen on loopback addresses, so
+/// they're only reachable from their own machine. Containers are reachable from nodes that run
+/// containers.
 #[must_use]
 pub fn reaches(me: &Host, other: &Host) -> bool {
     match other.subnet {
@@ -460,9 +470,10 @@ impl Route {
         self.groups.iter().flat_map(|group| &group.backends)
     }
 
-    /// Chooses the task for a new request or connection. `is_usable` is false for tasks that the caller has ejected,
-    /// and `load` is the number of requests that it has in flight at a task. Returns `None` if no task is ready. If no
-    /// task of the chosen revision is usable, the call chooses among all of them.
+    /// Chooses the task for a new request or connection. `is_usable` is false for tasks that the
+    /// caller has ejected, and `load` is the number of requests that it has in flight at a task.
+    /// Returns `None` if no task is ready. If no task of the chosen revision is usable, the call
+    /// chooses among all of them.
     #[must_use]
     pub fn choose(
         &self,
@@ -500,15 +511,16 @@ impl Route {
         Some((group?, RoutingReason::Sticky))
     }
 
-    /// The ID that a client without one should get in the cookie [`STICKY_COOKIE`](crate::spec::STICKY_COOKIE), so that
-    /// its next request reaches the same revision. `None` if it needs none.
+    /// The ID that a client without one should get in the cookie
+    /// [`STICKY_COOKIE`](crate::spec::STICKY_COOKIE), so that its next request reaches the same
+    /// revision. `None` if it needs none.
     #[must_use]
     pub fn new_cookie(&self, caller: &Caller<'_>) -> Option<String> {
         self.rules.as_ref()?.new_cookie(caller)
     }
 
-    /// The task that gets a copy of a GET or HEAD request to `chosen`. `None` for most requests, and for all to the new
-    /// revision. `random` is a new random number.
+    /// The task that gets a copy of a GET or HEAD request to `chosen`. `None` for most requests,
+    /// and for all to the new revision. `random` is a new random number.
     #[must_use]
     pub fn mirror(
         &self,
@@ -521,9 +533,10 @@ impl Route {
         less_busy(new.backends.iter(), new.backends.len(), random, load)
     }
 
-    /// Chooses another task after a connection to one failed. `failed` are the tasks that were tried, in this order. It
-    /// prefers tasks that aren't ejected, then those of the same revision, or on this node for the `last` attempt. A
-    /// new revision with a weight of 0 never gets retries from another revision.
+    /// Chooses another task after a connection to one failed. `failed` are the tasks that were
+    /// tried, in this order. It prefers tasks that aren't ejected, then those of the same revision,
+    /// or on this node for the `last` attempt. A new revision with a weight of 0 never gets retries
+    /// from another revision.
     #[must_use]
     pub fn choose_again(
         &self,
@@ -549,16 +562,16 @@ impl Route {
         less_busy(tied(), tied().count(), random, load)
     }
 
-    /// A task that may have an asset which the revisions in `lacking` don't. It's never a preview that the public
-    /// hasn't seen yet.
+    /// A task that may have an asset which the revisions in `lacking` don't. It's never a preview
+    /// that the public hasn't seen yet.
     #[must_use]
     pub fn asset_fallback(&self, lacking: &[RevisionNumber], random: u64) -> Option<&Backend> {
         let others = || self.public.iter().filter(|backend| !lacking.contains(&backend.revision));
         less_busy(others(), others().count(), random, |_| 0)
     }
 
-    /// The number of turns in which the revision with the smallest weight gets one. Shuffling no more than these keeps
-    /// the split exact over any number of requests, to within one or two.
+    /// The number of turns in which the revision with the smallest weight gets one. Shuffling no
+    /// more than these keeps the split exact over any number of requests, to within one or two.
     #[must_use]
     pub fn series(&self) -> usize {
         let weights = self.groups.iter().map(|group| group.weight).filter(|weight| *weight > 0);
@@ -566,7 +579,8 @@ impl Route {
         usize::try_from(length).unwrap_or(1)
     }
 
-    /// The group whose turn it is. Each group gets its share of every series of turns, exact to one.
+    /// The group whose turn it is. Each group gets its share of every series of turns, exact to
+    /// one.
     fn group(&self, turn: u64) -> Option<&WeightedGroup> {
         let mut turn = turn % self.total.max(1);
         let mut total = self.total;
@@ -585,8 +599,8 @@ impl Route {
     }
 }
 
-/// Power of two choices: the less busy of two random tasks. That's nearly as good as the least busy of all, and doesn't
-/// herd all threads to the same task (Mitzenmacher 2001).
+/// Power of two choices: the less busy of two random tasks. That's nearly as good as the least busy
+/// of all, and doesn't herd all threads to the same task (Mitzenmacher 2001).
 fn less_busy<'b>(
     backends: impl Iterator<Item = &'b Backend> + Clone,
     count: usize,

@@ -1,4 +1,5 @@
-//! Decides who gets the new revision during a rollout, apart from its traffic weight: match rules and sticky sessions.
+//! Decides who gets the new revision during a rollout, apart from its traffic weight: match rules
+//! and sticky sessions.
 
 use crate::id::RevisionNumber;
 use crate::spec::{
@@ -10,14 +11,16 @@ use sha2::{Digest as _, Sha256};
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-/// The client of a request or a connection. Routes only look at it for affinity, and during a rollout with rules.
+/// The client of a request or a connection. Routes only look at it for affinity, and during a
+/// rollout with rules.
 #[derive(Clone, Copy)]
 pub struct Caller<'c> {
     /// The address of the client.
     pub address: IpAddr,
     /// Returns all values of a header, by its name in lower case.
     pub headers: &'c dyn Fn(&str) -> Vec<&'c str>,
-    /// A random number, which becomes the ID of the client if it needs a cookie. Absent if it cannot get one.
+    /// A random number, which becomes the ID of the client if it needs a cookie. Absent if it
+    /// cannot get one.
     pub new_id: Option<u64>,
 }
 
@@ -34,7 +37,8 @@ impl Caller<'_> {
     }
 }
 
-/// The values of all cookies with this name in one `Cookie` header (RFC 6265 §5.4), neither unquoted nor decoded.
+/// The values of all cookies with this name in one `Cookie` header (RFC 6265 §5.4), neither
+/// unquoted nor decoded.
 pub fn cookie_values<'a>(header: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     header.split(';').filter_map(move |pair| {
         let (key, value) = pair.trim().split_once('=')?;
@@ -51,8 +55,8 @@ pub(super) struct Rules {
     pub(super) mirror: u64,
     matches: Vec<(RuleSource, Matcher)>,
     sticky: Sticky,
-    /// The prefix of each user's hash: the service and the new revision, so that different users go first in each
-    /// rollout.
+    /// The prefix of each user's hash: the service and the new revision, so that different users go
+    /// first in each rollout.
     seed: Sha256,
     /// The new revision's weight, in thousandths.
     share: u64,
@@ -113,8 +117,8 @@ impl Rules {
         })
     }
 
-    /// Whether a sticky user gets the new revision. As its weight grows, users only ever move to it. `None` for a
-    /// client that is not recognized.
+    /// Whether a sticky user gets the new revision. As its weight grows, users only ever move to
+    /// it. `None` for a client that is not recognized.
     pub(super) fn user_gets_new(&self, caller: &Caller<'_>) -> Option<bool> {
         let hash = self.seed.clone().chain_update(self.user(caller)?.as_bytes()).finalize();
         let number = hash.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte));
@@ -144,8 +148,8 @@ impl Rules {
     }
 }
 
-/// The new revision's weight in thousandths. Without a traffic split, it's its fraction of the ready tasks. All nodes
-/// compute the same value, whichever tasks they can reach.
+/// The new revision's weight in thousandths. Without a traffic split, it's its fraction of the
+/// ready tasks. All nodes compute the same value, whichever tasks they can reach.
 fn share(service: &ServiceTraffic, new: RevisionNumber) -> u64 {
     if !service.weights.is_empty() {
         let weight = service.weights.iter().find(|(revision, _)| *revision == new);

@@ -10,7 +10,8 @@ use std::net::Ipv4Addr;
 const OLD: RevisionNumber = RevisionNumber(1);
 const NEW: RevisionNumber = RevisionNumber(2);
 
-/// A service with three old tasks, one new one, and this weight for the new revision, in thousandths.
+/// A service with three old tasks, one new one, and this weight for the new revision, in
+/// thousandths.
 fn view(share: Option<u16>) -> TrafficView {
     let endpoint = |task: u64, revision| Endpoint {
         task: TaskId(task),
@@ -379,8 +380,8 @@ fn processes_are_reached_from_their_own_machine_only() {
     assert_eq!(tasks(&view), [1, 2, 3, 4], "two nodes on one machine");
 }
 
-/// The segments that a lenient upstream serves for `path`: it decodes every escape, takes a backslash for a slash,
-/// drops path parameters and resolves dot segments.
+/// The segments that a lenient upstream serves for `path`: it decodes every escape, takes a
+/// backslash for a slash, drops path parameters and resolves dot segments.
 fn resolved(path: &str) -> Vec<String> {
     let mut pieces = path.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();
@@ -444,7 +445,8 @@ fn fuzz_path_and_cookies() {
     });
 }
 
-/// Sends a request as a browser would, and stores the response's cookie. Returns the revision that it reaches.
+/// Sends a request as a browser would, and stores the response's cookie. Returns the revision that
+/// it reaches.
 fn browse(route: &Route, cookie: &mut String, accept: &str, draw: Draw) -> RevisionNumber {
     let sent = cookie.clone();
     let headers = |name: &str| match name {

@@ -2,8 +2,8 @@
 
 use crate::split_mix::SplitMix;
 
-/// Hands out [`Draw::turn`](super::Draw::turn). In a fixed order, a client could count its requests and send the
-/// failing ones only to the canary.
+/// Hands out [`Draw::turn`](super::Draw::turn). In a fixed order, a client could count its requests
+/// and send the failing ones only to the canary.
 #[derive(Clone, Debug)]
 pub struct Turns {
     /// The rest of the current series, next turn last.

@@ -1,7 +1,8 @@
-//! Reads and deletes the kernel's conntrack entries for virtual addresses, and notices those of a task.
+//! Reads and deletes the kernel's conntrack entries for virtual addresses, and notices those of a
+//! task.
 //!
-//! NAT rules only see the first packet of a flow. Its conntrack entry then pins it to that task, whatever the rules say
-//! later.
+//! NAT rules only see the first packet of a flow. Its conntrack entry then pins it to that task,
+//! whatever the rules say later.
 
 use super::super::error::NetworkError;
 use super::request::{parse_packet, request};
@@ -28,8 +29,8 @@ const TCP_OPEN: RangeInclusive<u8> = 1..=5;
 
 /// The multicast group of new entries, from `linux/netfilter/nfnetlink.h`.
 const NFNLGRP_CONNTRACK_NEW: u32 = 1;
-/// Without the first, the kernel sends no events. Without the second, conntrack doesn't see connections between the
-/// containers of one node.
+/// Without the first, the kernel sends no events. Without the second, conntrack doesn't see
+/// connections between the containers of one node.
 const REQUIRED_SETTINGS: [&str; 2] =
     ["net/netfilter/nf_conntrack_events", "net/bridge/bridge-nf-call-iptables"];
 /// The room for events between two checks, which is enough for about ten thousand connections.
@@ -52,8 +53,9 @@ pub struct Flow {
     original: Vec<Tuple>,
 }
 
-/// Lists the flows to virtual addresses. `dnat_only` leaves out those that began before there was a rule for them. It
-/// lets the kernel (5.15 or later) skip the machine's other connections, of which there may be tens of thousands.
+/// Lists the flows to virtual addresses. `dnat_only` leaves out those that began before there was a
+/// rule for them. It lets the kernel (5.15 or later) skip the machine's other connections, of which
+/// there may be tens of thousands.
 ///
 /// # Errors
 /// The kernel lacks `nf_conntrack_netlink`, or this process lacks `CAP_NET_ADMIN`.
@@ -66,11 +68,11 @@ pub async fn flows(dnat_only: bool) -> Result<Vec<Flow>, NetworkError> {
     Ok(entries.iter().filter_map(Flow::of).collect())
 }
 
-/// Notices the connections between one task and anyone but its node. The node's probes and the task's DNS queries don't
-/// count.
+/// Notices the connections between one task and anyone but its node. The node's probes and the
+/// task's DNS queries don't count.
 ///
-/// It subscribes to conntrack's events, because polling the table would miss some: Docker deletes a container's entries
-/// as it exits. The kernel queues the events until the next check.
+/// It subscribes to conntrack's events, because polling the table would miss some: Docker deletes a
+/// container's entries as it exits. The kernel queues the events until the next check.
 #[derive(Debug)]
 pub struct ConnectionWatch {
     /// Absent once the task is known not to be isolated.
@@ -81,7 +83,8 @@ pub struct ConnectionWatch {
 }
 
 impl ConnectionWatch {
-    /// Starts to watch the address of a `task` that has yet to start. `gateway` is the node's address in its subnet.
+    /// Starts to watch the address of a `task` that has yet to start. `gateway` is the node's
+    /// address in its subnet.
     ///
     /// # Errors
     /// This machine's settings would hide some connections, or the kernel refuses as for [`flows`].
@@ -110,7 +113,8 @@ impl ConnectionWatch {
         Ok(watch)
     }
 
-    /// Whether it's certain that the task has had no connection so far. It isn't if the kernel has dropped events.
+    /// Whether it's certain that the task has had no connection so far. It isn't if the kernel has
+    /// dropped events.
     pub async fn is_isolated(&mut self) -> bool {
         let Some(socket) = self.events.take() else { return false };
 
@@ -150,7 +154,8 @@ fn subscribe() -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Whether an entry is a connection between `task` and anyone but its node. `None` if it isn't an IPv4 connection.
+/// Whether an entry is a connection between `task` and anyone but its node. `None` if it isn't an
+/// IPv4 connection.
 fn exposes(
     entry: &NetfilterMessage,
     task: Ipv4Addr,
@@ -180,7 +185,8 @@ fn exposes(
         for detail in details {
             match detail {
                 ProtoTuple::DestinationPort(port) => is_dns = server == gateway && *port == 53,
-                // The proxy, `warren forward` and the machine's own programs connect from the gateway too.
+                // The proxy, `warren forward` and the machine's own programs connect from the
+                // gateway too.
                 ProtoTuple::SourcePort(port) => {
                     is_probe = client == gateway && probe_ports.contains(port)
                 }

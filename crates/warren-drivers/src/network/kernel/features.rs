@@ -23,7 +23,8 @@ pub fn has_module(name: &str) -> Option<bool> {
     Some(false)
 }
 
-/// Tries `iptables`, and has the kernel check the kinds of nftables chains that Warren uses, without keeping them.
+/// Tries `iptables`, and has the kernel check the kinds of nftables chains that Warren uses,
+/// without keeping them.
 ///
 /// # Errors
 /// A tool is missing, or the kernel refuses.
@@ -36,8 +37,8 @@ pub async fn check_firewall_tools() -> Result<(), NetworkError> {
     run("nft", &["--check", "-f", "-"], CHAINS).await.map(drop)
 }
 
-/// Whether the machine certainly has no rule that gives outgoing packets its own address. Docker only writes its rules
-/// when it starts, so they stay lost after `nft flush ruleset`.
+/// Whether the machine certainly has no rule that gives outgoing packets its own address. Docker
+/// only writes its rules when it starts, so they stay lost after `nft flush ruleset`.
 pub async fn lacks_masquerading() -> bool {
     let Ok(rules) = run("iptables", &["-w", "1", "-t", "nat", "-S"], "").await else {
         return false;

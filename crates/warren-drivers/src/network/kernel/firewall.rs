@@ -1,5 +1,6 @@
-//! Reads and writes Warren's firewall rules by running `iptables`. They must be in the same tables as Docker's, and
-//! only the binary itself knows which of its two backends (legacy or nft) this machine uses.
+//! Reads and writes Warren's firewall rules by running `iptables`. They must be in the same tables
+//! as Docker's, and only the binary itself knows which of its two backends (legacy or nft) this
+//! machine uses.
 
 use super::super::desired::Owner;
 use super::super::error::NetworkError;
@@ -18,7 +19,8 @@ const LOCK_S_MAX: &str = "5";
 /// The timeout for the command. It allows for the lock wait and for a loaded machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Reads the state of Warren's rules, and the interface that they block. Without `iptables`, there are no rules.
+/// Reads the state of Warren's rules, and the interface that they block. Without `iptables`, there
+/// are no rules.
 pub(super) async fn read(owner: &Owner) -> Result<(Rules, Option<String>), NetworkError> {
     let mut states = Vec::with_capacity(TABLES.len());
     let mut blocked_interface = None;
@@ -46,7 +48,8 @@ pub(super) async fn read(owner: &Owner) -> Result<(Rules, Option<String>), Netwo
     Ok((rules, blocked_interface))
 }
 
-/// Writes Warren's rules to all tables, each table atomically. If `blocked` names an interface, they block it.
+/// Writes Warren's rules to all tables, each table atomically. If `blocked` names an interface,
+/// they block it.
 pub(super) async fn write(owner: &Owner, blocked: Option<&str>) -> Result<(), NetworkError> {
     let mut input = String::new();
     for table in TABLES {
@@ -68,7 +71,8 @@ pub(super) async fn remove(owner: &Owner) -> Result<(), NetworkError> {
     restore(&input).await
 }
 
-/// The rules of a table. `None` for a kernel without the `raw` table, where Docker has no rules in it either.
+/// The rules of a table. `None` for a kernel without the `raw` table, where Docker has no rules in
+/// it either.
 async fn list_rules(table: &Table) -> Result<Option<String>, NetworkError> {
     match run("iptables", &["-w", LOCK_S_MAX, "-t", table.name, "-S"], "").await {
         Err(NetworkError::Refused { why, .. })

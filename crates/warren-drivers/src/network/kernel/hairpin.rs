@@ -8,9 +8,9 @@ use rtnetlink::packet_route::link::{
 };
 use std::net::Ipv4Addr;
 
-/// Turns on hairpin mode for the ports of the bridge that has the address `gateway`. With `br_netfilter`, a packet that
-/// is DNATed back to its sender is bridged rather than routed, and a bridge normally won't send a frame back out of the
-/// port it came in on.
+/// Turns on hairpin mode for the ports of the bridge that has the address `gateway`. With
+/// `br_netfilter`, a packet that is DNATed back to its sender is bridged rather than routed, and a
+/// bridge normally won't send a frame back out of the port it came in on.
 pub(super) async fn enable(gateway: Ipv4Addr) -> Result<(), NetworkError> {
     let missing = || NetworkError::Unsupported {
         what: "bridges".into(),

@@ -1,7 +1,8 @@
-//! Finds out which ports ufw or firewalld keep closed, and how an operator would open them. Warren never does.
+//! Finds out which ports ufw or firewalld keep closed, and how an operator would open them. Warren
+//! never does.
 //!
-//! A machine can't send itself a packet from outside, so this reads the rules that they've put into the kernel. Their
-//! own commands would take far longer.
+//! A machine can't send itself a packet from outside, so this reads the rules that they've put into
+//! the kernel. Their own commands would take far longer.
 
 use super::firewall::run;
 use ipnet::Ipv4Net;
@@ -10,7 +11,8 @@ use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use warren_core::spec::Protocol;
 
-/// A firewall that drops incoming connections unless a rule allows them. It's displayed as its name.
+/// A firewall that drops incoming connections unless a rule allows them. It's displayed as its
+/// name.
 #[derive(Clone, Debug)]
 pub struct HostFirewall {
     kind: Kind,
@@ -33,9 +35,11 @@ struct Rule {
 }
 
 impl HostFirewall {
-    /// Reads the machine's IPv4 firewall. `None` if neither of the two is active, or its rules can't be read.
+    /// Reads the machine's IPv4 firewall. `None` if neither of the two is active, or its rules
+    /// can't be read.
     pub async fn read() -> Option<Self> {
-        // Docker holds the lock of iptables while it starts a container, which is just when a port is checked.
+        // Docker holds the lock of iptables while it starts a container, which is just when a port
+        // is checked.
         let iptables = run("iptables", &["-w", "10", "-S"], "").await.unwrap_or_default();
         if let Some(ufw) = Self::ufw(&iptables) {
             return Some(ufw);
@@ -43,7 +47,8 @@ impl HostFirewall {
         Self::firewalld(&run("nft", &["list table inet firewalld"], "").await.ok()?)
     }
 
-    /// Whether a rule names this port. Even one that denies it shows that the operator has made a choice.
+    /// Whether a rule names this port. Even one that denies it shows that the operator has made a
+    /// choice.
     #[must_use]
     pub fn has_rule_for(&self, port: u16, protocol: Protocol) -> bool {
         self.rules.iter().any(|rule| !rule.ports.is_empty() && rule.covers(port, protocol))
@@ -104,7 +109,8 @@ impl HostFirewall {
         }
     }
 
-    /// The shell command that lets all packets from containers pass. `None` for ufw, which needs none.
+    /// The shell command that lets all packets from containers pass. `None` for ufw, which needs
+    /// none.
     #[must_use]
     pub fn command_to_trust(&self, pool: Ipv4Net) -> Option<String> {
         (self.kind == Kind::Firewalld)
@@ -128,7 +134,8 @@ impl HostFirewall {
         Some(Self { kind: Kind::Ufw, rules })
     }
 
-    /// Parses firewalld's nftables table. The rules of all zones count, so in doubt a port isn't called closed.
+    /// Parses firewalld's nftables table. The rules of all zones count, so in doubt a port isn't
+    /// called closed.
     fn firewalld(listed: &str) -> Option<Self> {
         let mut rules = Vec::new();
         for chain in listed.split("\tchain ").filter(|chain| chain.starts_with("filter_IN")) {
@@ -170,7 +177,8 @@ fn firewall_cmd(option: &str) -> String {
 }
 
 impl Rule {
-    /// Parses a rule in the syntax of iptables or nftables, and ignores the conditions that it doesn't know.
+    /// Parses a rule in the syntax of iptables or nftables, and ignores the conditions that it
+    /// doesn't know.
     fn parse(line: &str) -> Self {
         let mut rule = Self::default();
         let mut words = line.split_whitespace();

@@ -28,7 +28,8 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The timeout for netlink requests. The kernel responds in milliseconds, or in seconds if the machine is swapping.
+/// The timeout for netlink requests. The kernel responds in milliseconds, or in seconds if the
+/// machine is swapping.
 const NETLINK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sysctl for IP forwarding.
@@ -54,7 +55,8 @@ impl Kernel {
         Self { access, ..self }
     }
 
-    /// Whether this machine supports a WireGuard device for the owner. Always `false` without [`WireGuardAccess`].
+    /// Whether this machine supports a WireGuard device for the owner. Always `false` without
+    /// [`WireGuardAccess`].
     ///
     /// # Errors
     /// The same as for [`NodeNetwork::read`].
@@ -114,8 +116,8 @@ impl NodeNetwork for Kernel {
     }
 }
 
-/// The IPv4 addresses with a local route of their own. That includes those that no interface has, as after
-/// `ip route add local ADDRESS dev eth0`, which pass-through load balancers need.
+/// The IPv4 addresses with a local route of their own. That includes those that no interface has,
+/// as after `ip route add local ADDRESS dev eth0`, which pass-through load balancers need.
 ///
 /// # Errors
 /// The kernel doesn't return its routes.
@@ -123,7 +125,8 @@ pub async fn locally_routed_addresses() -> Result<Vec<Ipv4Addr>, NetworkError> {
     with_timeout("reading the local routes", netlink::read_local_routes()).await
 }
 
-/// Asks the kernel for the source of packets to an address that no network has (RFC 5737). Nothing is sent.
+/// Asks the kernel for the source of packets to an address that no network has (RFC 5737). Nothing
+/// is sent.
 fn outbound_address() -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;

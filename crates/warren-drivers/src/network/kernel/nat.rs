@@ -1,7 +1,7 @@
 //! Forwards virtual addresses to tasks, with an nftables table that belongs to one node (ADR-027).
 //!
-//! A verdict map finds the chain of a service in constant time. An update rewrites only the chains that changed, in one
-//! transaction, so no packet sees half of a traffic split.
+//! A verdict map finds the chain of a service in constant time. An update rewrites only the chains
+//! that changed, in one transaction, so no packet sees half of a traffic split.
 
 use super::super::desired::Owner;
 use super::super::error::NetworkError;
@@ -28,8 +28,8 @@ pub struct VirtualService {
     pub hold: Option<Hold>,
 }
 
-/// Drops the first packet of each TCP connection, so that the client's kernel retries. The kernel ends this by itself
-/// after [`HOLD_MAX`], even if Warren is gone.
+/// Drops the first packet of each TCP connection, so that the client's kernel retries. The kernel
+/// ends this by itself after [`HOLD_MAX`], even if Warren is gone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Hold {
     /// The clients that aren't held.
@@ -50,7 +50,8 @@ pub struct ProxiedPort {
 /// Services by their virtual address.
 pub type VirtualServices = BTreeMap<Ipv4Addr, VirtualService>;
 
-/// A node's table. It outlives this value and this process, so connections keep working while Warren restarts.
+/// A node's table. It outlives this value and this process, so connections keep working while
+/// Warren restarts.
 #[derive(Debug)]
 pub struct Nat {
     /// The family and name of the table.
@@ -81,8 +82,8 @@ impl Nat {
         self.wanted = isolation;
     }
 
-    /// Makes the kernel pass packets between the containers of one bridge through the table. Without this, the policy
-    /// only applies between nodes.
+    /// Makes the kernel pass packets between the containers of one bridge through the table.
+    /// Without this, the policy only applies between nodes.
     ///
     /// # Errors
     /// The kernel lacks `br_netfilter`.
@@ -109,8 +110,8 @@ impl Nat {
         self.written.as_ref()
     }
 
-    /// Atomically brings the table to `services`. The containers in `subnet` and the host may use the addresses;
-    /// `gateway` is the host's address in that subnet.
+    /// Atomically brings the table to `services`. The containers in `subnet` and the host may use
+    /// the addresses; `gateway` is the host's address in that subnet.
     ///
     /// # Errors
     /// `nft` is missing or fails. The old rules then stay, and the next call replaces all of them.
@@ -139,8 +140,8 @@ impl Nat {
         Ok(())
     }
 
-    /// Lets the containers behind `gateway` reach themselves through virtual addresses. Call this again whenever one
-    /// has started.
+    /// Lets the containers behind `gateway` reach themselves through virtual addresses. Call this
+    /// again whenever one has started.
     ///
     /// # Errors
     /// The kernel refuses.
@@ -148,8 +149,8 @@ impl Nat {
         with_timeout("enabling hairpin mode", hairpin::enable(gateway)).await
     }
 
-    /// Checks that the table still exists: reloading a firewall usually runs `nft flush ruleset`. If it doesn't, the
-    /// next write restores it.
+    /// Checks that the table still exists: reloading a firewall usually runs `nft flush ruleset`.
+    /// If it doesn't, the next write restores it.
     pub async fn verify(&mut self) {
         let script = format!("delete element {} services {{ {} }}", self.table, unused_address());
         let has_table = run("nft", &["--check", "-f", "-"], &script).await.is_ok();
@@ -198,13 +199,16 @@ impl Nat {
     ///
     /// - The NAT hooks run just before Docker's, which would claim host ports on any local address.
     /// - The reverse path check keeps out neighbours that forge a container's address.
-    /// - A reply between two containers on the same bridge would bypass the host and so miss its reverse NAT. Source
-    ///   NAT brings it back. It also gives the host's own connections an address that other nodes accept.
-    /// - A connection only gets one source NAT. Mapping an address to itself keeps Docker from masquerading it on its
-    ///   way to another node, whatever the order of the iptables rules.
+    /// - A reply between two containers on the same bridge would bypass the host and so miss its
+    ///   reverse NAT. Source NAT brings it back. It also gives the host's own connections an
+    ///   address that other nodes accept.
+    /// - A connection only gets one source NAT. Mapping an address to itself keeps Docker from
+    ///   masquerading it on its way to another node, whatever the order of the iptables rules.
     /// - The node's probe of a virtual address comes back to its sender.
-    /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged packets.
-    /// - A connection that starts here from a foreign address is the proxy's, for a client. See [`transparent`].
+    /// - Without a task, connections go to a closed port. `reject` doesn't work for bridged
+    ///   packets.
+    /// - A connection that starts here from a foreign address is the proxy's, for a client. See
+    ///   [`transparent`].
     fn base(&self, subnet: Ipv4Net, gateway: Ipv4Addr) -> String {
         let delete_script = self.delete_script();
         let table = &self.table;
@@ -261,9 +265,9 @@ impl Nat {
         )
     }
 
-    /// Rewrites the chain that sees the first packet of each connection. It matches the destination before NAT, so a
-    /// virtual address counts as its service, and a host port as a node. It drops rather than rejects, so that a client
-    /// retries until a late view has arrived.
+    /// Rewrites the chain that sees the first packet of each connection. It matches the destination
+    /// before NAT, so a virtual address counts as its service, and a host port as a node. It drops
+    /// rather than rejects, so that a client retries until a late view has arrived.
     fn policy(&self) -> String {
         let Isolation { networks, closed, internal, gateways } = &self.wanted;
         let pool = self.pool;
@@ -282,8 +286,8 @@ impl Nat {
             rules.push(format!("ip saddr {pool} {to} {closed} drop"));
         }
 
-        // Drop multicast and broadcast: all apps on a node share its bridge, and these packets don't say which
-        // container they're for.
+        // Drop multicast and broadcast: all apps on a node share its bridge, and these packets
+        // don't say which container they're for.
         if !closed.is_empty() {
             rules.push(format!("ip saddr {pool} ip daddr {{ 224.0.0.0/4, 255.255.255.255 }} drop"));
             rules.push(format!("ip saddr {pool} fib daddr type broadcast drop"));
@@ -344,7 +348,8 @@ impl Nat {
         for (address, service) in after {
             let was_held = before.get(address).is_some_and(|old| old.hold.is_some());
             if service.hold.is_some() && !was_held {
-                // The element of an earlier hold may still be there, and adding it again wouldn't reset its timer.
+                // The element of an earlier hold may still be there, and adding it again wouldn't
+                // reset its timer.
                 let _ = writeln!(script, "add element {table} held {{ {address} }}");
                 let _ = writeln!(script, "delete element {table} held {{ {address} }}");
                 let _ =
@@ -355,7 +360,8 @@ impl Nat {
     }
 }
 
-/// Loads `br_netfilter`. Under systemd the node lacks `CAP_SYS_MODULE`, so its unit does that first.
+/// Loads `br_netfilter`. Under systemd the node lacks `CAP_SYS_MODULE`, so its unit does that
+/// first.
 async fn load_bridge_filter() -> Result<(), NetworkError> {
     match run("modprobe", &["br_netfilter"], "").await {
         Ok(_) => Ok(()),

@@ -27,7 +27,8 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The routing protocol number that marks Warren's routes. It isn't assigned to anything else.
 pub(super) const OUR_ROUTES: RouteProtocol = RouteProtocol::Other(87);
 
-/// The kernel's `local` routing table, which holds the machine's own addresses and is consulted first.
+/// The kernel's `local` routing table, which holds the machine's own addresses and is consulted
+/// first.
 const LOCAL_TABLE: u32 = 255;
 
 /// The index of the loopback device, which is the same on all machines.
@@ -42,7 +43,8 @@ const GONE: [i32; 3] = [
 
 type NetlinkResult<T> = Result<T, rtnetlink::Error>;
 
-/// Runs `work` with a new netlink connection, which is simpler than keeping one open and reconnecting.
+/// Runs `work` with a new netlink connection, which is simpler than keeping one open and
+/// reconnecting.
 pub(super) async fn with_kernel<T>(
     what: &str,
     missing: fn() -> NetworkError,
@@ -109,8 +111,8 @@ struct OwnDevices {
     wireguard: Option<u32>,
 }
 
-/// Reads everything except the firewall, the IP forwarding sysctl and the WireGuard settings. For the latter, it
-/// returns the device that has the name of Warren's WireGuard device.
+/// Reads everything except the firewall, the IP forwarding sysctl and the WireGuard settings. For
+/// the latter, it returns the device that has the name of Warren's WireGuard device.
 pub(super) async fn read(owner: &Owner) -> Result<(Actual, Option<Device>), NetworkError> {
     with_kernel("reading the network", NetworkError::no_vxlan, async |kernel| {
         let mut actual = Actual::default();
@@ -185,8 +187,8 @@ async fn read_addresses(
     Ok(())
 }
 
-/// Sends a request, and collects its results. The kernel interrupts a dump whose objects change meanwhile, as when a
-/// container starts, so that's repeated.
+/// Sends a request, and collects its results. The kernel interrupts a dump whose objects change
+/// meanwhile, as when a container starts, so that's repeated.
 pub(super) async fn collect<T, S>(request: impl Fn() -> S) -> NetlinkResult<Vec<T>>
 where
     S: Stream<Item = NetlinkResult<T>>,
@@ -254,8 +256,8 @@ fn mac(bytes: &[u8]) -> Option<Mac> {
     bytes.try_into().ok().map(Mac)
 }
 
-/// Reads the VXLAN device's settings. If it's down or configured differently from Warren's, the result matches no
-/// desired state, so the device is recreated.
+/// Reads the VXLAN device's settings. If it's down or configured differently from Warren's, the
+/// result matches no desired state, so the device is recreated.
 fn tunnel(device: &Device) -> Option<Tunnel> {
     let unspecified = Ipv4Addr::UNSPECIFIED;
     let mut tunnel = Tunnel {
@@ -314,7 +316,8 @@ fn classify_route(
         return;
     };
 
-    // Each cluster on this machine has a local route to the same virtual addresses, so recognize ours by its priority.
+    // Each cluster on this machine has a local route to the same virtual addresses, so recognize
+    // ours by its priority.
     let is_own = message.header.protocol == OUR_ROUTES && priority == owner.network_number();
     if table == LOCAL_TABLE && is_own {
         actual.routes.insert(subnet, Route { hop: Hop::Here, source });
@@ -393,7 +396,8 @@ pub(super) async fn change(owner: &Owner, change: &Change) -> Result<(), Network
                 .protocol(OUR_ROUTES)
                 .kind(RouteType::Unspec)
                 .scope(RouteScope::Nowhere);
-            // The change doesn't say which table has the route, so delete it from both the local and the main one.
+            // The change doesn't say which table has the route, so delete it from both the local
+            // and the main one.
             let local = route.clone().table_id(LOCAL_TABLE).priority(owner.network_number());
             ignore_missing(kernel.route().del(local.build()).execute().await)?;
             ignore_missing(kernel.route().del(route.build()).execute().await)
@@ -474,8 +478,8 @@ async fn set_route(
         Hop::Direct(gateway) => message.gateway(gateway),
         Hop::Tunnel(endpoint) => {
             let index = index(kernel, &owner.tunnel()).await?.ok_or_else(no_device)?;
-            // The remote endpoint's address is inside the peer's subnet, reachable only through this very route, hence
-            // `onlink`.
+            // The remote endpoint's address is inside the peer's subnet, reachable only through
+            // this very route, hence `onlink`.
             message.output_interface(index).gateway(endpoint).onlink()
         }
         Hop::WireGuard => {

@@ -1,5 +1,6 @@
-//! A network namespace on the containers' bridge, from which a node sends probes that take the same path as their
-//! packets. The node's own packets skip the `FORWARD` chain, and reach its DNS server over the loopback device.
+//! A network namespace on the containers' bridge, from which a node sends probes that take the same
+//! path as their packets. The node's own packets skip the `FORWARD` chain, and reach its DNS server
+//! over the loopback device.
 
 use super::super::error::NetworkError;
 use super::super::state::Mac;
@@ -28,7 +29,8 @@ pub fn probe_address(subnet: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(subnet.broadcast().to_bits().saturating_sub(1))
 }
 
-/// The kernel deletes the namespace and its link once this value and its sockets are gone, also after a crash.
+/// The kernel deletes the namespace and its link once this value and its sockets are gone, also
+/// after a crash.
 #[derive(Debug)]
 pub struct ProbeNamespace {
     file: File,

@@ -1,5 +1,5 @@
-//! One netlink request over a plain socket. Unlike the library's connections, this never logs a message, and it wipes
-//! its buffers, so messages may contain keys.
+//! One netlink request over a plain socket. Unlike the library's connections, this never logs a
+//! message, and it wipes its buffers, so messages may contain keys.
 
 use netlink_packet_core::{
     NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload,
@@ -12,7 +12,8 @@ use zeroize::Zeroizing;
 /// The size of the receive buffer. The kernel sends at most 32 KiB at once.
 const REPLY_BYTES: usize = 64 * 1024;
 
-/// Sends `message` and returns the replies that `keep` accepts. `flags` must ask for a dump or an acknowledgement.
+/// Sends `message` and returns the replies that `keep` accepts. `flags` must ask for a dump or an
+/// acknowledgement.
 pub(super) async fn request<T: NetlinkSerializable + NetlinkDeserializable>(
     protocol: i32,
     message: T,

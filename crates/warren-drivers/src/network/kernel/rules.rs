@@ -12,17 +12,19 @@ pub(super) struct Table {
     base: &'static str,
     /// The suffix of the name of Warren's chain.
     hook: &'static str,
-    /// The chain that must run before Warren's, if it exists, so that packets that an operator blocks stay blocked.
+    /// The chain that must run before Warren's, if it exists, so that packets that an operator
+    /// blocks stay blocked.
     after: Option<&'static str>,
     /// Targets that would shadow Warren's chain if they came before the jump to it.
     shadowed_by: &'static [&'static str],
 }
 
-/// The tables with Warren's chains. In `filter`, the chain accepts traffic within the pool: Docker would drop it if the
-/// port is not published. In `nat`, the chain keeps the source address of this traffic: Docker would replace it with
-/// the machine's. In `raw`, it gets ahead of Docker 28, which drops all packets for a container that come from another
-/// interface. In `INPUT`, it lets containers past ufw to their DNS server and to virtual addresses, and opens nothing
-/// to other machines.
+/// The tables with Warren's chains. In `filter`, the chain accepts traffic within the pool: Docker
+/// would drop it if the port is not published. In `nat`, the chain keeps the source address of this
+/// traffic: Docker would replace it with the machine's. In `raw`, it gets ahead of Docker 28, which
+/// drops all packets for a container that come from another interface. In `INPUT`, it lets
+/// containers past ufw to their DNS server and to virtual addresses, and opens nothing to other
+/// machines.
 pub(super) const TABLES: &[Table] = &[
     Table {
         name: "filter",
@@ -93,7 +95,8 @@ pub(super) fn blocked<'a>(listed: &'a str, table: &Table, owner: &Owner) -> Opti
     listed.lines().find_map(|line| line.strip_prefix(&block_prefix)?.strip_suffix(DROPPED))
 }
 
-/// The state of Warren's rules in a table, from the output of `iptables -S`. They should block the interface `blocked`.
+/// The state of Warren's rules in a table, from the output of `iptables -S`. They should block the
+/// interface `blocked`.
 pub(super) fn state(listed: &str, table: &Table, owner: &Owner, blocked: Option<&str>) -> Rules {
     let chain = table.chain(owner);
     let jump = format!("-A {} -j {chain}", table.base);

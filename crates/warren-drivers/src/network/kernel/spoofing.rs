@@ -1,4 +1,5 @@
-//! The nftables rules against forged source addresses, on which the isolation of apps rests (ADR-045).
+//! The nftables rules against forged source addresses, on which the isolation of apps rests
+//! (ADR-045).
 
 use super::super::desired::{Owner, TUNNEL_PORT};
 use super::super::error::NetworkError;
@@ -9,7 +10,8 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use warren_core::id::NodeId;
 
-/// A node's two tables. They're apart from that of the virtual addresses, because they must stay if those don't work.
+/// A node's two tables. They're apart from that of the virtual addresses, because they must stay if
+/// those don't work.
 #[derive(Debug)]
 pub struct SourceFilter {
     name: String,
@@ -29,8 +31,9 @@ impl SourceFilter {
         }
     }
 
-    /// Atomically replaces the tables, unless they're up to date. Only `sources` may connect to the containers in
-    /// `subnet`, other than through a host port, and only the machines in `peers` may send into the VXLAN tunnel.
+    /// Atomically replaces the tables, unless they're up to date. Only `sources` may connect to the
+    /// containers in `subnet`, other than through a host port, and only the machines in `peers` may
+    /// send into the VXLAN tunnel.
     ///
     /// # Errors
     /// `nft` is missing or fails. The old rules then stay.
@@ -43,7 +46,8 @@ impl SourceFilter {
         let name = &self.name;
         let pool = self.owner.pool.trunc();
         let tunnel = tunnel_rules(pool, peers);
-        // Skip the reverse path check if sources outside the pool are allowed: an operator's routes may be asymmetric.
+        // Skip the reverse path check if sources outside the pool are allowed: an operator's routes
+        // may be asymmetric.
         let reverse_path =
             if pool.contains(&sources) { reverse_path_rule(pool) } else { String::new() };
 
@@ -95,10 +99,12 @@ impl SourceFilter {
     }
 }
 
-/// A bridge table that only lets each container of `subnet` use its own address, in IP packets and in ARP.
+/// A bridge table that only lets each container of `subnet` use its own address, in IP packets and
+/// in ARP.
 ///
-/// It goes by MAC addresses, which are known before a container starts, unlike its bridge port. Forging one takes
-/// `CAP_NET_RAW` or `CAP_NET_ADMIN`. IPv6 is dropped, because link-local addresses would bypass all other rules.
+/// It goes by MAC addresses, which are known before a container starts, unlike its bridge port.
+/// Forging one takes `CAP_NET_RAW` or `CAP_NET_ADMIN`. IPv6 is dropped, because link-local
+/// addresses would bypass all other rules.
 fn bridge_table(name: &str, subnet: Ipv4Net) -> String {
     let mut macs = Vec::new();
     let mut pairs = Vec::new();
@@ -124,10 +130,12 @@ fn bridge_table(name: &str, subnet: Ipv4Net) -> String {
     )
 }
 
-/// Rules that drop packets for any machine's VXLAN port unless they come from one of the `peers`. In the `prerouting`
-/// hook, they also stop a container's packets before those are masqueraded as its node's.
+/// Rules that drop packets for any machine's VXLAN port unless they come from one of the `peers`.
+/// In the `prerouting` hook, they also stop a container's packets before those are masqueraded as
+/// its node's.
 ///
-/// They can't go by the VXLAN header: with UDP segmentation offload, nftables only sees the first of many datagrams.
+/// They can't go by the VXLAN header: with UDP segmentation offload, nftables only sees the first
+/// of many datagrams.
 fn tunnel_rules(pool: Ipv4Net, peers: &BTreeSet<Ipv4Addr>) -> String {
     let mut foreign = format!("udp dport {TUNNEL_PORT}");
     if !peers.is_empty() {
@@ -139,7 +147,8 @@ fn tunnel_rules(pool: Ipv4Net, peers: &BTreeSet<Ipv4Addr>) -> String {
     format!("{foreign} ip daddr != {pool} drop\n{foreign} fib daddr type != unicast drop")
 }
 
-/// A strict reverse path filter (RFC 3704) for the pool, so that a neighbour can't go around the tunnel.
+/// A strict reverse path filter (RFC 3704) for the pool, so that a neighbour can't go around the
+/// tunnel.
 fn reverse_path_rule(pool: Ipv4Net) -> String {
     format!("ip saddr {pool} iif != lo fib saddr . iif oif missing drop")
 }

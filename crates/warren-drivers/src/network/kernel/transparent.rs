@@ -1,7 +1,8 @@
 //! Policy routing for transparent proxying (ADR-044).
 //!
-//! The proxy connects to a container from its client's address, so the container's replies are addressed to that
-//! client. The node's nftables table marks them, and this rule delivers marked packets locally instead.
+//! The proxy connects to a container from its client's address, so the container's replies are
+//! addressed to that client. The node's nftables table marks them, and this rule delivers marked
+//! packets locally instead.
 
 use super::super::error::NetworkError;
 use super::netlink::{LOOPBACK_INDEX, OUR_ROUTES, code, ignore_missing, with_kernel};
@@ -12,7 +13,8 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleMessage};
 use rtnetlink::{RouteMessageBuilder, RuleMessageBuilder};
 use std::net::Ipv4Addr;
 
-/// The mark of those connections and their replies. It has none of the bits that Tailscale and kube-proxy test.
+/// The mark of those connections and their replies. It has none of the bits that Tailscale and
+/// kube-proxy test.
 pub(super) const MARK: u32 = 0x2157;
 /// The rule's priority, which is ahead of the default routes that VPNs add.
 const PRIORITY: u32 = 87;
@@ -38,8 +40,8 @@ pub(super) async fn disable(pool: Ipv4Net) -> Result<(), NetworkError> {
     .await
 }
 
-/// `ip rule add from POOL fwmark MARK lookup TABLE`. With `src_valid_mark`, as wg-quick sets it, the reverse path
-/// check would match a rule without the source too, and drop the packet.
+/// `ip rule add from POOL fwmark MARK lookup TABLE`. With `src_valid_mark`, as wg-quick sets it,
+/// the reverse path check would match a rule without the source too, and drop the packet.
 fn rule(pool: Ipv4Net) -> RuleMessage {
     let rule =
         RuleMessageBuilder::<Ipv4Addr>::new().source_prefix(pool.network(), pool.prefix_len());

@@ -9,7 +9,8 @@ use zeroize::Zeroizing;
 
 const TARGET: &str = "/run/secrets/db";
 
-/// A task finds its files at their paths, with their content and mode, and cannot change them. Warren can delete them.
+/// A task finds its files at their paths, with their content and mode, and cannot change them.
+/// Warren can delete them.
 pub async fn task_files_are_readable_but_read_only(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let containers = bench.runtime.info().await?.kind == RuntimeKind::Docker;

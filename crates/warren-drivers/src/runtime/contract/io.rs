@@ -32,7 +32,8 @@ fn texts(lines: &[LogLine], from: OutputStream) -> Vec<String> {
     lines.map(|line| String::from_utf8_lossy(&line.bytes).into_owned()).collect()
 }
 
-/// Each log line has its stream and time. A reader can ask for the last lines, and for those since a given time.
+/// Each log line has its stream and time. A reader can ask for the last lines, and for those since
+/// a given time.
 pub async fn logs_have_lines_streams_and_timestamps(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let begin = SystemTime::now() - Duration::from_secs(2);
@@ -100,7 +101,8 @@ pub async fn logs_cut_long_lines_and_keep_bytes(fixture: &dyn Fixture) -> Checke
     let whole: usize = pieces.map(|line| line.bytes.len()).sum();
     ensure!(whole == 100_000, "{whole} bytes of 100000");
     let last = lines.last().map(|line| line.bytes.clone()).unwrap_or_default();
-    // Docker's log driver writes JSON, which has the replacement character in place of an invalid byte.
+    // Docker's log driver writes JSON, which has the replacement character in place of an invalid
+    // byte.
     let kept = &last[..] == b"end \xff." || last[..] == *"end \u{fffd}.".as_bytes();
     ensure!(kept, "{last:?}");
     Ok(())
@@ -130,7 +132,8 @@ impl Bench<'_> {
     }
 }
 
-/// A command has both output streams, an exit code, and the task's environment in addition to its own.
+/// A command has both output streams, an exit code, and the task's environment in addition to its
+/// own.
 pub async fn exec_returns_output_and_exit_code(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let id = bench.run(&bench.spec(4, &["sleep"])).await?;

@@ -119,8 +119,8 @@ pub async fn a_task_that_ignores_its_signal_is_killed(fixture: &dyn Fixture) -> 
     Ok(())
 }
 
-/// If a command can never run, either starting it fails or it exits immediately with the corresponding code. With an
-/// init process, the runtime only learns of the failure afterwards.
+/// If a command can never run, either starting it fails or it exits immediately with the
+/// corresponding code. With an init process, the runtime only learns of the failure afterwards.
 pub async fn a_command_that_cannot_run_is_refused(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let template = fixture.unrunnable(bench.spec(1, &[]).template).await?;
@@ -234,7 +234,8 @@ pub async fn many_tasks_start_at_once(fixture: &dyn Fixture) -> Checked {
     Ok(())
 }
 
-/// Deletes everything in the runtime's scope except volumes, as a node does when it leaves its cluster.
+/// Deletes everything in the runtime's scope except volumes, as a node does when it leaves its
+/// cluster.
 pub async fn leave(runtime: &dyn ContainerRuntime) -> Result<(), RuntimeError> {
     for container in runtime.list().await? {
         runtime.remove(&container.id).await?;

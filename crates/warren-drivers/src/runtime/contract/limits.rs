@@ -12,8 +12,8 @@ use warren_core::smoke::Sockets;
 use warren_core::spec::LabelKey;
 use warren_core::units::Bytes;
 
-/// A task gets the template's variables, those that Warren sets for tasks, and its arguments in order. It inherits
-/// nothing from Warren's own environment.
+/// A task gets the template's variables, those that Warren sets for tasks, and its arguments in
+/// order. It inherits nothing from Warren's own environment.
 pub async fn a_task_gets_its_environment_and_arguments(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let mut spec = bench.spec(5, &["show", "a b", "", "\"c\"", "$HOME"]);
@@ -77,7 +77,8 @@ pub async fn task_is_reachable_at_its_address(fixture: &dyn Fixture) -> Checked 
         let expected = Sockets { open: [8080].into(), ..Sockets::default() };
         ensure!(sockets == Some(expected), "{sockets:?}");
 
-        // A task whose sockets are unknown counts as listening, so that mustn't be the answer while it exits.
+        // A task whose sockets are unknown counts as listening, so that mustn't be the answer while
+        // it exits.
         let watch = async {
             loop {
                 match bench.runtime.sockets(&container).await {
@@ -93,11 +94,13 @@ pub async fn task_is_reachable_at_its_address(fixture: &dyn Fixture) -> Checked 
     Ok(())
 }
 
-/// How many tasks to run before the runtime must have reported an OOM kill. An engine learns of an exit and of its
-/// cause separately, and in the rare case that it sees the exit first, it never reports the cause.
+/// How many tasks to run before the runtime must have reported an OOM kill. An engine learns of an
+/// exit and of its cause separately, and in the rare case that it sees the exit first, it never
+/// reports the cause.
 const KILLED_MAX: u8 = 5;
 
-/// A task above its memory limit is killed, and the runtime reports the reason. A task below its limit keeps running.
+/// A task above its memory limit is killed, and the runtime reports the reason. A task below its
+/// limit keeps running.
 pub async fn task_over_its_memory_limit_is_killed(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let limit = Some(Bytes::from_mib(64));
@@ -125,8 +128,8 @@ pub async fn task_over_its_memory_limit_is_killed(fixture: &dyn Fixture) -> Chec
     Ok(())
 }
 
-/// The runtime counts a process that's OOM-killed inside a task. Alternatively the whole task exits, and the runtime
-/// reports the cause.
+/// The runtime counts a process that's OOM-killed inside a task. Alternatively the whole task
+/// exits, and the runtime reports the cause.
 pub async fn killed_processes_are_counted(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let mut spec = bench.spec(1, &["feed", "192"]);
@@ -146,8 +149,8 @@ pub async fn killed_processes_are_counted(fixture: &dyn Fixture) -> Checked {
     .await
 }
 
-/// CPU time grows with work, and memory with allocations. The listed processes are the task's. These calls fail for a
-/// task that isn't running.
+/// CPU time grows with work, and memory with allocations. The listed processes are the task's.
+/// These calls fail for a task that isn't running.
 pub async fn resource_usage_is_measured(fixture: &dyn Fixture) -> Checked {
     let bench = Bench::new(fixture).await?;
     let burning = bench.run(&bench.spec(1, &["burn"])).await?;
@@ -177,8 +180,8 @@ pub async fn resource_usage_is_measured(fixture: &dyn Fixture) -> Checked {
     Ok(())
 }
 
-/// How long the check waits for a hint. After that, it assumes that the listener was not ready, and runs the task
-/// again.
+/// How long the check waits for a hint. After that, it assumes that the listener was not ready, and
+/// runs the task again.
 const HEARD_WITHIN: Duration = Duration::from_millis(500);
 
 /// A listener gets a hint after every start and exit.

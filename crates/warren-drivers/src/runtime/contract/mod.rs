@@ -1,7 +1,9 @@
-//! The contract that every runtime must satisfy. Each implementation runs these checks in its tests.
+//! The contract that every runtime must satisfy. Each implementation runs these checks in its
+//! tests.
 //!
-//! A runtime's tests implement [`Fixture`] and call [`runtime_contract!`](crate::runtime_contract), which creates one
-//! test for each check. The checks run a small probe binary (`tests/apps/probe.rs`) with different arguments.
+//! A runtime's tests implement [`Fixture`] and call [`runtime_contract!`](crate::runtime_contract),
+//! which creates one test for each check. The checks run a small probe binary
+//! (`tests/apps/probe.rs`) with different arguments.
 
 #![expect(
     clippy::missing_errors_doc,
@@ -34,7 +36,8 @@ use tokio::sync::watch;
 use warren_core::id::{RevisionNumber, ServiceId, Slot, TaskId};
 use warren_core::spec::{Image, PinnedImage, PullPolicy, ServiceName, Template};
 
-/// The timeout for everything that must happen. It is long, so that a busy machine does not fail the checks.
+/// The timeout for everything that must happen. It is long, so that a busy machine does not fail
+/// the checks.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The poll interval for conditions.
@@ -116,8 +119,8 @@ macro_rules! ensure {
 }
 pub(crate) use ensure;
 
-/// Creates one `#[tokio::test]` for each check. `$run` is an async function with two arguments: the check's name, and
-/// the check, which is a function of a `&dyn Fixture`.
+/// Creates one `#[tokio::test]` for each check. `$run` is an async function with two arguments: the
+/// check's name, and the check, which is a function of a `&dyn Fixture`.
 #[macro_export]
 macro_rules! runtime_contract {
     ($run:path) => {
@@ -170,7 +173,8 @@ macro_rules! runtime_contract {
     };
 }
 
-/// A fixture with an open runtime, a network and a resolved image. The runtime's other tests can use it too.
+/// A fixture with an open runtime, a network and a resolved image. The runtime's other tests can
+/// use it too.
 pub struct Bench<'a> {
     /// The fixture.
     pub fixture: &'a dyn Fixture,

@@ -10,8 +10,8 @@ pub(super) struct Cgroup {
 }
 
 impl Cgroup {
-    /// The cgroup of the container whose init process has this PID. `None` if it isn't on this machine, for example
-    /// because the engine runs in a VM.
+    /// The cgroup of the container whose init process has this PID. `None` if it isn't on this
+    /// machine, for example because the engine runs in a VM.
     pub(super) async fn of(container: &ContainerKey, pid: Option<i64>) -> Option<Self> {
         let groups = read_to_string(format!("/proc/{}/cgroup", pid?)).await.ok()?;
         Some(Self { dir: dir(&groups, container)? })
@@ -34,8 +34,8 @@ impl Cgroup {
     }
 }
 
-/// Finds a container's cgroup in `/proc/PID/cgroup`. If the engine runs on another machine, the PID may belong to
-/// something else, so the cgroup's path must contain the container's ID.
+/// Finds a container's cgroup in `/proc/PID/cgroup`. If the engine runs on another machine, the PID
+/// may belong to something else, so the cgroup's path must contain the container's ID.
 fn dir(groups: &str, container: &ContainerKey) -> Option<PathBuf> {
     let path_of = |controller: &str| {
         groups.lines().find_map(|line| {

@@ -10,10 +10,12 @@ use std::time::Duration;
 use warren_core::units::{Bytes, MilliCpu};
 use warren_outbound::causes::with_causes;
 
-/// The timeout for read-only calls. An engine responds in milliseconds, or in seconds if its machine is swapping.
+/// The timeout for read-only calls. An engine responds in milliseconds, or in seconds if its
+/// machine is swapping.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The timeout for mutating calls. On a busy machine, setting up a container's network takes seconds.
+/// The timeout for mutating calls. On a busy machine, setting up a container's network takes
+/// seconds.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout for calls that the engine forwards to a registry.
@@ -25,7 +27,8 @@ const TRANSPORT_SECS: u64 = 24 * 3600;
 /// The API version of Docker 20.10, the oldest that has everything Warren needs.
 const OLDEST_API: (usize, usize) = (1, 41);
 
-/// A client for one engine. Every request opens a new connection, so it keeps working after the engine restarts.
+/// A client for one engine. Every request opens a new connection, so it keeps working after the
+/// engine restarts.
 #[derive(Clone, Debug)]
 pub(super) struct Client {
     pub(super) docker: bollard::Docker,
@@ -104,10 +107,12 @@ impl Client {
 
     /// Like [`translate`](Self::translate), for the creation or the start of a container.
     ///
-    /// A working engine can be unable ever to start one again, as when a forced shutdown has left its containerd task
-    /// behind. That counts as a conflict, so the task is replaced after a few retries. An outage is retried for ever.
+    /// A working engine can be unable ever to start one again, as when a forced shutdown has left
+    /// its containerd task behind. That counts as a conflict, so the task is replaced after a few
+    /// retries. An outage is retried for ever.
     pub(super) fn translate_start(&self, what: &str, error: &Error) -> RuntimeError {
-        // A stopped container refers to its network by ID, so it can never start again once that's been pruned.
+        // A stopped container refers to its network by ID, so it can never start again once that's
+        // been pruned.
         if let Error::DockerResponseServerError { status_code: 404, message } = error
             && message.contains("network ")
             && message.contains("not found")
@@ -125,7 +130,8 @@ impl Client {
         }
     }
 
-    /// Returns [`translate`](Self::translate) as a function, for the errors of a stream that outlives this borrow.
+    /// Returns [`translate`](Self::translate) as a function, for the errors of a stream that
+    /// outlives this borrow.
     pub(super) fn translator(
         &self,
         what: String,
@@ -184,8 +190,9 @@ pub(super) fn timeout(what: &str, after: Duration) -> RuntimeError {
     RuntimeError::Timeout { what: what.to_owned(), after }
 }
 
-/// Messages that mean that something else uses the requested resource. The status code does not tell: it is 403 for an
-/// address in use, 500 for a host port in use, and 400 for a name that two networks have.
+/// Messages that mean that something else uses the requested resource. The status code does not
+/// tell: it is 403 for an address in use, 500 for a host port in use, and 400 for a name that two
+/// networks have.
 const TAKEN: &str = "address already in use|port is already allocated|is ambiguous";
 /// Faults of containerd or of the machine, which another container would run into too.
 const OUTAGE: &str = "connection|unavailable|deadline exceeded|context canceled|no space left";

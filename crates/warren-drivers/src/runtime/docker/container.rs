@@ -21,7 +21,8 @@ use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::{self, HealthCheck, Resources, ServiceName, Signal, Template, VolumeName};
 use warren_core::units::Bytes;
 
-/// How long a container may take to exit after SIGKILL. Any longer means that its processes are stuck in the kernel.
+/// How long a container may take to exit after SIGKILL. Any longer means that its processes are
+/// stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The number of rotated log files per container.
@@ -52,7 +53,8 @@ pub(super) async fn create(
         let owner = network_owner(client, options, service).await?;
         body.host_config.get_or_insert_default().network_mode = Some(format!("container:{owner}"));
     }
-    // Use the engine's ID for an image that is pinned by config digest, which the containerd store can't look up.
+    // Use the engine's ID for an image that is pinned by config digest, which the containerd store
+    // can't look up.
     if !spec.image.0.contains('@') {
         body.image = local_image.id;
     }
@@ -116,8 +118,8 @@ async fn check_volumes(client: &Client, spec: &ContainerSpec) -> Result<(), Runt
     Ok(())
 }
 
-/// Refuses a volume that wasn't created for services, since it may hold other applications' data or point to any
-/// directory on the host. Returns whether the volume exists.
+/// Refuses a volume that wasn't created for services, since it may hold other applications' data or
+/// point to any directory on the host. Returns whether the volume exists.
 pub(super) async fn check_volume(
     client: &Client,
     volume: &EngineVolume,
@@ -140,8 +142,9 @@ pub(super) async fn check_volume(
     }
 }
 
-/// Refuses an image that declares a volume where nothing is mounted. Docker would create an anonymous volume there, and
-/// the next task would get a new one and start without the data. Returns the image's health check.
+/// Refuses an image that declares a volume where nothing is mounted. Docker would create an
+/// anonymous volume there, and the next task would get a new one and start without the data.
+/// Returns the image's health check.
 fn check_image(
     config: Option<ImageConfig>,
     spec: &ContainerSpec,
@@ -149,8 +152,8 @@ fn check_image(
     let Some(config) = config else { return Ok(None) };
     let volumes = config.volumes.as_deref().unwrap_or_default();
     let unmounted_paths = unmounted(volumes, &spec.template);
-    // Runs are exempt: they keep nothing but what they mount, and `pg_dump` comes in an image that declares the
-    // server's data directory.
+    // Runs are exempt: they keep nothing but what they mount, and `pg_dump` comes in an image that
+    // declares the server's data directory.
     if unmounted_paths.is_empty() || spec.labels.slot.is_run() {
         return Ok(health::of_image(&config));
     }
@@ -182,7 +185,8 @@ fn mount_flag(service: &ServiceName, path: &str) -> String {
     format!("--mount source={name},target={path}")
 }
 
-/// Finds the container that already has the name. It is used if an earlier attempt created it for the same task.
+/// Finds the container that already has the name. It is used if an earlier attempt created it for
+/// the same task.
 async fn adopt_existing(
     client: &Client,
     spec: &ContainerSpec,
@@ -314,7 +318,8 @@ fn body(
     } = &spec.template;
 
     let labels = labels.iter().map(|(key, value)| (key.to_string(), value.clone()));
-    // Without a health check, the label is empty. If it were absent, the container would get the one of its image.
+    // Without a health check, the label is empty. If it were absent, the container would get the
+    // one of its image.
     let health_json =
         health.and_then(|check| serde_json::to_string(check).ok()).unwrap_or_default();
     let health_label = (label::HEALTH.to_owned(), health_json);
@@ -366,7 +371,8 @@ fn host_config(spec: &ContainerSpec, options: &DockerOptions, network: String) -
 
     HostConfig {
         memory,
-        // Docker takes memory plus swap. Without swap, a task over its limit is killed instead of slowing down.
+        // Docker takes memory plus swap. Without swap, a task over its limit is killed instead of
+        // slowing down.
         memory_swap: memory.map(|memory| memory.saturating_add(swap.map_or(0, size))),
         nano_cpus: cpus.map(|cpu| i64::from(cpu.0) * 1_000_000),
         oom_score_adj: Some(crate::priority::task_oom_score_adj().into()),

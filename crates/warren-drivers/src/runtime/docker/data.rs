@@ -15,7 +15,8 @@ use warren_core::objects::volume_copy::{EngineVolume, Storage};
 
 /// The start time of a container that has never started: Go's zero time.
 const NEVER: &str = "0001-01-01";
-/// A file beside a volume's `_data`, where containers can't reach it. It has the ID of the cluster that has moved on.
+/// A file beside a volume's `_data`, where containers can't reach it. It has the ID of the cluster
+/// that has moved on.
 const OUTDATED_MARKER: &str = "warren-outdated";
 
 pub(super) async fn locate(
@@ -29,7 +30,8 @@ pub(super) async fn locate(
         DataSource::ForeignVolume(name) => mountpoint(client, name).await,
         DataSource::Backup(..) => Err(RuntimeError::NotFound { what: format!("local {source}") }),
         DataSource::Directory(path) => {
-            // A container may have replaced a directory below its mount with a link to the node's keys.
+            // A container may have replaced a directory below its mount with a link to the node's
+            // keys.
             let resolved = canonical(Path::new(path)).await?;
             if resolved != Path::new(path) {
                 let why = format!(
@@ -140,8 +142,8 @@ pub(super) async fn mark_outdated(
     written.map_err(|error| client.unavailable(format!("volume {volume}: {error}")))
 }
 
-/// Refuses a container with a copy that's no longer current. Only a cluster that's restored from an older state asks
-/// for one.
+/// Refuses a container with a copy that's no longer current. Only a cluster that's restored from an
+/// older state asks for one.
 pub(super) async fn check_current(
     client: &Client,
     scope: &Scope,

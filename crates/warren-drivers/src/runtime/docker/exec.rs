@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The initial and maximum backoff when polling for a command's exit code after its output has ended.
+/// The initial and maximum backoff when polling for a command's exit code after its output has
+/// ended.
 const POLL_BACKOFF_MIN: Duration = Duration::from_millis(10);
 const POLL_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -57,8 +58,8 @@ pub(super) async fn exec(
         is_command_missing: Arc::clone(&is_command_missing),
     };
     if let Some(size) = tty {
-        // Ignore errors. Either the command has already exited, which engines report in several ways, or its output
-        // merely has the wrong width.
+        // Ignore errors. Either the command has already exited, which engines report in several
+        // ways, or its output merely has the wrong width.
         if let Err(error) = control.resize(size).await {
             tracing::debug!(%error, "terminal not resized");
         }
@@ -68,7 +69,8 @@ pub(super) async fn exec(
     let output = output
         .map_err(move |error| translate(&error))
         .try_filter_map(|frame| future::ready(Ok(chunk(frame))));
-    // The engine reports a missing command in the first chunk of output. `Control::wait` needs to know.
+    // The engine reports a missing command in the first chunk of output. `Control::wait` needs to
+    // know.
     let output = output.enumerate().map(move |(i, frame)| {
         if i == 0 && frame.as_ref().is_ok_and(|frame| is_missing_command_error(&frame.bytes)) {
             is_command_missing.store(true, Ordering::Relaxed);
@@ -122,8 +124,8 @@ struct Attached {
     what: String,
 }
 
-/// The exit code of a process that SIGTERM has killed. An interrupted run gets it in place of 0, so that a script
-/// doesn't carry on as if it had finished.
+/// The exit code of a process that SIGTERM has killed. An interrupted run gets it in place of 0, so
+/// that a script doesn't carry on as if it had finished.
 const TERMINATED: i32 = 143;
 
 impl Attached {
@@ -233,7 +235,8 @@ impl ExecControl for Control {
             {
                 let is_command_missing = self.is_command_missing.load(Ordering::Relaxed);
                 return Ok(match i32::try_from(code).unwrap_or(i32::MAX) {
-                    // Engines return different codes for a missing command. Shells always return this one.
+                    // Engines return different codes for a missing command. Shells always return
+                    // this one.
                     CANNOT_RUN if is_command_missing => NOT_FOUND,
                     code => code,
                 });
@@ -243,7 +246,8 @@ impl ExecControl for Control {
         }
     }
 
-    /// Docker's API can't kill an exec, so this signals the process itself. It does nothing if Docker runs elsewhere.
+    /// Docker's API can't kill an exec, so this signals the process itself. It does nothing if
+    /// Docker runs elsewhere.
     async fn kill(&self) {
         let call = self.client.docker.inspect_exec(&self.exec);
         let Ok(state) = self.client.call(&self.what, READ_TIMEOUT, call).await else { return };

@@ -1,11 +1,12 @@
 //! Resolves, pulls, pins and deletes images.
 //!
-//! Warren marks images with tags in two repositories of its own. `warren-pin/…` is on every image that a task may still
-//! need, and protects it from `docker image prune`. `warren-pulled/…` is on every image that Warren itself pulled, and
-//! may delete again.
+//! Warren marks images with tags in two repositories of its own. `warren-pin/…` is on every image
+//! that a task may still need, and protects it from `docker image prune`. `warren-pulled/…` is on
+//! every image that Warren itself pulled, and may delete again.
 //!
-//! An image that no registry has is identified by the digest of its config. That's its ID in the classic image store.
-//! In the containerd store, the ID is the digest of a manifest, so there the pin tag maps one to the other.
+//! An image that no registry has is identified by the digest of its config. That's its ID in the
+//! classic image store. In the containerd store, the ID is the digest of a manifest, so there the
+//! pin tag maps one to the other.
 
 use crate::runtime::docker::DockerOptions;
 use crate::runtime::docker::client::{
@@ -28,8 +29,8 @@ use warren_core::objects::registry::registry_of;
 use warren_core::safe_text;
 use warren_core::spec::{Image, PinnedImage, PullPolicy};
 
-/// How long a pull may go without a progress message. On a slow disk, the engine can spend minutes silently unpacking a
-/// large layer.
+/// How long a pull may go without a progress message. On a slow disk, the engine can spend minutes
+/// silently unpacking a large layer.
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long a registry gets to confirm that it has a local image. The image works without it.
@@ -110,7 +111,8 @@ async fn local_tags(client: &Client, name: &str) -> Vec<String> {
     tags
 }
 
-/// Extends a registry error to say that the image isn't available locally either, and which `tags` are.
+/// Extends a registry error to say that the image isn't available locally either, and which `tags`
+/// are.
 fn with_local_tags(mut error: RuntimeError, name: &str, tags: &[String]) -> RuntimeError {
     if let RuntimeError::Unavailable { why, .. }
     | RuntimeError::ImageMissing { why, .. }
@@ -244,8 +246,8 @@ pub(super) async fn pull(
         return download(client, options, &image.0, progress).await.map(drop);
     }
 
-    // No registry had the image when it was deployed, but its push may have finished since. Pull it by name, and
-    // check that it's the same image.
+    // No registry had the image when it was deployed, but its push may have finished since. Pull it
+    // by name, and check that it's the same image.
     let image_missing = |why: String| RuntimeError::ImageMissing {
         image: name.to_string(),
         why: format!(
@@ -296,8 +298,8 @@ pub(super) async fn fetch(
     tag(client, name, &repository_of(PULLED, scope), hex_of(name)).await
 }
 
-/// Pulls an image that Warren itself runs, unless this machine has it. It's never cleaned up, so that a restore doesn't
-/// depend on a registry.
+/// Pulls an image that Warren itself runs, unless this machine has it. It's never cleaned up, so
+/// that a restore doesn't depend on a registry.
 pub(super) async fn ensure(
     client: &Client,
     options: &DockerOptions,
@@ -338,8 +340,8 @@ async fn pull_unmarked(
     Ok(())
 }
 
-/// Translates an error that the engine forwards from a registry. The cause only shows in its text, not its status code.
-/// `user` is the one whose credentials were sent.
+/// Translates an error that the engine forwards from a registry. The cause only shows in its text,
+/// not its status code. `user` is the one whose credentials were sent.
 fn registry_error(client: &Client, name: &str, user: Option<&str>, error: &Error) -> RuntimeError {
     let why = match error {
         Error::DockerResponseServerError { message, .. } => message.trim().to_owned(),
@@ -455,7 +457,8 @@ pub(super) async fn cleanup(
             continue;
         }
 
-        // The tag that marks the image as pulled by Warren is removed last, so that an interrupted cleanup can resume.
+        // The tag that marks the image as pulled by Warren is removed last, so that an interrupted
+        // cleanup can resume.
         for name in names.digests.iter().chain(&names.pulled) {
             untag(client, name).await?;
         }
@@ -508,7 +511,8 @@ struct Names {
 
 impl Names {
     fn of(image: ImageInspect, ours: &[String; 2]) -> Self {
-        // The containerd store lists a digest for each tag, and lists a digest that was pulled among the tags.
+        // The containerd store lists a digest for each tag, and lists a digest that was pulled
+        // among the tags.
         let mut digests = image.repo_digests.unwrap_or_default();
         digests.retain(|digest| ours.iter().all(|own| repository(digest) != own));
         let tags = image.repo_tags.into_iter().flatten().filter(|tag| !tag.contains('@'));
@@ -544,14 +548,15 @@ async fn in_use(
 async fn untag(client: &Client, reference: &str) -> Result<(), RuntimeError> {
     let call = client.docker.remove_image(reference, None::<RemoveImageOptions>, None);
     match client.call(&format!("image {reference}"), CHANGE_TIMEOUT, call).await {
-        // The image is already gone, or a container has just started using it, in which case the next cleanup handles
-        // it.
+        // The image is already gone, or a container has just started using it, in which case the
+        // next cleanup handles it.
         Ok(_) | Err(RuntimeError::NotFound { .. } | RuntimeError::Conflict { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Warren's repository for one kind of tag. Each node has its own, as several nodes may share an engine.
+/// Warren's repository for one kind of tag. Each node has its own, as several nodes may share an
+/// engine.
 fn repository_of(kind: &str, scope: &Scope) -> String {
     let cluster: String = scope.cluster.chars().take(8).collect();
     format!("{kind}/{}-{}", cluster.to_ascii_lowercase(), scope.node)

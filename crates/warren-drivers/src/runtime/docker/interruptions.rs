@@ -1,7 +1,9 @@
-//! Tells a container that has exited by itself from one that was told to stop, or went down with the engine.
+//! Tells a container that has exited by itself from one that was told to stop, or went down with
+//! the engine.
 //!
-//! `docker inspect` shows no difference, but the engine's event log does. It has a `kill` event for each signal that
-//! the engine has sent. And it only lives in memory, so if it lacks a whole run, the engine has restarted since.
+//! `docker inspect` shows no difference, but the engine's event log does. It has a `kill` event for
+//! each signal that the engine has sent. And it only lives in memory, so if it lacks a whole run,
+//! the engine has restarted since.
 
 use crate::runtime::docker::client::{Client, READ_TIMEOUT};
 use crate::runtime::{Container, ContainerKey, ContainerState, Exit, Interruption, RuntimeError};
@@ -15,8 +17,8 @@ use tokio::sync::Mutex;
 
 /// How many events the engine keeps (`eventsLimit` in Moby's `daemon/events`).
 const EVENTS_KEPT: usize = 256;
-/// SIGHUP, SIGUSR1 and SIGUSR2, as events name them. They usually ask for a reload or a progress report. If one is a
-/// container's stop signal, there's a `stop` event too.
+/// SIGHUP, SIGUSR1 and SIGUSR2, as events name them. They usually ask for a reload or a progress
+/// report. If one is a container's stop signal, there's a `stop` event too.
 const HARMLESS_SIGNALS: [&str; 3] = ["1", "10", "12"];
 /// The exit code that a starting engine records for a container that's gone, as after a power loss.
 const UNKNOWN_CODE: i32 = 255;
@@ -112,7 +114,8 @@ impl EventLog {
         let events = client.docker.events(Some(query)).map_ok(Event::from).try_collect();
         let events = client.call(WHAT, READ_TIMEOUT, events).await?;
 
-        // The API has no start time, but each start recreates the default network, unless that's turned off.
+        // The API has no start time, but each start recreates the default network, unless that's
+        // turned off.
         let bridge = client.docker.inspect_network("bridge", None);
         let started_at = match client.call(WHAT, READ_TIMEOUT, bridge).await {
             Ok(network) => network.created.as_deref().and_then(parse_time),

@@ -1,7 +1,8 @@
 //! Pulls a pushed image from a registry on loopback that only exists for this pull (ADR-035).
 //!
-//! Unlike `docker load`, a pull skips the layers that the engine has, with either image store. Layers are served
-//! uncompressed, so their digests are the diff IDs, whichever manager's file they come from.
+//! Unlike `docker load`, a pull skips the layers that the engine has, with either image store.
+//! Layers are served uncompressed, so their digests are the diff IDs, whichever manager's file they
+//! come from.
 
 use crate::runtime::docker::client::Client;
 use crate::runtime::docker::image;
@@ -70,8 +71,8 @@ pub(super) async fn pull(
 
     let login = DockerCredentials { registrytoken: Some(token), ..Default::default() };
     tokio::select! {
-        // Report every error as transient: the engine can't tell that a manager failed, and the next attempt may reach
-        // another one.
+        // Report every error as transient: the engine can't tell that a manager failed, and the
+        // next attempt may reach another one.
         pulled = image::fetch(client, scope, &reference, Some(login), progress) => {
             pulled.map_err(|error| unavailable(error.to_string()))?;
         }
@@ -88,7 +89,8 @@ async fn serve(listener: TcpListener, registry: Arc<Registry>) {
         let service = hyper::service::service_fn(move |request| {
             std::future::ready(registry.respond(&request))
         });
-        // The engine tries TLS first, and only falls back after the 400 with which hyper answers that.
+        // The engine tries TLS first, and only falls back after the 400 with which hyper answers
+        // that.
         let server = hyper::server::conn::http1::Builder::new();
         if connections.len() < CONNECTIONS_MAX {
             connections.spawn(server.serve_connection(TokioIo::new(stream), service));

@@ -1,7 +1,7 @@
 //! Runs tasks as containers on a Docker engine, version 20.10 (API 1.41) or newer.
 //!
-//! Warren keeps no state about the engine. It identifies its own containers, networks and images by their labels and
-//! tags on every call.
+//! Warren keeps no state about the engine. It identifies its own containers, networks and images by
+//! their labels and tags on every call.
 
 mod auth;
 mod cgroup;
@@ -62,19 +62,21 @@ pub struct DockerOptions {
     pub endpoint: String,
     /// The cluster and node whose containers this runtime manages.
     pub scope: Scope,
-    /// A Docker `config.json` with registry credentials. Warren reads only its `auths` and does not run credential
-    /// helpers.
+    /// A Docker `config.json` with registry credentials. Warren reads only its `auths` and does not
+    /// run credential helpers.
     pub registry_config: Option<PathBuf>,
     /// A login that takes precedence over `registry_config`.
     pub login: Option<Login>,
     /// Maximum log size per container. The log is rotated across three files, oldest deleted first.
     pub log_bytes_max: Bytes,
-    /// The node's data directory, which no volume may stand for. Without one, paths can't be exchanged.
+    /// The node's data directory, which no volume may stand for. Without one, paths can't be
+    /// exchanged.
     pub data_dir: Option<PathBuf>,
 }
 
 impl DockerOptions {
-    /// The default options: the engine's usual socket, no credentials, and 30 MiB of log for each container.
+    /// The default options: the engine's usual socket, no credentials, and 30 MiB of log for each
+    /// container.
     #[must_use]
     pub fn new(scope: Scope) -> Self {
         Self {
@@ -102,7 +104,8 @@ impl Docker {
     /// Connects to the engine and negotiates the API version.
     ///
     /// # Errors
-    /// [`RuntimeError::Unavailable`] if no engine responds, [`RuntimeError::Refused`] if it is too old.
+    /// [`RuntimeError::Unavailable`] if no engine responds, [`RuntimeError::Refused`] if it is too
+    /// old.
     pub async fn open(options: DockerOptions) -> Result<Self, RuntimeError> {
         let client = Client::connect(&options.endpoint).await?;
         Ok(Self {
@@ -338,7 +341,8 @@ impl ContainerRuntime for Docker {
         self.check_local()?;
         let permit = Arc::clone(&self.measuring).acquire_owned().await;
         let inspect = move |host: &Host, path: &str| {
-            // The thread keeps running if the caller is canceled, and holds the permit until it's done.
+            // The thread keeps running if the caller is canceled, and holds the permit until it's
+            // done.
             let _permit = permit;
             host.inspect(path, volume::LIMITS)
         };

@@ -9,7 +9,8 @@ use bollard::models::{
 use std::collections::{BTreeMap, HashMap};
 use warren_core::spec::{self, MountKind};
 
-/// Adds the mounts to `host`. The older `Binds` and `Tmpfs` are for what `Mounts` can only do in recent engines.
+/// Adds the mounts to `host`. The older `Binds` and `Tmpfs` are for what `Mounts` can only do in
+/// recent engines.
 pub(super) fn apply(spec: &ContainerSpec, host: &mut HostConfig) {
     let mut mounts = Vec::new();
     for mount in &spec.template.mounts {
@@ -33,7 +34,8 @@ pub(super) fn apply(spec: &ContainerSpec, host: &mut HostConfig) {
         }
     }
 
-    // Bind-mount each of the task's files. The engine creates their parent directories in the container.
+    // Bind-mount each of the task's files. The engine creates their parent directories in the
+    // container.
     if let Some(files) = &spec.files {
         for target in &files.targets {
             let source = MountKind::Bind(files.source(target).display().to_string());
@@ -96,8 +98,9 @@ fn volume_options(mount: &spec::Mount) -> MountVolumeOptions {
     MountVolumeOptions { labels: Some(labels), ..options }
 }
 
-/// Refuses an existing volume whose options aren't those of its mount. Docker would ignore the new ones. And leaving
-/// them out must not give a deployer without the role `host` the directory that they point to.
+/// Refuses an existing volume whose options aren't those of its mount. Docker would ignore the new
+/// ones. And leaving them out must not give a deployer without the role `host` the directory that
+/// they point to.
 pub(super) async fn check_driver_opts(
     client: &Client,
     spec: &ContainerSpec,

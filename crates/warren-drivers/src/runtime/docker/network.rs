@@ -25,7 +25,8 @@ pub(super) async fn prepare(
         return check_subnet(&network, spec);
     }
 
-    // Refuse a name that's taken. The engine would accept it, but then couldn't start containers in either network.
+    // Refuse a name that's taken. The engine would accept it, but then couldn't start containers in
+    // either network.
     if find_by_name(client, HashMap::new(), &spec.name).await?.is_some() {
         let why = format!(
             "a network with this name exists and is not Warren's: remove it (docker network rm {})",
@@ -36,8 +37,9 @@ pub(super) async fn prepare(
 
     let mut request = request(scope, spec);
     if client.docker.client_version() >= UNPROTECTED_SINCE {
-        // Turn off Docker's filtering, which would drop packets from other nodes whenever its rules get ahead of
-        // Warren's, as they do after a firewall reload. Warren's own table keeps other machines out.
+        // Turn off Docker's filtering, which would drop packets from other nodes whenever its rules
+        // get ahead of Warren's, as they do after a firewall reload. Warren's own table keeps other
+        // machines out.
         let mode = "com.docker.network.bridge.gateway_mode_ipv4".to_owned();
         request.options.get_or_insert_default().insert(mode, "nat-unprotected".to_owned());
     }

@@ -89,11 +89,13 @@ pub(super) fn apply(spec: &ContainerSpec, body: &mut ContainerCreateBody) {
 
 /// The links that make Docker's resolver forward a container's queries for its reserved names.
 ///
-/// The resolver answers for the hostnames of all containers in the network, and can't be told not to. But a link hides
-/// any other record of its name from the container that has it, and if its target doesn't exist, the query is
-/// forwarded. Links match case-sensitively, and can't be changed later.
+/// The resolver answers for the hostnames of all containers in the network, and can't be told not
+/// to. But a link hides any other record of its name from the container that has it, and if its
+/// target doesn't exist, the query is forwarded. Links match case-sensitively, and can't be changed
+/// later.
 pub(super) fn reserving_links(dns: &Dns) -> Vec<String> {
-    // Neither a container's name nor its hostname can have a space, so nobody can become this target.
+    // Neither a container's name nor its hostname can have a space, so nobody can become this
+    // target.
     const NO_TARGET: &str = "ask warren";
 
     // Docker refuses a link with a second colon, and no client looks up a name that has one.
@@ -110,20 +112,23 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
     let mut hosts = texts(&options.extra_hosts);
 
     if options.network_mode.is_none() {
-        // Put Warren's server first. It refuses foreign names to a task with its own servers, so Docker tries those.
+        // Put Warren's server first. It refuses foreign names to a task with its own servers, so
+        // Docker tries those.
         servers = [texts(&spec.dns.servers), servers].concat();
 
         let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         search = search_list(&spec.dns.search, search, &resolv_conf);
 
-        // Set one option to its default, just so that the host's options aren't inherited. If they included `ndots`,
-        // even `ndots:0`, Docker's resolver would stop forwarding names without a dot.
+        // Set one option to its default, just so that the host's options aren't inherited. If they
+        // included `ndots`, even `ndots:0`, Docker's resolver would stop forwarding names without a
+        // dot.
         if resolver_options.is_empty() && !spec.dns.servers.is_empty() {
             resolver_options.push("attempts:2".to_owned());
         }
 
-        // Resolve the service's name to the task itself: applications bind to it, and health checks call it, before the
-        // service has a ready task. A run, on the other hand, calls the service.
+        // Resolve the service's name to the task itself: applications bind to it, and health checks
+        // call it, before the service has a ready task. A run, on the other hand, calls the
+        // service.
         if !spec.labels.slot.is_run() {
             hosts.push(format!("{}:{}", spec.labels.service, spec.address));
         }
@@ -140,7 +145,8 @@ fn set_resolver(spec: &ContainerSpec, hostname: Option<&str>, host: &mut HostCon
     host.extra_hosts = Some(hosts);
 }
 
-/// The cluster's search domains, followed by the task's own or else those in the host's `resolv_conf`.
+/// The cluster's search domains, followed by the task's own or else those in the host's
+/// `resolv_conf`.
 fn search_list(cluster: &[String], mut own: Vec<String>, resolv_conf: &str) -> Vec<String> {
     // Docker only passes the host's search domains on if it's given none, so add them to Warren's.
     if own.is_empty() && !cluster.is_empty() {
@@ -150,7 +156,8 @@ fn search_list(cluster: &[String], mut own: Vec<String>, resolv_conf: &str) -> V
     [cluster, &own].concat()
 }
 
-/// The search list in the contents of a `resolv.conf`. The last `search` or `domain` line wins, as in resolv.conf(5).
+/// The search list in the contents of a `resolv.conf`. The last `search` or `domain` line wins, as
+/// in resolv.conf(5).
 fn search_domains(resolv_conf: &str) -> Vec<String> {
     let mut domains = Vec::new();
     for line in resolv_conf.lines() {
@@ -167,8 +174,8 @@ fn search_domains(resolv_conf: &str) -> Vec<String> {
 fn set_capabilities(options: &ContainerOptions, host: &mut HostConfig) {
     let mut dropped = texts(&options.cap_drop);
 
-    // With raw sockets, a container can read its neighbours' traffic by ARP spoofing. A task in the node's network is
-    // trusted with that, and often needs them to discover devices.
+    // With raw sockets, a container can read its neighbours' traffic by ARP spoofing. A task in the
+    // node's network is trusted with that, and often needs them to discover devices.
     let mut named = options.cap_add.iter().chain(&options.cap_drop);
     let is_named = named.any(|capability| ["ALL", "NET_RAW"].contains(&capability.as_str()));
     if !is_named && options.network_mode != Some(NetworkMode::Host) {
@@ -184,7 +191,8 @@ fn set_logging(logging: Option<Logging>, host: &mut HostConfig) {
     let log = host.log_config.get_or_insert_default();
     let settings = log.config.get_or_insert_default();
 
-    // Unless it's given a size, Docker never rotates a JSON file. So the node's limit stays in that case.
+    // Unless it's given a size, Docker never rotates a JSON file. So the node's limit stays in that
+    // case.
     if driver != Logging::DEFAULT_DRIVER || options.contains_key("max-size") {
         settings.clear();
     }

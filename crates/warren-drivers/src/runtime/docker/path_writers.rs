@@ -1,5 +1,5 @@
-//! Finds the containers that write to a path. It compares inodes, because Docker only remembers the name under which a
-//! directory was mounted, and that may have been a symlink, or renamed since.
+//! Finds the containers that write to a path. It compares inodes, because Docker only remembers the
+//! name under which a directory was mounted, and that may have been a symlink, or renamed since.
 
 use crate::runtime::docker::client::{Client, READ_TIMEOUT};
 use crate::runtime::{RuntimeError, label};

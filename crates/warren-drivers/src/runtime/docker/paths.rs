@@ -1,4 +1,5 @@
-//! Runs the work on [users' paths](crate::host_paths), with what only the engine knows about this machine.
+//! Runs the work on [users' paths](crate::host_paths), with what only the engine knows about this
+//! machine.
 
 use super::DockerOptions;
 use super::client::{Client, READ_TIMEOUT};
@@ -17,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 const JOURNALS: &str = "exchanges";
 /// The file in there that lists the directories which containers have had mounted writable.
 const FORMER_MOUNTS: &str = "writable-mounts.json";
-/// The directory in there with a file for each volume that stands for a path, which holds its mount point.
+/// The directory in there with a file for each volume that stands for a path, which holds its mount
+/// point.
 const MOUNT_POINTS: &str = "mount-points";
 
 /// Runs blocking `work` on `path`, which errors name.
@@ -49,8 +51,9 @@ pub(super) async fn on_host<T: Send + 'static>(
     }
 }
 
-/// Refuses to mount a path whose data has gone, or whose disk isn't mounted. Each time that Docker starts a container,
-/// it would create or mount an empty directory there, and a database would start anew.
+/// Refuses to mount a path whose data has gone, or whose disk isn't mounted. Each time that Docker
+/// starts a container, it would create or mount an empty directory there, and a database would
+/// start anew.
 pub(super) async fn check_existing(
     options: &DockerOptions,
     mounts: &[Mount],
@@ -76,7 +79,8 @@ pub(super) async fn check_existing(
     Ok(())
 }
 
-/// Returns whether a path with data has lost its disk, and otherwise remembers where that's mounted now.
+/// Returns whether a path with data has lost its disk, and otherwise remembers where that's mounted
+/// now.
 async fn track_disk(path: PathBuf, record: PathBuf, has_data: bool) -> bool {
     let thread = tokio::task::spawn_blocking(move || -> io::Result<bool> {
         if has_data && has_lost_disk(&path, &record)? {
@@ -96,7 +100,8 @@ async fn track_disk(path: PathBuf, record: PathBuf, has_data: bool) -> bool {
     }
 }
 
-/// Refuses to give Docker a path that a container can swap for a symlink, since Docker resolves it anew (TOCTOU).
+/// Refuses to give Docker a path that a container can swap for a symlink, since Docker resolves it
+/// anew (TOCTOU).
 pub(super) async fn check_mountable(
     client: &Client,
     options: &DockerOptions,

@@ -1,7 +1,7 @@
 //! Pauses containers from a child process, which resumes them even if the node is killed or hangs.
 //!
-//! The child prints [`PAUSED`], and waits for the end of its input. Its last line is the length of the pause in
-//! milliseconds, or else what went wrong.
+//! The child prints [`PAUSED`], and waits for the end of its input. Its last line is the length of
+//! the pause in milliseconds, or else what went wrong.
 
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client, READ_TIMEOUT, scope_filter};
 use crate::runtime::{ContainerKey, Pause, RuntimeError, Scope};
@@ -17,7 +17,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use warren_core::units::Span;
 
-/// The subcommand of the running binary that must call [`hold_paused`], with its arguments in that order.
+/// The subcommand of the running binary that must call [`hold_paused`], with its arguments in that
+/// order.
 pub const PAUSE_COMMAND: &str = "__pause";
 
 const PAUSED: &str = "paused";
@@ -105,7 +106,8 @@ async fn try_hold_paused(
     let client = Client::connect(endpoint).await.map_err(|error| error.to_string())?;
     let started = Instant::now();
 
-    // These calls are never abandoned, because the engine could then carry one out after the resume.
+    // These calls are never abandoned, because the engine could then carry one out after the
+    // resume.
     let calls = containers
         .iter()
         .map(|id| client.call("a task", CHANGE_TIMEOUT, client.docker.pause_container(id)));
@@ -124,7 +126,8 @@ async fn try_hold_paused(
         }
     };
 
-    // The engine refuses to resume a container that isn't paused, which shows if somebody else has resumed it.
+    // The engine refuses to resume a container that isn't paused, which shows if somebody else has
+    // resumed it.
     let resumed = resume_each(&client, containers).await;
     held?;
     resumed.map_err(|error| error.to_string())?;

@@ -20,8 +20,8 @@ use warren_core::smoke::Sockets;
 use warren_core::spec::VolumeName;
 use warren_core::units::Bytes;
 
-/// How many containers are inspected concurrently: enough to hide each call's latency, but not enough to slow down the
-/// engine's other work.
+/// How many containers are inspected concurrently: enough to hide each call's latency, but not
+/// enough to slow down the engine's other work.
 const CONCURRENT_INSPECTIONS_MAX: usize = 8;
 
 pub(super) async fn list(client: &Client, scope: &Scope) -> Result<Vec<Container>, RuntimeError> {
@@ -93,7 +93,8 @@ pub(super) fn volume_of(mount: &MountPoint) -> Option<VolumeName> {
     VolumeName::parse(name).ok()
 }
 
-/// The address that the container was created with. The engine forgets the current address when the container exits.
+/// The address that the container was created with. The engine forgets the current address when the
+/// container exits.
 fn address(settings: NetworkSettings) -> Option<Ipv4Addr> {
     let endpoint = settings.networks?.into_values().next()?;
     let fixed = endpoint.ipam_config.and_then(|config| config.ipv4_address);
@@ -132,7 +133,8 @@ pub(super) async fn stats(client: &Client, id: &ContainerKey) -> Result<Stats, R
     let limit = container.host_config.and_then(|config| config.memory);
     let state = container.state.unwrap_or_default();
 
-    // Ask for a stream: the engine sends its first sample immediately, but delays a single sample by a second.
+    // Ask for a stream: the engine sends its first sample immediately, but delays a single sample
+    // by a second.
     let query = StatsOptionsBuilder::new().stream(true).build();
     let mut samples = client.docker.stats(&id.0, Some(query));
     let first = client.call(&what, READ_TIMEOUT, async { samples.try_next().await }).await?;
@@ -151,7 +153,8 @@ pub(super) async fn stats(client: &Client, id: &ContainerKey) -> Result<Stats, R
         cpu: Duration::from_nanos(cpu),
         memory: Bytes(used_bytes(&memory)),
         memory_limit: limit.and_then(|n| u64::try_from(n).ok()).filter(|n| *n > 0).map(Bytes),
-        // Without the cgroup's count, fall back to 0 or 1: the engine only knows whether there was a kill.
+        // Without the cgroup's count, fall back to 0 or 1: the engine only knows whether there was
+        // a kill.
         oom_kills: kills.or_else(|| state.oom_killed.map(u64::from)),
     })
 }
@@ -193,8 +196,8 @@ pub(super) async fn sockets(
     let container = inspect().await?;
     let pid = running_pid(&container)?;
 
-    // Skip gVisor and Kata Containers, which have network stacks of their own, and shared network namespaces, where
-    // most sockets are others'.
+    // Skip gVisor and Kata Containers, which have network stacks of their own, and shared network
+    // namespaces, where most sockets are others'.
     let config = container.host_config.unwrap_or_default();
     let runtime = config.runtime.unwrap_or_default();
     let is_shared =
@@ -209,14 +212,15 @@ pub(super) async fn sockets(
             return Ok(Some(sockets));
         }
 
-        // The container has just exited, which the engine only learns a moment later. Without an error, its task
-        // would pass for ready.
+        // The container has just exited, which the engine only learns a moment later. Without an
+        // error, its task would pass for ready.
         if client.is_local.load(Ordering::Relaxed) {
             return Err(not_running());
         }
     }
 
-    // Either the engine is on another machine, or the container has just exited. Only the latter is an error.
+    // Either the engine is on another machine, or the container has just exited. Only the latter is
+    // an error.
     running_pid(&inspect().await?)?;
     Ok(None)
 }

@@ -30,7 +30,8 @@ pub(super) async fn find_rebuilt(
         return Ok((found != *running).then_some(found));
     }
 
-    // Warren pulls by digest and moves no tags, so the tag may well be left over from before the running image.
+    // Warren pulls by digest and moves no tags, so the tag may well be left over from before the
+    // running image.
     let is_newer = running_image.is_some_and(|image| created_at(&tagged) > created_at(&image));
     if !is_newer || may_be_pulled(client, options, name.as_str(), &tagged).await {
         return Ok(None);
@@ -38,7 +39,8 @@ pub(super) async fn find_rebuilt(
     config_digest(client, &options.scope, &tagged).await.map(Some)
 }
 
-/// When an image was built. Builders write their own time zone, and reproducible ones may leave it out.
+/// When an image was built. Builders write their own time zone, and reproducible ones may leave it
+/// out.
 fn created_at(image: &ImageInspect) -> Option<jiff::Timestamp> {
     image.created.as_deref()?.parse().ok()
 }
@@ -55,8 +57,9 @@ async fn may_be_pulled(
         return true;
     }
 
-    // The containerd store lists a digest for every image, so only the registry can tell. Docker Hub denies access to a
-    // repository that doesn't exist. A rate limit or a timeout says nothing, and must not replace a running database.
+    // The containerd store lists a digest for every image, so only the registry can tell. Docker
+    // Hub denies access to a repository that doesn't exist. A rate limit or a timeout says nothing,
+    // and must not replace a running database.
     let lookup = resolve_in_registry(client, options, digest);
     let response = tokio::time::timeout(CONFIRM_TIMEOUT, lookup).await;
     use RuntimeError::{ImageMissing, LoginRejected, Refused};

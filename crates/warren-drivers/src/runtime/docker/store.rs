@@ -19,8 +19,8 @@ pub(super) fn is_containerd(image: &ImageInspect) -> bool {
         || image.repo_digests.iter().flatten().any(|digest| digest.ends_with(id))
 }
 
-/// The hexadecimal digest of an image's config. The engine's API only reveals it in the archive of `docker save`, so
-/// this reads the whole image once.
+/// The hexadecimal digest of an image's config. The engine's API only reveals it in the archive of
+/// `docker save`, so this reads the whole image once.
 pub(super) async fn config_of(client: &Client, id: &str) -> Result<String, RuntimeError> {
     let what = format!("reading image {id}");
     let mut archive = client.docker.export_image(id, None::<ExportImageOptions>);

@@ -18,7 +18,8 @@ pub(super) async fn logs(
     options: &LogOptions,
 ) -> Result<BoxStream<LogLine>, RuntimeError> {
     let what = format!("container {id}");
-    // A stream sends its request only when it is first read. So check now whether the container exists.
+    // A stream sends its request only when it is first read. So check now whether the container
+    // exists.
     client.call(&what, READ_TIMEOUT, client.docker.inspect_container(&id.0, None)).await?;
 
     let mut query =
@@ -57,14 +58,16 @@ fn seconds(time: SystemTime) -> i32 {
 /// The engine's limit for the text of one record.
 const RECORD_BYTES: usize = 16 * 1024;
 
-/// Finds the records in the log of a container with a terminal. That has no frames, so its chunks end anywhere.
+/// Finds the records in the log of a container with a terminal. That has no frames, so its chunks
+/// end anywhere.
 #[derive(Default)]
 struct TerminalRecords {
     unread: BytesMut,
 }
 
 impl TerminalRecords {
-    /// Adds a chunk, and returns the records that are complete. `None` ends the log. It's passed on, as is a frame.
+    /// Adds a chunk, and returns the records that are complete. `None` ends the log. It's passed
+    /// on, as is a frame.
     fn split(&mut self, chunk: Option<LogOutput>) -> Vec<Option<LogOutput>> {
         let record = |bytes: BytesMut| Some(LogOutput::Console { message: bytes.freeze() });
         match chunk {

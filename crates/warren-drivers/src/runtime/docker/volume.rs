@@ -15,7 +15,8 @@ use warren_core::objects::volume::VolumeSize;
 use warren_core::objects::volume_copy::EngineVolume;
 use warren_core::spec::VolumeName;
 
-/// Limits for measuring a volume. Most volumes have fewer files, and keeping the disk busy for this long is acceptable.
+/// Limits for measuring a volume. Most volumes have fewer files, and keeping the disk busy for this
+/// long is acceptable.
 pub(super) const LIMITS: Limits = Limits { time: Duration::from_secs(10), entries: 1_000_000 };
 
 /// Limits for scanning a task's mounts. The first scan adds to the downtime of a stop-first update.
@@ -24,8 +25,8 @@ const SCAN_LIMITS: Limits = Limits { time: Duration::from_secs(5), entries: 500_
 /// How long a volume may stay in use by a container that the agent is removing at the same time.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Deletes a volume. The engine releases it only after it has stopped listing the container, so there's no event to
-/// wait for.
+/// Deletes a volume. The engine releases it only after it has stopped listing the container, so
+/// there's no event to wait for.
 pub(super) async fn remove(
     client: &Client,
     scope: &Scope,
@@ -112,8 +113,8 @@ pub(super) async fn find_project(
     Ok(found)
 }
 
-/// Measures a volume's disk usage. Docker could do that too, but only for all images, containers and volumes at once,
-/// and with no limit.
+/// Measures a volume's disk usage. Docker could do that too, but only for all images, containers
+/// and volumes at once, and with no limit.
 pub(super) async fn measure(
     client: &Client,
     permits: &Arc<Semaphore>,
@@ -126,7 +127,8 @@ pub(super) async fn measure(
         details => details?,
     };
 
-    // Only measure plain directories. With driver options, the data could be on an NFS server that might hang.
+    // Only measure plain directories. With driver options, the data could be on an NFS server that
+    // might hang.
     let is_local = details.driver == "local" && details.options.is_empty();
     let is_ours = details.labels.contains_key(label::VOLUME) || volume.storage.is_adopted();
     if !is_local || !is_ours {
@@ -164,11 +166,13 @@ pub(super) async fn scan_mounts(
         if let Some(name) = mount.name.filter(|name| !name.is_empty()) {
             let volume =
                 client.call(&what, READ_TIMEOUT, client.docker.inspect_volume(&name)).await?;
-            // Skip the anonymous volumes for the image's `VOLUME`s, which the next task doesn't see.
+            // Skip the anonymous volumes for the image's `VOLUME`s, which the next task doesn't
+            // see.
             if is_anonymous(&name) && !volume.labels.contains_key(label::VOLUME) {
                 continue;
             }
-            // Refuse a volume that a driver mounts, because it looks empty unless a container is running.
+            // Refuse a volume that a driver mounts, because it looks empty unless a container is
+            // running.
             if volume.driver != "local" || !volume.options.is_empty() {
                 return Err(refused(format!("volume {name} is not a plain directory")));
             }

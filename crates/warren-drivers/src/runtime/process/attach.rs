@@ -1,4 +1,5 @@
-//! Attaches to a task through its log. Its output comes in whole lines, and it has neither input nor a terminal.
+//! Attaches to a task through its log. Its output comes in whole lines, and it has neither input
+//! nor a terminal.
 
 use super::files::Root;
 use super::{Process, observe};

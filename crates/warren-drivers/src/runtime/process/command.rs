@@ -1,7 +1,9 @@
-//! Execs a helper process into a command in a task, with the task's user, working directory and environment.
+//! Execs a helper process into a command in a task, with the task's user, working directory and
+//! environment.
 //!
-//! If Warren runs as root, so does the helper. It therefore gets the task's variables under prefixed names; otherwise
-//! the loader would honor an `LD_PRELOAD` and run the task's code as root.
+//! If Warren runs as root, so does the helper. It therefore gets the task's variables under
+//! prefixed names; otherwise the loader would honor an `LD_PRELOAD` and run the task's code as
+//! root.
 
 use crate::runtime::process::user::UserIds;
 use nix::sys::stat::{Mode, umask};
@@ -22,8 +24,8 @@ pub(super) const COMMAND: &str = "command";
 /// The prefix of the task's variables in the helper's environment.
 const VARIABLE: &str = "task:";
 
-/// The arguments that turn a helper into `command`. Without a terminal, the command keeps the helper's input and
-/// output.
+/// The arguments that turn a helper into `command`. Without a terminal, the command keeps the
+/// helper's input and output.
 pub(super) fn arguments(
     terminal: Option<&OsStr>,
     user: Option<UserIds>,
@@ -48,8 +50,9 @@ fn own_variables() -> impl Iterator<Item = (OsString, OsString)> {
     })
 }
 
-/// Closes all file descriptors except stdin, stdout and stderr. Whatever started Warren may have left others open, and
-/// tasks would inherit them. Call this before the process opens files of its own.
+/// Closes all file descriptors except stdin, stdout and stderr. Whatever started Warren may have
+/// left others open, and tasks would inherit them. Call this before the process opens files of its
+/// own.
 pub(super) fn close_inherited() {
     let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let fds = open.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
@@ -60,9 +63,9 @@ pub(super) fn close_inherited() {
     }
 }
 
-/// Sets `no_new_privs`, so that child processes can't gain privileges, for example through `sudo`. Also resets the
-/// umask to the usual one: with Warren's own, a task's helpers might not be able to read its files. And it gives up
-/// the node's priority.
+/// Sets `no_new_privs`, so that child processes can't gain privileges, for example through `sudo`.
+/// Also resets the umask to the usual one: with Warren's own, a task's helpers might not be able to
+/// read its files. And it gives up the node's priority.
 pub(super) fn restrict() -> io::Result<()> {
     crate::priority::lower_to_task()?;
     umask(Mode::from_bits_truncate(0o022));

@@ -1,4 +1,5 @@
-//! Exec for running tasks. Commands run directly on the host, with the task's environment, user and working directory.
+//! Exec for running tasks. Commands run directly on the host, with the task's environment, user and
+//! working directory.
 
 use crate::runtime::process::files::{Root, TaskRecord, read_task};
 use crate::runtime::process::lifecycle::refuse;

@@ -12,7 +12,8 @@
 //! changed                     written whenever a task starts or exits
 //! ```
 //!
-//! Tasks run as their own users, who may traverse these directories and run the binaries, but can't read anything else.
+//! Tasks run as their own users, who may traverse these directories and run the binaries, but can't
+//! read anything else.
 
 use crate::runtime::process::proc::{self, Process};
 use crate::runtime::process::user::UserIds;
@@ -88,7 +89,8 @@ impl Root {
     pub(super) fn make(&self) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
 
-        // Whoever owns this directory controls what runs here, and its parent may be world-writable.
+        // Whoever owns this directory controls what runs here, and its parent may be
+        // world-writable.
         let found = std::fs::symlink_metadata(&self.0)?;
         if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
             let owner = found.uid();
@@ -161,7 +163,8 @@ impl TaskDir {
         if self.exit_of(&run)?.is_some() || run.boot != proc::boot()? {
             return Ok(None);
         }
-        // The run counts as live until its exit is recorded, as long as the supervisor is still running.
+        // The run counts as live until its exit is recorded, as long as the supervisor is still
+        // running.
         let alive = run.task.is_alive() || run.supervisor.is_alive();
         Ok(alive.then_some(run))
     }
@@ -183,7 +186,8 @@ impl TaskDir {
                 out_of_memory: exit.oom,
                 interruption,
             },
-            // The supervisor was killed too. The log's mtime is the best estimate of when the task exited.
+            // The supervisor was killed too. The log's mtime is the best estimate of when the task
+            // exited.
             None => {
                 let log = std::fs::metadata(self.file("log")).and_then(|log| log.modified());
                 let at = log.map_or_else(|_| nanos(run.since_ms), unix_nanos);
@@ -226,7 +230,8 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.flatten().map_err(|error| unavailable(root, &error))
 }
 
-/// Runs `read` on a task's directory and record, on the blocking thread pool. Fails if there's no such task.
+/// Runs `read` on a task's directory and record, on the blocking thread pool. Fails if there's no
+/// such task.
 pub(super) async fn read_task<T: Send + 'static>(
     root: &Root,
     id: &ContainerKey,
@@ -273,7 +278,8 @@ pub(super) fn make_traversable(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o711))
 }
 
-/// Options for files that only Warren can read. A task's environment may contain passwords, and its log anything.
+/// Options for files that only Warren can read. A task's environment may contain passwords, and its
+/// log anything.
 pub(super) fn private() -> std::fs::OpenOptions {
     let mut options = std::fs::OpenOptions::new();
     options.create(true).mode(0o600);

@@ -25,7 +25,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a task may take to exit after SIGKILL. Any longer means that it's stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The initial and maximum backoff when polling for a task to exit. Each poll is a few reads from `/proc`.
+/// The initial and maximum backoff when polling for a task to exit. Each poll is a few reads from
+/// `/proc`.
 const POLL_BACKOFF_MIN: Duration = Duration::from_millis(2);
 const POLL_BACKOFF_MAX: Duration = Duration::from_millis(50);
 
@@ -221,7 +222,8 @@ fn record(
     })
 }
 
-/// A task's environment. A process shares the host's file system, so variables tell it where its own files are.
+/// A task's environment. A process shares the host's file system, so variables tell it where its
+/// own files are.
 fn environment(spec: &ContainerSpec, dir: &TaskDir) -> BTreeMap<String, String> {
     let mut environment = spec.environment();
     // Files that a task leaves in the machine's `/tmp` would stay after the task is deleted.
@@ -292,7 +294,8 @@ pub(super) async fn start(
     let timed_out =
         |_| RuntimeError::Timeout { what: "starting the task".to_owned(), after: START_TIMEOUT };
     let started = async {
-        // The previous run's supervisor is still exiting, or another attempt is just starting the task.
+        // The previous run's supervisor is still exiting, or another attempt is just starting the
+        // task.
         while !try_start(root, options, id).await? {
             tokio::time::sleep(POLL_BACKOFF_MAX).await;
         }
@@ -301,7 +304,8 @@ pub(super) async fn start(
     tokio::time::timeout(START_TIMEOUT, started).await.map_err(timed_out)?
 }
 
-/// Starts a task unless it is running. Returns `false` if the task has a supervisor but is not running.
+/// Starts a task unless it is running. Returns `false` if the task has a supervisor but is not
+/// running.
 async fn try_start(
     root: &Root,
     options: &ProcessOptions,
@@ -350,8 +354,8 @@ fn check_start(root: &Root, dir: &TaskDir) -> io::Result<Option<StartCheck>> {
     Ok(Some(StartCheck::Startable))
 }
 
-/// Starts a supervisor and returns its first line of output, after which it runs independently. If it exits before this
-/// process, Tokio's orphan queue reaps it.
+/// Starts a supervisor and returns its first line of output, after which it runs independently. If
+/// it exits before this process, Tokio's orphan queue reaps it.
 async fn spawn_supervisor(
     root: &Root,
     options: &ProcessOptions,

@@ -1,4 +1,5 @@
-//! Finds the processes that use a port, and kills tasks that grabbed one of Warren's ports while Warren was down.
+//! Finds the processes that use a port, and kills tasks that grabbed one of Warren's ports while
+//! Warren was down.
 
 use crate::runtime::process::proc;
 use crate::runtime::process::user::UserIds;
@@ -48,8 +49,9 @@ pub fn kill_listeners(port: u16, supervisor: &[OsString]) -> io::Result<bool> {
     Ok(!users.is_empty())
 }
 
-/// The process whose socket conflicts with listening at `address`, as in `nginx (process 812)`. `None` if it isn't
-/// visible, which is normal without root. This scans the open files of all processes, so it's slow.
+/// The process whose socket conflicts with listening at `address`, as in `nginx (process 812)`.
+/// `None` if it isn't visible, which is normal without root. This scans the open files of all
+/// processes, so it's slow.
 #[must_use]
 pub fn listener_at(address: SocketAddr, protocol: Protocol) -> Option<String> {
     let mut sockets = listeners(protocol);
@@ -59,8 +61,8 @@ pub fn listener_at(address: SocketAddr, protocol: Protocol) -> Option<String> {
     Some(format!("{} (process {pid})", name.trim()))
 }
 
-/// Kills processes whose stdin is a listening Unix socket in `dir` whose file is gone, because someone moved or
-/// deleted the directory. Returns whether there were any.
+/// Kills processes whose stdin is a listening Unix socket in `dir` whose file is gone, because
+/// someone moved or deleted the directory. Returns whether there were any.
 ///
 /// # Errors
 /// A process doesn't exit.
@@ -71,7 +73,8 @@ pub fn kill_orphaned_listeners(dir: &Path) -> io::Result<bool> {
         if !path.starts_with(dir) || path.exists() {
             continue;
         }
-        // A task may create sockets with such names, and pass them to any process, but not as its standard input.
+        // A task may create sockets with such names, and pass them to any process, but not as its
+        // standard input.
         let found = process_with(inode, |process| vec![process.join("fd/0")]);
         if let Some(process) = found.and_then(|pid| proc::Process::of(pid).ok()) {
             process.end()?;
@@ -110,7 +113,8 @@ fn process_with(inode: u64, files: impl Fn(&Path) -> Vec<PathBuf>) -> Option<u32
     })
 }
 
-/// Whether a socket bound to `taken` conflicts with listening at `address`. One on `[::]` is usually dual-stack.
+/// Whether a socket bound to `taken` conflicts with listening at `address`. One on `[::]` is
+/// usually dual-stack.
 fn conflicts(taken: SocketAddr, address: SocketAddr) -> bool {
     let is_wildcard = taken.ip().is_unspecified() && (taken.is_ipv6() || address.is_ipv4());
     taken.port() == address.port()

@@ -1,7 +1,7 @@
 //! A task's log, written by its supervisor and read by Warren.
 //!
-//! A record is `<nanoseconds since 1970> <o or e> <line>` and a newline. When `log` is full, it's rotated to `log.1`,
-//! so a reader at EOF has to check whether `log` is now a different file.
+//! A record is `<nanoseconds since 1970> <o or e> <line>` and a newline. When `log` is full, it's
+//! rotated to `log.1`, so a reader at EOF has to check whether `log` is now a different file.
 
 use crate::runtime::process::files::{Root, TaskDir, private, read_task, unavailable};
 use crate::runtime::{
@@ -58,7 +58,8 @@ impl Writer {
             self.size = 0;
         }
 
-        // The whole record is written at once, so that a reader never waits long for the rest of a line.
+        // The whole record is written at once, so that a reader never waits long for the rest of a
+        // line.
         self.file.write_all(&record)?;
         self.size += length;
         Ok(())
@@ -131,8 +132,8 @@ impl Reader {
         Ok(last)
     }
 
-    /// Returns the next lines, and the reader after them. The log has ended only if a read finds nothing and the task
-    /// had already exited before it.
+    /// Returns the next lines, and the reader after them. The log has ended only if a read finds
+    /// nothing and the task had already exited before it.
     async fn next(mut self, follow: bool) -> io::Result<Option<(Vec<LogLine>, Self)>> {
         loop {
             let poll = move || -> io::Result<_> {
@@ -155,7 +156,8 @@ impl Reader {
     fn read(&mut self) -> io::Result<Option<Vec<LogLine>>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            // Checked before the read: lines that are appended just before a rotation would be lost otherwise.
+            // Checked before the read: lines that are appended just before a rotation would be lost
+            // otherwise.
             if self.next.is_empty() && self.is_rotated()? {
                 self.next.push_back(self.dir.file("log"));
             }

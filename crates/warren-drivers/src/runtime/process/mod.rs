@@ -1,29 +1,33 @@
 //! Runs services as supervised processes, for machines without a container engine.
 //!
 //! # What a task gets
-//! An image is the path of an executable. [`resolve`](ContainerRuntime::resolve) copies it into a store in the data
-//! directory under its SHA-256, and tasks run that copy, so a rollback runs exactly the earlier binary. The image is
-//! always what runs: the first word of a template's `command` only sets `argv[0]`, and the other words and `args` are
-//! the arguments. Each task has its own process group, and its own empty working directory unless `working_dir` names
-//! another. Its environment is exactly [`ContainerSpec::environment`] and `TMPDIR`. It listens on `WARREN_ADDRESS`, its
-//! own loopback address.
+//! An image is the path of an executable. [`resolve`](ContainerRuntime::resolve) copies it into a
+//! store in the data directory under its SHA-256, and tasks run that copy, so a rollback runs
+//! exactly the earlier binary. The image is always what runs: the first word of a template's
+//! `command` only sets `argv[0]`, and the other words and `args` are the arguments. Each task has
+//! its own process group, and its own empty working directory unless `working_dir` names another.
+//! Its environment is exactly [`ContainerSpec::environment`] and `TMPDIR`. It listens on
+//! `WARREN_ADDRESS`, its own loopback address.
 //!
 //! # Task privileges
-//! If Warren runs as root, each task gets its own user, with no supplementary groups, and can't gain privileges. It can
-//! read whatever is world-readable. A template can name another user, but only API callers with the `host` permission
-//! may set one. If Warren doesn't run as root, tasks run as Warren's own user.
+//! If Warren runs as root, each task gets its own user, with no supplementary groups, and can't
+//! gain privileges. It can read whatever is world-readable. A template can name another user, but
+//! only API callers with the `host` permission may set one. If Warren doesn't run as root, tasks
+//! run as Warren's own user.
 //!
 //! # What a task does not get
-//! There's no container-style isolation. A task sees the machine's world-readable files, its process names and its
-//! network, and uses its DNS settings. CPU and PID limits aren't enforced. Memory limits are, but by the supervisor
-//! polling four times a second, so a task can briefly exceed its limit before it's killed. Mounts, host ports and
-//! real-time stop signals are refused. This runtime is for development, tests and single-tenant machines.
+//! There's no container-style isolation. A task sees the machine's world-readable files, its
+//! process names and its network, and uses its DNS settings. CPU and PID limits aren't enforced.
+//! Memory limits are, but by the supervisor polling four times a second, so a task can briefly
+//! exceed its limit before it's killed. Mounts, host ports and real-time stop signals are refused.
+//! This runtime is for development, tests and single-tenant machines.
 //!
 //! # How tasks outlive Warren
-//! Each task has a supervisor: a process running the same binary in its own session ([`supervise_main`]). It starts the
-//! task, writes its output to the log files and records how it exited. All state lives in files in the task's
-//! directory, which are written atomically so that a restarted Warren can rely on them. Processes are identified by
-//! PID, start time and boot ID, since PIDs get reused.
+//! Each task has a supervisor: a process running the same binary in its own session
+//! ([`supervise_main`]). It starts the task, writes its output to the log files and records how it
+//! exited. All state lives in files in the task's directory, which are written atomically so that a
+//! restarted Warren can rely on them. Processes are identified by PID, start time and boot ID,
+//! since PIDs get reused.
 
 mod attach;
 mod command;
@@ -64,8 +68,9 @@ pub struct ProcessOptions {
     pub scope: Scope,
     /// The runtime's directory, which is created if it's missing.
     pub dir: PathBuf,
-    /// The command that calls [`supervise_main`], to which Warren appends the supervisor's arguments. Using
-    /// `/proc/self/exe` runs the current binary even after its file has been replaced.
+    /// The command that calls [`supervise_main`], to which Warren appends the supervisor's
+    /// arguments. Using `/proc/self/exe` runs the current binary even after its file has been
+    /// replaced.
     pub supervisor: Vec<OsString>,
     /// Maximum log size per task. The log is rotated across two files, older deleted first.
     pub log_bytes_max: Bytes,

@@ -17,7 +17,8 @@ use warren_core::units::{Bytes, MilliCpu};
 /// How often an event listener polls for changes. Each poll is one `stat`.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The coarsest mtime resolution. If the last change is more recent than this, another one could get the same mtime.
+/// The coarsest mtime resolution. If the last change is more recent than this, another one could
+/// get the same mtime.
 const MTIME_RESOLUTION: Duration = Duration::from_millis(50);
 
 pub(super) fn info() -> io::Result<RuntimeInfo> {

@@ -17,13 +17,15 @@ pub(super) const KILL: &str = "kill";
 /// Maximum number of processes counted per task. Any more are ignored.
 const DESCENDANTS_MAX: usize = 10_000;
 
-/// How many times Warren tries to kill processes or polls for their exit, and the pause in between. A task's processes
-/// may kill the helper first, and a process inside the kernel takes longer to exit.
+/// How many times Warren tries to kill processes or polls for their exit, and the pause in between.
+/// A task's processes may kill the helper first, and a process inside the kernel takes longer to
+/// exit.
 const KILL_ROUNDS: u32 = 1_000;
 const KILL_PAUSE: Duration = Duration::from_millis(5);
 
-/// A process, identified by its PID and start time. The pair is unique within one boot of the machine: the kernel
-/// reuses a PID only after all others, which takes far longer than one clock tick.
+/// A process, identified by its PID and start time. The pair is unique within one boot of the
+/// machine: the kernel reuses a PID only after all others, which takes far longer than one clock
+/// tick.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Process {
     pub(super) pid: u32,
@@ -56,12 +58,14 @@ impl Process {
         stat(self.pid).is_ok_and(|stat| stat.start == self.start && !stat.is_dead)
     }
 
-    /// Opens a pidfd, which refers to this process even if its PID is reused. Returns `None` if the process is gone.
+    /// Opens a pidfd, which refers to this process even if its PID is reused. Returns `None` if the
+    /// process is gone.
     pub(super) fn handle(self) -> io::Result<Option<OwnedFd>> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         let Some(pid) = pid else { return Ok(None) };
         match pidfd_open(pid, PidfdFlags::NONBLOCK) {
-            // Only this check proves that the handle refers to this process, and not to a later one with its PID.
+            // Only this check proves that the handle refers to this process, and not to a later one
+            // with its PID.
             Ok(handle) => Ok(self.is_alive().then_some(handle)),
             Err(Errno::SRCH) => Ok(None),
             Err(error) => Err(error.into()),
@@ -97,8 +101,8 @@ impl Process {
             }
         }
 
-        // A process group keeps its ID as long as it has members. So if a later process has this PID, the group is
-        // gone.
+        // A process group keeps its ID as long as it has members. So if a later process has this
+        // PID, the group is gone.
         match stat(self.pid) {
             Ok(stat) if stat.start != self.start => Ok(()),
             Ok(_) | Err(_) => kill_group(self.pid),
@@ -140,8 +144,8 @@ pub(super) fn kill_user(uid: u32, mut helper: Command) -> io::Result<()> {
     Err(io::Error::other(format!("processes of user {uid} do not exit")))
 }
 
-/// Switches to a task's user and kills every other process of that user. `kill(-1)` signals them all at once; if they
-/// were killed one by one, a process that keeps respawning could escape.
+/// Switches to a task's user and kills every other process of that user. `kill(-1)` signals them
+/// all at once; if they were killed one by one, a process that keeps respawning could escape.
 pub(super) fn kill_as(uid: u32) -> io::Result<()> {
     if !UserIds::is_of_task(uid) {
         return Err(io::Error::other(format!("{uid} is not the user of a task")));
@@ -193,8 +197,8 @@ pub(super) fn stat(pid: u32) -> io::Result<Stat> {
     parse_stat(&text).ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat cannot be read")))
 }
 
-/// Parses `/proc/PID/stat`. The command name is in parentheses and may contain anything, so the fields are counted from
-/// the last parenthesis.
+/// Parses `/proc/PID/stat`. The command name is in parentheses and may contain anything, so the
+/// fields are counted from the last parenthesis.
 fn parse_stat(text: &str) -> Option<Stat> {
     let (_, rest) = text.rsplit_once(')')?;
     let fields: Vec<&str> = rest.split_whitespace().collect();
@@ -210,7 +214,8 @@ fn parse_stat(text: &str) -> Option<Stat> {
     })
 }
 
-/// The total proportional set size (PSS) of these processes, which splits shared pages evenly among their users.
+/// The total proportional set size (PSS) of these processes, which splits shared pages evenly among
+/// their users.
 pub(super) fn memory(pids: &[u32]) -> u64 {
     pids.iter().filter_map(|pid| proportional(*pid)).sum()
 }

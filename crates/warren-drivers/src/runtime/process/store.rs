@@ -41,7 +41,8 @@ pub(super) async fn resolve(root: &Root, image: &Image) -> Result<PinnedImage, R
     added.map_err(|why| RuntimeError::ImageMissing { image: name, why })
 }
 
-/// Opens a binary as the user `nobody`, because services choose the path and tasks could replace the file there.
+/// Opens a binary as the user `nobody`, because services choose the path and tasks could replace
+/// the file there.
 fn open(path: &Path) -> Result<File, String> {
     // `O_NONBLOCK` keeps this from blocking if the path is a FIFO.
     let mut options = File::options();

@@ -1,7 +1,8 @@
 //! A task's supervisor: a separate process that keeps running when Warren stops.
 //!
-//! The supervisor starts the task and reports the result on stdout. It writes the task's output to the log and watches
-//! its memory. When the task exits, the supervisor kills the rest of its process group and records the exit status.
+//! The supervisor starts the task and reports the result on stdout. It writes the task's output to
+//! the log and watches its memory. When the task exits, the supervisor kills the rest of its
+//! process group and records the exit status.
 
 use crate::runtime::LOG_LINE_BYTES_MAX;
 use crate::runtime::OutputStream;
@@ -35,12 +36,12 @@ pub(super) const BUSY: &str = "busy";
 /// How often the supervisor checks the task's memory.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long the supervisor waits for remaining output after the task has exited. A daemon that the task left behind may
-/// keep the pipe open.
+/// How long the supervisor waits for remaining output after the task has exited. A daemon that the
+/// task left behind may keep the pipe open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many times a start is retried on `ETXTBSY`, and the pause in between. A process that's just being forked may
-/// still have the binary open for writing.
+/// How many times a start is retried on `ETXTBSY`, and the pause in between. A process that's just
+/// being forked may still have the binary open for writing.
 const BUSY_TRIES: u32 = 20;
 const BUSY_PAUSE: Duration = Duration::from_millis(25);
 
@@ -73,7 +74,8 @@ pub fn supervise_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn run(dir: OsString) -> io::Result<()> {
     let dir = TaskDir { path: PathBuf::from(dir) };
-    // In its own session, the supervisor has no terminal and gets no signals that are meant for Warren's process group.
+    // In its own session, the supervisor has no terminal and gets no signals that are meant for
+    // Warren's process group.
     rustix::process::setsid()?;
     let lock = private().append(true).open(dir.file("lock"))?;
     let Ok(_lock) = Flock::lock(lock, FlockArg::LockExclusiveNonblock) else {
@@ -131,10 +133,11 @@ fn notify_listeners(dir: &TaskDir) -> io::Result<()> {
     std::fs::write(root.join("changed"), now_ms().to_string())
 }
 
-/// Starts the task. It runs the stored copy of its binary, but under the original's path where possible, because
-/// executables such as `java` find their libraries relative to `/proc/self/exe`.
+/// Starts the task. It runs the stored copy of its binary, but under the original's path where
+/// possible, because executables such as `java` find their libraries relative to `/proc/self/exe`.
 fn spawn(record: &TaskRecord) -> io::Result<Child> {
-    // The mount must stay on a thread of its own. The service chooses the path, and the supervisor runs as root.
+    // The mount must stay on a thread of its own. The service chooses the path, and the supervisor
+    // runs as root.
     std::thread::scope(|threads| {
         let spawned = threads.spawn(|| {
             let in_place = in_place(record);
@@ -144,8 +147,9 @@ fn spawn(record: &TaskRecord) -> io::Result<Child> {
     })
 }
 
-/// Bind-mounts the copy over the original in a new mount namespace of this thread, and returns the original's real
-/// path. Without the privilege to do that, the original will do as long as it's unchanged.
+/// Bind-mounts the copy over the original in a new mount namespace of this thread, and returns the
+/// original's real path. Without the privilege to do that, the original will do as long as it's
+/// unchanged.
 fn in_place(record: &TaskRecord) -> Option<PathBuf> {
     let original = user::as_nobody(|| record.original.canonicalize()).ok();
     let original = original.filter(|path| record.original.is_absolute() && path.is_file())?;
@@ -188,8 +192,8 @@ fn spawn_at(program: &Path, record: &TaskRecord) -> io::Result<Child> {
     command.spawn()
 }
 
-/// Kills all processes of the task's user, if no other task has that user. This includes processes that left the task's
-/// process group.
+/// Kills all processes of the task's user, if no other task has that user. This includes processes
+/// that left the task's process group.
 fn kill_user_processes(record: &TaskRecord) -> io::Result<()> {
     let Some(uid) = own_user(record) else { return Ok(()) };
     // The helper is this same binary with the same arguments, up to the one that selects its mode.
@@ -203,8 +207,8 @@ fn own_user(record: &TaskRecord) -> Option<u32> {
     record.user.filter(|user| user.is_own(record.address)).map(|user| user.uid)
 }
 
-/// Supervises the task until it exits. Returns its exit status, and whether it was killed for exceeding its memory
-/// limit.
+/// Supervises the task until it exits. Returns its exit status, and whether it was killed for
+/// exceeding its memory limit.
 fn wait_for_exit(
     child: &mut Child,
     task: proc::Process,
@@ -232,7 +236,8 @@ fn wait_for_exit(
     drop(stop_watching);
     proc::kill_group(task.pid)?;
     if let Err(error) = kill_user_processes(record) {
-        // The task has exited regardless. The next task with this user tries again before it starts.
+        // The task has exited regardless. The next task with this user tries again before it
+        // starts.
         let _ = writeln!(io::stderr(), "{error}");
     }
 
@@ -306,11 +311,13 @@ impl Lines {
     }
 }
 
-/// Watches the task's memory until `stopped` is closed, and kills the task if it uses more than `limit`.
+/// Watches the task's memory until `stopped` is closed, and kills the task if it uses more than
+/// `limit`.
 fn watch_memory(task: proc::Process, limit: u64, stopped: &Receiver<()>, oom: &AtomicBool) {
     while stopped.recv_timeout(MEMORY_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let pids = task.process_tree();
-        // PSS is expensive to read, so only read it if RSS, which is never lower, is over the limit.
+        // PSS is expensive to read, so only read it if RSS, which is never lower, is over the
+        // limit.
         if proc::resident(&pids) > limit && proc::memory(&pids) > limit {
             oom.store(true, Ordering::SeqCst);
             let _ = task.kill_all();

@@ -1,8 +1,8 @@
 //! The users that tasks run as.
 //!
-//! Each task has its own user, so that it can neither signal other tasks nor read their files. The UID is the task's
-//! loopback address, which is unique on the machine: 127.64.0.5 is user 2134900741. Linux distributions don't use that
-//! range.
+//! Each task has its own user, so that it can neither signal other tasks nor read their files. The
+//! UID is the task's loopback address, which is unique on the machine: 127.64.0.5 is
+//! user 2134900741. Linux distributions don't use that range.
 
 use nix::unistd::{Group, User};
 use rustix::process::{Gid, Uid, geteuid};
@@ -45,8 +45,8 @@ impl UserIds {
     }
 }
 
-/// The user that a task runs as: the one that its service names, otherwise its own. `None` means Warren's user, which
-/// is the only one available without root.
+/// The user that a task runs as: the one that its service names, otherwise its own. `None` means
+/// Warren's user, which is the only one available without root.
 ///
 /// # Errors
 /// Why the task cannot run as the named user.
@@ -57,8 +57,8 @@ pub(super) fn of_task(named: Option<&str>, address: Ipv4Addr) -> Result<Option<U
     }
 }
 
-/// The user and group of a task with this address. `named` is the user that its service names, if any. Returns nothing
-/// if the task runs as Warren's own user, or if this machine has no such user.
+/// The user and group of a task with this address. `named` is the user that its service names, if
+/// any. Returns nothing if the task runs as Warren's own user, or if this machine has no such user.
 #[must_use]
 pub fn owner(named: Option<&str>, address: Ipv4Addr) -> Option<(u32, u32)> {
     of_task(named, address).ok().flatten().map(|UserIds { uid, gid }| (uid, gid))
@@ -82,8 +82,8 @@ pub(super) fn named_user(text: &str) -> Result<UserIds, String> {
     let uid = passwd_entry.as_ref().map(|user| user.uid.as_raw()).or_else(|| user.parse().ok());
 
     let gid = match group {
-        // A user without an entry in the user database has no group either. It gets its own ID as the group, as group 0
-        // belongs to root.
+        // A user without an entry in the user database has no group either. It gets its own ID as
+        // the group, as group 0 belongs to root.
         None => passwd_entry.map(|user| user.gid.as_raw()).or(uid),
         Some(group) => group
             .parse()
@@ -123,7 +123,8 @@ fn can_traverse(dir: &std::fs::Metadata, user: UserIds) -> bool {
     }
 }
 
-/// The path that keeps other users from running the binary at `path`: the binary itself or one of its ancestors.
+/// The path that keeps other users from running the binary at `path`: the binary itself or one of
+/// its ancestors.
 pub(super) fn inaccessible_to_others(path: &Path) -> io::Result<Option<PathBuf>> {
     let path = path.canonicalize()?;
     let is_inaccessible = |ancestor: &&Path| {
@@ -132,7 +133,8 @@ pub(super) fn inaccessible_to_others(path: &Path) -> io::Result<Option<PathBuf>>
     Ok(path.ancestors().find(is_inaccessible).map(Path::to_owned))
 }
 
-/// Runs `work` on a separate thread as the user `nobody`. Without root, it runs as Warren's own user, as tasks do.
+/// Runs `work` on a separate thread as the user `nobody`. Without root, it runs as Warren's own
+/// user, as tasks do.
 pub(super) fn as_nobody<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     if !geteuid().is_root() {
         return work();
@@ -141,8 +143,8 @@ pub(super) fn as_nobody<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) ->
     let drop_privileges = || {
         set_thread_groups(&[])?;
         set_thread_res_gid(None, Gid::from_raw(NOBODY), None)?;
-        // The real UID stays root, so that `nobody`'s processes can't signal this thread. File access depends on the
-        // effective UID, and changing that drops the capabilities too.
+        // The real UID stays root, so that `nobody`'s processes can't signal this thread. File
+        // access depends on the effective UID, and changing that drops the capabilities too.
         set_thread_res_uid(None, Uid::from_raw(NOBODY), None)
     };
     std::thread::scope(|threads| {

@@ -40,7 +40,8 @@ async fn an_absent_engine_is_unavailable() {
     }
 }
 
-/// Binds and listens synchronously, since the socket file existing doesn't mean that it accepts connections yet.
+/// Binds and listens synchronously, since the socket file existing doesn't mean that it accepts
+/// connections yet.
 fn bound(socket: &Path) -> UnixListener {
     UnixListener::bind(socket).unwrap()
 }

@@ -32,8 +32,8 @@ async fn check(name: &str, check: Check) {
     with_engine(name, async |engine| check(engine).await.unwrap()).await;
 }
 
-/// Runs a test against this machine's engine and cleans up afterwards. Without an engine, the test is reported as
-/// skipped.
+/// Runs a test against this machine's engine and cleans up afterwards. Without an engine, the test
+/// is reported as skipped.
 async fn with_engine(name: &str, test: impl AsyncFnOnce(&Engine)) {
     let engine = match Engine::new().await {
         Ok(engine) => engine,
@@ -63,7 +63,8 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Builds an image that contains only the probe, with `more` as an extra Dockerfile instruction.
+    /// Builds an image that contains only the probe, with `more` as an extra Dockerfile
+    /// instruction.
     async fn import(&self, image: &str, more: &str) {
         let program = std::fs::read(probe()).unwrap();
         let files = [

@@ -391,7 +391,8 @@ async fn a_foreign_network_of_our_name_is_a_conflict() {
             Err(RuntimeError::Conflict { why, .. }) => assert!(why.contains("not Warren's")),
             other => panic!("{other:?}"),
         }
-        // A duplicate created later keeps new tasks from starting. That's a temporary conflict, not the task's fault.
+        // A duplicate created later keeps new tasks from starting. That's a temporary conflict, not
+        // the task's fault.
         if let Err(error) = engine.docker.create_network(foreign(&engine.network.name)).await {
             // Newer engines allow no duplicates.
             assert!(error.to_string().contains("already exists"), "{error}");

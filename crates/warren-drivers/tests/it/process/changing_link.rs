@@ -1,6 +1,6 @@
-//! A symlink that changes as soon as it has been followed. It reproduces a TOCTOU attack deterministically, as if a
-//! task replaced the link at the worst moment. The link is the only file in a FUSE file system that the test itself
-//! serves.
+//! A symlink that changes as soon as it has been followed. It reproduces a TOCTOU attack
+//! deterministically, as if a task replaced the link at the worst moment. The link is the only file
+//! in a FUSE file system that the test itself serves.
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs::File;
@@ -24,8 +24,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 16;
 pub(super) struct ChangingLink(PathBuf);
 
 impl ChangingLink {
-    /// Creates the directory `at` with a link that points to `first` once, and to `later` from then on. Returns `None`
-    /// if this machine has no FUSE, or if this user may not mount.
+    /// Creates the directory `at` with a link that points to `first` once, and to `later` from then
+    /// on. Returns `None` if this machine has no FUSE, or if this user may not mount.
     pub(super) fn mount(at: &Path, first: &Path, later: &Path) -> Option<Self> {
         let device = File::options().read(true).write(true).open("/dev/fuse").ok()?;
         std::fs::create_dir(at).unwrap();
@@ -76,7 +76,8 @@ fn version() -> Vec<u8> {
     payload
 }
 
-/// `fuse_entry_out`: inode 2 is a symlink. The kernel caches nothing about it, so it asks every time.
+/// `fuse_entry_out`: inode 2 is a symlink. The kernel caches nothing about it, so it asks every
+/// time.
 fn entry() -> Vec<u8> {
     let mut payload = vec![0; 128];
     payload[..8].copy_from_slice(&2_u64.to_ne_bytes());

@@ -56,8 +56,8 @@ impl Dir {
     }
 }
 
-/// The probe's filename in a fixture's directory. It's copied there because task users may not be able to read the
-/// source tree.
+/// The probe's filename in a fixture's directory. It's copied there because task users may not be
+/// able to read the source tree.
 const PROBE: &str = "probe";
 
 struct Processes {

@@ -1,4 +1,5 @@
-//! Process-specific behavior: outliving Warren, sharing the host, and refusing unsupported features.
+//! Process-specific behavior: outliving Warren, sharing the host, and refusing unsupported
+//! features.
 
 use super::{Processes, options, pid, with_processes};
 use crate::support::eventually;
@@ -27,7 +28,8 @@ fn send(pid: u32, signal: Signal) {
 
 const DIR_VARIABLE: &str = "WARREN_TEST_DIR";
 
-/// Not a real test: a helper for the test below, acting as a Warren that starts tasks and waits to be killed.
+/// Not a real test: a helper for the test below, acting as a Warren that starts tasks and waits to
+/// be killed.
 #[tokio::test]
 async fn a_warren_that_will_be_killed() {
     let Some(dir) = std::env::var_os(DIR_VARIABLE).map(PathBuf::from) else { return };
@@ -87,7 +89,8 @@ async fn a_task_without_its_supervisor_is_still_known_and_stopped() {
     with_processes(async |fixture| {
         let bench = Bench::new(fixture).await.unwrap();
         let id = bench.run(&bench.spec(1, &["sleep"])).await.unwrap();
-        // The supervisor reads the task's output, so the task must have written its only line by now.
+        // The supervisor reads the task's output, so the task must have written its only line by
+        // now.
         let options = LogOptions { follow: true, tail: Some(1), since: None };
         bench.runtime.logs(&id, options).await.unwrap().next().await.unwrap().unwrap();
         send(pid(fixture, &id, "supervisor"), Signal::SIGKILL);
@@ -112,8 +115,8 @@ async fn reused_pid_is_left_alone() {
         bench.end(&id).await.unwrap();
         let dir = fixture.dir.path().join("tasks").join(&id.0);
         std::fs::remove_file(dir.join("exit.json")).unwrap();
-        // Simulate PID reuse: the record names a running process, but with an earlier start time. Here the two may have
-        // started within the same clock tick, which a real reuse never would.
+        // Simulate PID reuse: the record names a running process, but with an earlier start time.
+        // Here the two may have started within the same clock tick, which a real reuse never would.
         let mut innocent = Command::new("sleep").arg("1000").spawn().unwrap();
         let run = std::fs::read(dir.join("run.json")).unwrap();
         let mut run: serde_json::Value = serde_json::from_slice(&run).unwrap();

@@ -106,7 +106,8 @@ async fn exec_runs_as_the_task_user_and_hides_its_env_from_the_helper() {
         let uid = u32::from(spec.address);
         let work = fixture.dir.path().join("tasks").join(&id.0).join("work");
         for tty in [None, Some(TtySize { rows: 30, columns: 100 })] {
-            // The dynamic loader honors these, and writes its trace as the user that it's running as.
+            // The dynamic loader honors these, and writes its trace as the user that it's running
+            // as.
             let trace = work.join("trace").display().to_string();
             let env =
                 [("LD_DEBUG", "files"), ("LD_DEBUG_OUTPUT", &trace), ("PATH", "/usr/bin:/bin")];
@@ -138,9 +139,9 @@ async fn respawning_process_is_killed_with_its_task() {
         std::fs::set_permissions(&pipe, PermissionsExt::from_mode(0o622)).unwrap();
         let nonblocking = nix::fcntl::OFlag::O_NONBLOCK.bits();
         let mut reader = File::options().read(true).custom_flags(nonblocking).open(&pipe).unwrap();
-        // Each process starts its own session. `wait` returns once the first has exited, so the others are neither in
-        // the task's process group nor its descendants. At the latest, they die when the fixture's directory is
-        // removed, because the script is in it.
+        // Each process starts its own session. `wait` returns once the first has exited, so the
+        // others are neither in the task's process group nor its descendants. At the latest, they
+        // die when the fixture's directory is removed, because the script is in it.
         let text = format!(
             "[ \"$1\" = hop ] || {{ setsid \"$0\" hop 3>{} & wait; echo up; exec sleep 1000; }}
              setsid \"$0\" hop &",

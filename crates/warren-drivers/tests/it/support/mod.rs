@@ -61,8 +61,8 @@ pub(crate) fn random() -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// Reserves a /24 in 127.64.0.0/11 until this process exits. A task's user ID comes from its address, so two tests with
-/// the same subnet would kill each other's tasks.
+/// Reserves a /24 in 127.64.0.0/11 until this process exits. A task's user ID comes from its
+/// address, so two tests with the same subnet would kill each other's tasks.
 pub(crate) fn reserve_loopback_subnet() -> Ipv4Addr {
     let directory = std::env::temp_dir().join(format!("warren-reservations-{}", geteuid()));
     std::fs::create_dir_all(&directory).unwrap();
@@ -82,7 +82,8 @@ pub(crate) fn scope() -> Scope {
     Scope { cluster: format!("{:016x}", random()), node: NodeId(1 + random() % 1_000_000) }
 }
 
-/// Reports that a test was skipped and why, on stderr and in the file that `test/helpers/report` prints at the end.
+/// Reports that a test was skipped and why, on stderr and in the file that `test/helpers/report`
+/// prints at the end.
 pub(crate) fn skip(test: &str, why: &str) {
     let line = format!("skipped {test}: {why}\n");
     std::io::stderr().write_all(line.as_bytes()).unwrap();

@@ -1,4 +1,5 @@
-//! A registry that serves one image and requires authentication. Docker accepts registries on 127.0.0.1 without TLS.
+//! A registry that serves one image and requires authentication. Docker accepts registries on
+//! 127.0.0.1 without TLS.
 
 use crate::support::tar::{Entry, archive};
 use base64::Engine;

@@ -1,5 +1,5 @@
-//! Collects task output from the nodes: first the backlog, ordered by time, then new lines as they're written. An
-//! unresponsive node is reported in the stream, and the others carry on.
+//! Collects task output from the nodes: first the backlog, ordered by time, then new lines as
+//! they're written. An unresponsive node is reported in the stream, and the others carry on.
 
 mod requests;
 
@@ -31,7 +31,8 @@ use warren_wire::v1::{self, LogsResponse};
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum tasks per request to a node. Agents reject more.
 const TASKS_OF_REQUEST_MAX: usize = 256;
-/// Maximum nodes whose archives one request reads. The cluster doesn't record where removed tasks ran.
+/// Maximum nodes whose archives one request reads. The cluster doesn't record where removed tasks
+/// ran.
 const ARCHIVES_MAX: usize = 100;
 
 /// The tasks whose output is read.
@@ -220,8 +221,8 @@ impl Lines {
         }
     }
 
-    /// The nodes whose archives are read: those that are asked anyway, and as many others as the limit allows. If that
-    /// leaves some out, the stream says so.
+    /// The nodes whose archives are read: those that are asked anyway, and as many others as the
+    /// limit allows. If that leaves some out, the stream says so.
     fn archive_nodes(
         &mut self,
         state: &State,
@@ -307,7 +308,8 @@ fn archive_query(state: &State, request: &v1::LogsRequest) -> Option<internal::A
     })
 }
 
-/// The last service that had this name, for as long as an event mentions it. A scoped token sees no such events.
+/// The last service that had this name, for as long as an event mentions it. A scoped token sees no
+/// such events.
 fn deleted_service(state: &State, wanted: &str) -> Option<ServiceId> {
     for event in state.events().rev() {
         if let EventKind::Service { id, name, .. } = &event.kind
@@ -348,7 +350,8 @@ fn select_tasks(
     Ok((subject, tasks))
 }
 
-/// Whether the task is somebody's `warren run`, whose output may be a database dump or a shell session.
+/// Whether the task is somebody's `warren run`, whose output may be a database dump or a shell
+/// session.
 fn is_command(state: &State, task: &Task) -> bool {
     let run = state.service(task.service).and_then(|service| service.runs.of_task(task.id));
     run.is_some_and(|run| matches!(run.cause, Cause::Command(_)))
@@ -436,7 +439,8 @@ enum Stage {
 }
 
 impl Source {
-    /// The next backlog line, or `None` after the last. If the node hangs, this yields an error line for each task.
+    /// The next backlog line, or `None` after the last. If the node hangs, this yields an error
+    /// line for each task.
     async fn step(mut self) -> (Option<LogsResponse>, Self) {
         let line = match timeout(self.backlog_timeout, self.next()).await {
             Ok(line) => line,
@@ -458,7 +462,8 @@ impl Source {
         lines.boxed()
     }
 
-    /// The next line. Returns `None` once at the end of the backlog, and again at the end of the stream.
+    /// The next line. Returns `None` once at the end of the backlog, and again at the end of the
+    /// stream.
     async fn next(&mut self) -> Option<LogsResponse> {
         loop {
             match &mut self.stage {
@@ -492,7 +497,8 @@ impl Source {
 
         let line = LogsResponse { request: None, ..line };
         if line.archived {
-            // Nothing confirms that this node ever ran the task, so its name has to stay with the line.
+            // Nothing confirms that this node ever ran the task, so its name has to stay with the
+            // line.
             let LogsResponse { task: service, node, .. } = self.archive.as_ref()?;
             let (name, slot) = line.task.split_once('.')?;
             let is_of_service = name == service && (slot == "run" || slot.parse::<u32>().is_ok());

@@ -73,8 +73,8 @@ impl Api {
     }
 }
 
-/// Adds the service and the node of `template` to a request. Nothing confirms what a node reports, so its name has to
-/// stay with it. `None` if the line is no request.
+/// Adds the service and the node of `template` to a request. Nothing confirms what a node reports,
+/// so its name has to stay with it. `None` if the line is no request.
 pub(super) fn with_metadata(template: &LogsResponse, line: LogsResponse) -> Option<LogsResponse> {
     let mut request = line.request?;
     request.node.clone_from(&template.node);

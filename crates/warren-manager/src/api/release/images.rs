@@ -1,7 +1,8 @@
 //! Chooses the digests of a release.
 //!
-//! A reference that the app already uses keeps its digest, so that changing one service doesn't upgrade a database
-//! whose tag has moved, and needs no registry. Each reference is looked up once, so all its users move together.
+//! A reference that the app already uses keeps its digest, so that changing one service doesn't
+//! upgrade a database whose tag has moved, and needs no registry. Each reference is looked up once,
+//! so all its users move together.
 
 use super::{LOOKUPS_AT_ONCE, collect_all, parse_list};
 use crate::api::Api;
@@ -17,21 +18,24 @@ use warren_core::spec::{AppName, Image, PinnedImage, PullPolicy, ServiceName, Te
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
-/// How long a plan waits to hear of newer images. It can do without, so a registry that hangs mustn't delay it much.
+/// How long a plan waits to hear of newer images. It can do without, so a registry that hangs
+/// mustn't delay it much.
 const NEWER_IMAGES_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Which tags a release follows.
 pub(super) enum Refresh {
     /// Those of these members, and those that were rebuilt.
     Members(Vec<ServiceName>),
-    /// Not even those that were rebuilt, because a commit only updates the services that it changes.
+    /// Not even those that were rebuilt, because a commit only updates the services that it
+    /// changes.
     Nothing,
 }
 
 /// An image reference, and the members that use it.
 pub(in crate::api) struct Reference {
     image: Image,
-    /// The pull policy of whichever member pulls most often: `always` overrides `missing`, which overrides `never`.
+    /// The pull policy of whichever member pulls most often: `always` overrides `missing`, which
+    /// overrides `never`.
     pull: PullPolicy,
     users: Vec<User>,
 }
@@ -77,8 +81,8 @@ impl Refresh {
 }
 
 impl Api {
-    /// Pins every image of `members` that isn't pinned yet. Returns the references that stay as they are, although
-    /// their registry may have a newer image.
+    /// Pins every image of `members` that isn't pinned yet. Returns the references that stay as
+    /// they are, although their registry may have a newer image.
     pub(super) async fn pin_members(
         &self,
         state: &State,
@@ -117,7 +121,8 @@ impl Api {
         Ok(kept)
     }
 
-    /// Adds to a plan which of the `kept` references have a newer image, or that their registry didn't say.
+    /// Adds to a plan which of the `kept` references have a newer image, or that their registry
+    /// didn't say.
     pub(in crate::api) async fn report_newer_images(
         &self,
         kept: &[Reference],
@@ -151,7 +156,8 @@ impl Api {
         let lookup = refresh.lookup_for(reference);
         let known = reference.known_digest(state, app);
 
-        // An adoption or a reverted commit has brought a digest along, which the other users must share.
+        // An adoption or a reverted commit has brought a digest along, which the other users must
+        // share.
         if users.iter().any(|user| user.pinned.is_some()) {
             return Ok(None);
         }
@@ -160,12 +166,14 @@ impl Api {
         }
 
         let found = self.resolve_again("", image, *pull, known, lookup).await?;
-        // An image without a registry follows its tag for all its users, even if one of them already has it.
+        // An image without a registry follows its tag for all its users, even if one of them
+        // already has it.
         let is_kept = lookup == Lookup::Keep && found.is_in_registry() && known == Some(&found);
         Ok((!is_kept).then_some(found))
     }
 
-    /// The users of a reference whose digest isn't the registry's any more. The error is a warning for the user.
+    /// The users of a reference whose digest isn't the registry's any more. The error is a warning
+    /// for the user.
     async fn ask_registry(&self, reference: &Reference) -> Result<Option<v1::NewerImage>, String> {
         let image = &reference.image;
         let unchecked = |why: &str| format!("cannot check for a newer image for {image}: {why}");

@@ -74,8 +74,8 @@ pub(super) struct PlannedRollback {
 type Versions = BTreeMap<(FileKind, FileName), FileVersion>;
 
 impl Api {
-    /// Validates and authorizes a release, and tries it on a copy of the state. `commit` is set if it comes from a
-    /// source.
+    /// Validates and authorizes a release, and tries it on a copy of the state. `commit` is set if
+    /// it comes from a source.
     pub(super) async fn prepare_release(
         &self,
         request: v1::ReleaseRequest,
@@ -176,7 +176,8 @@ impl Api {
         prepared: Prepared,
         principal: &Principal,
     ) -> Result<Command, ApiError> {
-        // The release's command checks its hazards too, but by then the uploads would have been stored.
+        // The release's command checks its hazards too, but by then the uploads would have been
+        // stored.
         let Prepared { app, before, state, hazards, .. } = &prepared;
         Consent::default().check(hazards.clone())?;
 
@@ -195,7 +196,8 @@ impl Api {
         Ok(prepared.release)
     }
 
-    /// This includes unchanged services, because a node of another platform may have joined since their release.
+    /// This includes unchanged services, because a node of another platform may have joined since
+    /// their release.
     async fn record_release_platforms(&self, prepared: &Prepared) -> Result<(), ApiError> {
         let Some(latest) = prepared.state.app(&prepared.app)?.releases.iter().next_back() else {
             return Ok(());
@@ -229,8 +231,9 @@ impl Api {
         Ok(())
     }
 
-    /// Refuses a rollback that does what the caller couldn't do with a release. The old specs may have access to nodes,
-    /// and the caller may have changed their volumes since. Returns what it would do.
+    /// Refuses a rollback that does what the caller couldn't do with a release. The old specs may
+    /// have access to nodes, and the caller may have changed their volumes since. Returns what it
+    /// would do.
     pub(super) fn check_rollback(
         &self,
         principal: &Principal,
@@ -311,7 +314,8 @@ impl Api {
         Ok(Some(command))
     }
 
-    /// Checks every member, reporting all their errors at once, and that the caller may change the app's services.
+    /// Checks every member, reporting all their errors at once, and that the caller may change the
+    /// app's services.
     fn check_members(
         &self,
         principal: &Principal,
@@ -420,7 +424,8 @@ fn check_runtime(state: &State, spec: &ServiceSpec) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// A source only changes its own app, so it can't replace a secret or a config that came from elsewhere.
+/// A source only changes its own app, so it can't replace a secret or a config that came from
+/// elsewhere.
 fn check_owner(state: &State, app: &AppName, upload: &v1::Upload) -> Result<(), ApiError> {
     let kind = file::kind("uploads.kind", upload.kind)?;
     let name = text("uploads.name", &upload.name)?;
@@ -508,8 +513,8 @@ fn parse_external_volumes(names: &[String]) -> Result<Vec<VolumeName>, ApiError>
     Ok(volumes.into_iter().collect())
 }
 
-/// If a service has kept a revision with this template, takes that one's digest and versions of secrets. So a commit
-/// only updates the services that it changes, and a revert needs no registry.
+/// If a service has kept a revision with this template, takes that one's digest and versions of
+/// secrets. So a commit only updates the services that it changes, and a revert needs no registry.
 fn keep_pins(state: &State, app: &AppName, spec: &mut ServiceSpec) {
     let Some(service) = state.service_named(&spec.name) else { return };
     service.adapt(spec);
@@ -527,7 +532,8 @@ fn keep_pins(state: &State, app: &AppName, spec: &mut ServiceSpec) {
         spec.template = old.clone();
     }
 
-    // A reference that's in use has one digest. Reverting some other setting must not downgrade the image.
+    // A reference that's in use has one digest. Reverting some other setting must not downgrade the
+    // image.
     let template = &mut spec.template;
     if state.app_pin(app, &template.image).is_some() {
         template.pinned = None;

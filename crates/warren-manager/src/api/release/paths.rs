@@ -27,8 +27,8 @@ pub(super) struct Site<'a> {
 }
 
 impl Api {
-    /// Sets [`Mount::as_volume`] in all members. Returns the commands that record the new volumes, which it has also
-    /// applied to `state`.
+    /// Sets [`Mount::as_volume`] in all members. Returns the commands that record the new volumes,
+    /// which it has also applied to `state`.
     pub(super) async fn track_paths(
         &self,
         principal: &Principal,
@@ -41,7 +41,8 @@ impl Api {
 
         let node = node.map(|node| node.id);
 
-        // Anybody else is about to be refused, and mustn't learn anything about the node's files before that.
+        // Anybody else is about to be refused, and mustn't learn anything about the node's files
+        // before that.
         let paths =
             if principal.may(Permission::Host) { self.paths_of(members) } else { BTreeSet::new() };
 
@@ -79,7 +80,8 @@ impl Api {
         Ok(commands)
     }
 
-    /// The commands that record the changed symlinks on `node`. Those may be in the paths of any app.
+    /// The commands that record the changed symlinks on `node`. Those may be in the paths of any
+    /// app.
     async fn resolve_links(
         &self,
         state: &State,
@@ -110,7 +112,8 @@ impl Api {
         paths
     }
 
-    /// The path of a mount, unless it's the same on all nodes. An open one belongs to the administrators.
+    /// The path of a mount, unless it's the same on all nodes. An open one belongs to the
+    /// administrators.
     fn own_path(&self, mode: Mode, mount: &Mount) -> Option<String> {
         let is_shared = mode == Mode::Global || host_access::is_open(mount, &self.open_paths);
         if is_shared { None } else { mount.app_path() }
@@ -140,7 +143,8 @@ impl Api {
         Ok(Some(TrackedPath { node, path: path.to_owned(), app: site.app.clone(), place, size }))
     }
 
-    /// A client names a mount so that it can give it settings. Those follow the mount to its real name.
+    /// A client names a mount so that it can give it settings. Those follow the mount to its real
+    /// name.
     fn name_mounts(&self, spec: &mut ServiceSpec, names: &BTreeMap<String, VolumeName>) {
         for mount in &mut spec.template.mounts {
             let name = self.own_path(spec.mode, mount).and_then(|path| names.get(&path));
@@ -161,8 +165,8 @@ impl Api {
     }
 }
 
-/// The volume that stands for a path already. That of the app itself counts even if it's on a lost node, so that its
-/// tasks wait for their data.
+/// The volume that stands for a path already. That of the app itself counts even if it's on a lost
+/// node, so that its tasks wait for their data.
 fn known_volume<'s>(
     state: &'s State,
     app: &AppName,

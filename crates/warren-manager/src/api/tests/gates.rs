@@ -40,7 +40,8 @@ async fn each_waiver_needs_the_role_that_may_change_its_gate() {
         ("skips-check:web", &ROLES[3..]),
         ("ignores-freeze", &ROLES[4..]),
     ] {
-        // The handlers are called directly, so the permission of the call itself isn't checked here.
+        // The handlers are called directly, so the permission of the call itself isn't checked
+        // here.
         for role in ROLES {
             let accept = vec![waiver.to_owned()];
             let update =

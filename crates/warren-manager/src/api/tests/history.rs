@@ -1,5 +1,5 @@
-//! A linearizability check: the responses that concurrent callers record must fit one total order that respects real
-//! time.
+//! A linearizability check: the responses that concurrent callers record must fit one total order
+//! that respects real time.
 
 use super::*;
 use tokio::time::Instant;

@@ -114,7 +114,8 @@ async fn undoing_a_rollout_twice_does_nothing_more() {
     let good = cluster.update(update("web", "web:v2")).await.rollout_id;
     cluster.accepted(&service).await;
 
-    // The second client's update waits behind the rollback, and the first one's error handler must not drop it.
+    // The second client's update waits behind the rollback, and the first one's error handler must
+    // not drop it.
     let bad = cluster.update(update("web", "web:v3")).await.rollout_id;
     assert_eq!(refusal(cluster.undo(&good).await).reason, "REPLACED");
     assert!(cluster.undo(&bad).await.unwrap().changed);

@@ -13,8 +13,8 @@ impl Cluster {
         self.services().get_service(request).await.unwrap().into_inner().service.unwrap()
     }
 
-    /// A canary whose first step gets 10 % of the traffic and all requests of employees. Returns its task and the old
-    /// one.
+    /// A canary whose first step gets 10 % of the traffic and all requests of employees. Returns
+    /// its task and the old one.
     async fn canary_for_employees(&self) -> [TaskId; 2] {
         let node = self.node("one").await;
         let by = Actor::named("ann");

@@ -14,12 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use warren_core::leader::transfers;
 
-/// The minimum time between two rounds, so that neither a busy log nor a failing one makes this loop spin.
+/// The minimum time between two rounds, so that neither a busy log nor a failing one makes this
+/// loop spin.
 const ROUND_MIN: Duration = Duration::from_millis(100);
 /// The maximum time between two rounds.
 const ROUND_MAX: Duration = Duration::from_secs(5);
 
-/// Runs for one term of leadership. It only returns after a panic, which makes the leader restart its loops.
+/// Runs for one term of leadership. It only returns after a panic, which makes the leader restart
+/// its loops.
 pub(super) async fn run(relay: Relay, progress: Progress) {
     let mut states = relay.raft.state();
     let mut runners = JoinSet::new();

@@ -1,4 +1,5 @@
-//! Runs one transfer: instructs its nodes, relays the data between them, and records how far they are.
+//! Runs one transfer: instructs its nodes, relays the data between them, and records how far they
+//! are.
 //!
 //! Each error is the reason for the transfer to fail, as the user reads it.
 
@@ -24,7 +25,8 @@ use warren_wire::internal::{self, relay_reply};
 use warren_wire::status::ApiError;
 use warren_wire::v1;
 
-/// How long the nodes may be silent, on top of the transfer's own limit. Syncing a disk can take minutes.
+/// How long the nodes may be silent, on top of the transfer's own limit. Syncing a disk can take
+/// minutes.
 const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 /// The timeout for pulling one image.
 const PULL_TIMEOUT: Duration = Duration::from_mins(20);
@@ -155,7 +157,8 @@ impl Runner {
             };
             let size = item.size.unwrap_or_default();
 
-            // The size of a live backup includes the holes of sparse files. The node still watches its disk.
+            // The size of a live backup includes the holes of sparse files. The node still watches
+            // its disk.
             let is_live = self.state().volume_settings(volume).backup.live;
             let needed = if is_live { Bytes(0) } else { size };
             let target = DataSource::UnusedVolume(self.transfer.target(item));
@@ -260,7 +263,8 @@ impl Runner {
         }
     }
 
-    /// Handles a node's replies until it's done. `peer` is the input of the other side, which may be the same node.
+    /// Handles a node's replies until it's done. `peer` is the input of the other side, which may
+    /// be the same node.
     async fn follow(
         &self,
         node: NodeId,

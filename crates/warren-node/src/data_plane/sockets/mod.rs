@@ -1,5 +1,6 @@
-//! The listening sockets of this node's data plane: DNS, and the ports that route to services. The node process binds
-//! them because the data plane is unprivileged, and keeps a copy of each for the next data plane.
+//! The listening sockets of this node's data plane: DNS, and the ports that route to services. The
+//! node process binds them because the data plane is unprivileged, and keeps a copy of each for the
+//! next data plane.
 
 use super::wanted::{Wanted, wanted};
 use super::{OpenSockets, addresses};
@@ -32,11 +33,12 @@ use warren_wire::internal::SocketUse;
 /// How often the node reads the machine's addresses, and tries again to open ports.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a port stays open after its last task is gone. A failed task is often replaced within this time.
+/// How long a port stays open after its last task is gone. A failed task is often replaced within
+/// this time.
 const CLOSE_DELAY: Duration = Duration::from_secs(10);
 
-/// The TCP listen backlog, which holds connections while the data plane restarts, for example. It matches the kernel's
-/// default limit.
+/// The TCP listen backlog, which holds connections while the data plane restarts, for example. It
+/// matches the kernel's default limit.
 const BACKLOG: i32 = 4096;
 
 /// The DNS port for containers.
@@ -57,13 +59,15 @@ pub(super) struct SocketSettings {
     pub(super) node: NodeId,
     /// The addresses for published ports and routes. Empty means all of the machine's addresses.
     pub(super) publish_addresses: BTreeSet<IpAddr>,
-    /// Whether the node is an entry point. Otherwise, it opens neither published ports nor those of routes.
+    /// Whether the node is an entry point. Otherwise, it opens neither published ports nor those of
+    /// routes.
     pub(super) ingress: bool,
     /// The address pool of containers.
     pub(super) pool: Ipv4Net,
     /// The number of UDP sockets for each DNS address.
     pub(super) workers: NonZeroUsize,
-    /// Maximum sockets. Without it, users who may publish ports could exhaust this process's file descriptors.
+    /// Maximum sockets. Without it, users who may publish ports could exhaust this process's file
+    /// descriptors.
     pub(super) sockets_max: usize,
 }
 
@@ -73,7 +77,8 @@ pub(super) struct Sockets {
     open: OpenSockets,
     /// When to close the ports that the node does not need any more.
     closing: BTreeMap<SocketName, Instant>,
-    /// The cached explanation for each port that failed to bind, since finding out who holds one is slow.
+    /// The cached explanation for each port that failed to bind, since finding out who holds one is
+    /// slow.
     reasons: BTreeMap<BindFailure, String>,
     /// The DNS addresses from the settings.
     dns: Vec<SocketAddr>,
@@ -147,7 +152,8 @@ impl Sockets {
         self.current.subscribe()
     }
 
-    /// The addresses for published ports and routes, also after each change. Empty if this is no entry point.
+    /// The addresses for published ports and routes, also after each change. Empty if this is no
+    /// entry point.
     pub(super) fn subscribe_to_addresses(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
         self.entry_addresses.subscribe()
     }
@@ -162,8 +168,8 @@ impl Sockets {
         });
     }
 
-    /// Opens and closes sockets as the cluster and the machine change. With containers, DNS also listens on the task
-    /// network's gateway. Never returns.
+    /// Opens and closes sockets as the cluster and the machine change. With containers, DNS also
+    /// listens on the task network's gateway. Never returns.
     pub(super) async fn follow(
         mut self,
         agent: Published,
@@ -209,8 +215,8 @@ impl Sockets {
         }
     }
 
-    /// Opens DNS for containers at `gateway`, and closes what an earlier run left at other addresses. Returns the
-    /// problem, if there is one.
+    /// Opens DNS for containers at `gateway`, and closes what an earlier run left at other
+    /// addresses. Returns the problem, if there is one.
     fn serve_dns(&mut self, gateway: Option<SocketAddr>) -> Option<NodeProblem> {
         let is_wanted = |address| self.dns.contains(&address) || gateway == Some(address);
         self.open.retain(|name, _| !name.is_dns() || is_wanted(name.address));
@@ -240,8 +246,8 @@ impl Sockets {
         })
     }
 
-    /// Opens the missing sockets of `wanted`, and closes those that have not been wanted for a while. Returns the
-    /// problems.
+    /// Opens the missing sockets of `wanted`, and closes those that have not been wanted for a
+    /// while. Returns the problems.
     fn publish(&mut self, wanted: &Wanted, now: Instant) -> Problems {
         self.close_unwanted(wanted, now);
         let failures = self.open_missing(wanted);
@@ -284,7 +290,8 @@ impl Sockets {
                 Ok(socket) => {
                     self.open.insert(*name, Arc::new(socket));
                 }
-                // Don't report an address that the machine is just gaining or losing, unless it was configured.
+                // Don't report an address that the machine is just gaining or losing, unless it was
+                // configured.
                 Err(error)
                     if error.kind() == io::ErrorKind::AddrNotAvailable
                         && self.settings.publish_addresses.is_empty() => {}
@@ -302,8 +309,8 @@ impl Sockets {
         failures
     }
 
-    /// Reuses an open socket that had another purpose for `name`, such as a published port that routes take over, so
-    /// that no connection is refused. Returns whether there was one.
+    /// Reuses an open socket that had another purpose for `name`, such as a published port that
+    /// routes take over, so that no connection is refused. Returns whether there was one.
     fn reuse(&mut self, name: &SocketName, wanted: &Wanted) -> bool {
         let is_same = |other: &&SocketName| {
             (other.address, other.protocol) == (name.address, name.protocol)
@@ -316,8 +323,9 @@ impl Sockets {
     }
 }
 
-/// Whether `ip` is local to this machine, in which case it's also the source address for packets sent to it. Trying to
-/// bind wouldn't tell: with `ip_nonlocal_bind`, the kernel accepts any address.
+/// Whether `ip` is local to this machine, in which case it's also the source address for packets
+/// sent to it. Trying to bind wouldn't tell: with `ip_nonlocal_bind`, the kernel accepts any
+/// address.
 pub(super) fn is_local_address(ip: IpAddr) -> bool {
     let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)) else { return true };
     // This sends nothing, so the port does not matter.
@@ -361,7 +369,8 @@ async fn wanted_ports_changed(
     }
 }
 
-/// Opens one socket, without `SO_REUSEPORT`: two processes sharing a port would each get some of the clients.
+/// Opens one socket, without `SO_REUSEPORT`: two processes sharing a port would each get some of
+/// the clients.
 fn open(name: &SocketName) -> io::Result<OwnedFd> {
     let SocketName { mut address, protocol, .. } = *name;
     let kind = match protocol {

@@ -1,5 +1,6 @@
-//! The node's side of `warren traffic set`. While no leader is reachable, root can override a service's traffic split
-//! on this node. The override ends when a leader is back, which then records it in the audit log.
+//! The node's side of `warren traffic set`. While no leader is reachable, root can override a
+//! service's traffic split on this node. The override ends when a leader is back, which then
+//! records it in the audit log.
 
 use super::local_view::Splits;
 use crate::ROOT_SOCKET;
@@ -47,7 +48,8 @@ struct Change {
     service: ServiceName,
     weights: Vec<(RevisionNumber, Weight)>,
     user: String,
-    /// When it began and ended, in wall-clock milliseconds since the Unix epoch. It applies until it has ended.
+    /// When it began and ended, in wall-clock milliseconds since the Unix epoch. It applies until
+    /// it has ended.
     begun: u64,
     ended: Option<u64>,
 }
@@ -144,7 +146,8 @@ impl TrafficChanges {
     /// # Errors
     /// Why it is refused, and what to do.
     fn accept(&mut self, change: internal::TrafficChange, agent: &Published) -> Result<(), String> {
-        // Empty weights only end an earlier change. That's always allowed, even if it has already ended.
+        // Empty weights only end an earlier change. That's always allowed, even if it has already
+        // ended.
         let sets_weights = !change.weights.is_empty();
         if sets_weights && *agent.connected.borrow() {
             return Err(
@@ -204,8 +207,8 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis)
 }
 
-/// Checks a change against what this node knows. Returns the service and its new split, which is empty if an earlier
-/// change should end.
+/// Checks a change against what this node knows. Returns the service and its new split, which is
+/// empty if an earlier change should end.
 ///
 /// # Errors
 /// What is wrong with it.
@@ -243,8 +246,8 @@ fn validate_change(
     Ok((name, weights))
 }
 
-/// Retries reporting a change until the leader has recorded it, and returns its ID. Never completes without a change or
-/// a leader.
+/// Retries reporting a change until the leader has recorded it, and returns its ID. Never completes
+/// without a change or a leader.
 async fn report_to_leader(
     change: Option<internal::ReportTrafficChangeRequest>,
     leader: Option<Channel>,
@@ -267,11 +270,12 @@ async fn report_to_leader(
     }
 }
 
-/// Overrides a service's traffic split on the running node with this data directory, until a leader is reachable.
-/// Without weights, it ends an earlier override.
+/// Overrides a service's traffic split on the running node with this data directory, until a leader
+/// is reachable. Without weights, it ends an earlier override.
 ///
 /// # Errors
-/// The node isn't running, or rejects the change. It only accepts one from root, and only while no leader is reachable.
+/// The node isn't running, or rejects the change. It only accepts one from root, and only while no
+/// leader is reachable.
 pub async fn set_traffic(data_dir: &Path, change: internal::TrafficChange) -> Result {
     let path = data_dir.join(ROOT_SOCKET);
     let call = async {

@@ -56,7 +56,8 @@ fn fixed<T>(value: T) -> watch::Receiver<T> {
     watch::channel(value).1
 }
 
-/// What the agent of a node without a session publishes, and the sender that says whether it has one.
+/// What the agent of a node without a session publishes, and the sender that says whether it has
+/// one.
 fn agent() -> (watch::Sender<bool>, Published) {
     let (connected, is_connected) = watch::channel(false);
     let agent = Published {

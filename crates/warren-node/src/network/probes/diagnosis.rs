@@ -97,7 +97,8 @@ impl Diagnosis {
         )
     }
 
-    /// Warren's own rules get past ufw and plain iptables, but nothing overrules another nftables table.
+    /// Warren's own rules get past ufw and plain iptables, but nothing overrules another nftables
+    /// table.
     fn how_to_trust(&self, hook: &str, conditions: &[String]) -> String {
         let pool = self.pool;
         if let Some(command) =

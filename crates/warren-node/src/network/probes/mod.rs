@@ -1,5 +1,5 @@
-//! Checks from inside the container network that packets arrive (ADR-045). Having written a rule doesn't show that it
-//! works: other firewalls and the provider's network have their say too.
+//! Checks from inside the container network that packets arrive (ADR-045). Having written a rule
+//! doesn't show that it works: other firewalls and the provider's network have their say too.
 
 mod diagnosis;
 mod packets;
@@ -24,7 +24,8 @@ use warren_drivers::network::kernel::probe_namespace::{ECHO_PORT, ProbeNamespace
 use warren_drivers::network::{Backend, Owner};
 use warren_drivers::runtime::NetworkSpec;
 
-/// The pause between rounds, and the one after a failure. A failing round takes 2s, so a broken path shows within 16s.
+/// The pause between rounds, and the one after a failure. A failing round takes 2s, so a broken
+/// path shows within 16s.
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -136,7 +137,8 @@ impl Prober {
         findings.end_round(dns_works && virtual_address_works);
         let Findings { local_failures, peers, paths, .. } = findings;
 
-        // Reading the firewall takes several processes, so it waits until there's something to explain.
+        // Reading the firewall takes several processes, so it waits until there's something to
+        // explain.
         let is_broken_here = *local_failures >= FAILURES_MIN;
         if !is_broken_here && !sampled_hosts.iter().any(|(_, host)| peers.is_broken(host.node)) {
             return Ok(());

@@ -83,7 +83,8 @@ async fn exchange(
 
     for _ in 0..ATTEMPTS {
         let reply = async {
-            // After an ICMP error, the attempt takes its full time too, or a short outage would use up all of them.
+            // After an ICMP error, the attempt takes its full time too, or a short outage would use
+            // up all of them.
             if socket.send(payload).await.is_err() || socket.recv(&mut [0]).await.is_err() {
                 std::future::pending::<()>().await;
             }

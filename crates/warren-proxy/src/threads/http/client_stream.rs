@@ -15,15 +15,16 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-/// How long Warren keeps reading after its last response (lingering close). If it closed immediately, incoming bytes
-/// would trigger a TCP reset, and the client could lose the response. nginx uses the same limit.
+/// How long Warren keeps reading after its last response (lingering close). If it closed
+/// immediately, incoming bytes would trigger a TCP reset, and the client could lose the response.
+/// nginx uses the same limit.
 const LINGER: Duration = Duration::from_secs(30);
 
 /// A plain TCP or TLS connection.
 pub(in crate::threads) type Transport = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// Flags shared between a connection and its in-flight requests, each of which holds a reference. They're atomics
-/// because hyper requires connections to be `Send`.
+/// Flags shared between a connection and its in-flight requests, each of which holds a reference.
+/// They're atomics because hyper requires connections to be `Send`.
 #[derive(Default)]
 pub(super) struct Signals {
     is_ending: AtomicBool,
@@ -41,10 +42,11 @@ impl Signals {
         self.owes_response.store(true, Ordering::Relaxed);
     }
 
-    /// Never completes if the client has hung up, because the connection then ends and drops its requests.
+    /// Never completes if the client has hung up, because the connection then ends and drops its
+    /// requests.
     ///
-    /// hyper notices that by itself, except while an HTTP/1 request's body is waiting to be read. It flushes the stream
-    /// each time it has polled the request, so the check happens there.
+    /// hyper notices that by itself, except while an HTTP/1 request's body is waiting to be read.
+    /// It flushes the stream each time it has polled the request, so the check happens there.
     pub(super) async fn ensure_peer(&self) {
         self.checks_peer.store(true, Ordering::Relaxed);
         tokio::task::yield_now().await;
@@ -90,9 +92,10 @@ enum Phase {
     Idle(Instant),
 }
 
-/// A client connection with timeouts. Reads fail if a request head takes too long or no request arrives, and writes
-/// fail if the client stops reading. hyper has its own header timeout, but that also runs between requests, so it would
-/// close keep-alive connections that a load balancer is about to reuse.
+/// A client connection with timeouts. Reads fail if a request head takes too long or no request
+/// arrives, and writes fail if the client stops reading. hyper has its own header timeout, but that
+/// also runs between requests, so it would close keep-alive connections that a load balancer is
+/// about to reuse.
 pub(super) struct ClientStream {
     stream: Transport,
     signals: Arc<Signals>,
@@ -132,7 +135,8 @@ impl ClientStream {
         }
     }
 
-    /// The read deadline. While the client is waiting for a response, it's merely the time of the next check.
+    /// The read deadline. While the client is waiting for a response, it's merely the time of the
+    /// next check.
     fn deadline(&self, now: Instant) -> Instant {
         let idle = if self.signals.is_ending() { self.last_request } else { self.idle };
         match self.phase {
@@ -173,8 +177,8 @@ impl ClientStream {
     }
 }
 
-/// Adds an explanation to the empty response with which hyper rejects a request that it can't parse. hyper has no hook
-/// for that.
+/// Adds an explanation to the empty response with which hyper rejects a request that it can't
+/// parse. hyper has no hook for that.
 fn explain_rejection(response: &[u8]) -> Option<Vec<u8>> {
     let status = str::from_utf8(response).ok()?.lines().next()?.strip_prefix("HTTP/1.1 ")?;
     let text = match status.get(..3)? {

@@ -1,4 +1,5 @@
-//! Compresses responses with gzip. Each chunk from the task is flushed at once, so a stream is never delayed.
+//! Compresses responses with gzip. Each chunk from the task is flushed at once, so a stream is
+//! never delayed.
 
 use super::headers::list;
 use flate2::Compression;
@@ -12,7 +13,8 @@ use std::task::{Context, Poll, ready};
 
 /// Smaller bodies fit into one packet anyway.
 const BYTES_MIN: u64 = 1024;
-/// The compression level. Higher ones cost twice the time for a few percent, on a thread that other requests need.
+/// The compression level. Higher ones cost twice the time for a few percent, on a thread that other
+/// requests need.
 const LEVEL: u32 = 3;
 
 /// Whether the request's `Accept-Encoding` allows gzip.
@@ -74,8 +76,8 @@ fn is_compressible(headers: &HeaderMap) -> bool {
     is_text(&media_type.trim().to_ascii_lowercase())
 }
 
-/// Whether a media type compresses well. Event streams are left alone: they last for hours, and an encoder takes 300
-/// KB. gRPC has its own compression.
+/// Whether a media type compresses well. Event streams are left alone: they last for hours, and an
+/// encoder takes 300 KB. gRPC has its own compression.
 fn is_text(kind: &str) -> bool {
     let is_known = ["json", "xml", "javascript", "wasm", "font/ttf", "font/otf"]
         .iter()

@@ -28,10 +28,11 @@ pub(super) struct Download {
     exchange: Box<Exchange>,
     /// The upstream connection, which may be reused afterwards.
     connection: Option<Connection>,
-    /// Ends the stream if it's idle or its task is about to stop. Created lazily, since most responses complete without
-    /// it.
+    /// Ends the stream if it's idle or its task is about to stop. Created lazily, since most
+    /// responses complete without it.
     cutoff: Option<Cutoff>,
-    /// Whether the task owes data now. A stream of unknown length may fall silent once it has sent something.
+    /// Whether the task owes data now. A stream of unknown length may fall silent once it has sent
+    /// something.
     owes_data: bool,
     is_event_stream: bool,
     stall: Option<Stall>,
@@ -89,7 +90,8 @@ impl Download {
         let worker = &self.exchange.client.worker;
         let limits = &worker.limits;
 
-        // Time a stall only once the task has the whole request. Until then, it may be waiting for the client.
+        // Time a stall only once the task has the whole request. Until then, it may be waiting for
+        // the client.
         if self.owes_data && self.exchange.progress.is_taken() {
             let Stall { since, timer } = self.stall.get_or_insert_with(|| Stall {
                 since: Instant::now(),

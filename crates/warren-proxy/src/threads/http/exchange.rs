@@ -28,7 +28,8 @@ use warren_wire::internal::SocketUse;
 
 /// Says why Warren responded instead of a task.
 static REASON: HeaderName = HeaderName::from_static("x-warren-reason");
-/// How many requests a client may cancel before it's treated as an attacker. Envoy uses the same limit.
+/// How many requests a client may cancel before it's treated as an attacker. Envoy uses the same
+/// limit.
 const CANCELED_MAX: u32 = 500;
 
 /// The state of one HTTP client connection.
@@ -45,7 +46,8 @@ pub(super) struct Client {
     pub(super) name: HeaderValue,
     /// Shared with every in-flight request.
     pub(super) signals: Arc<Signals>,
-    /// The upstream connection that this client has logged in on, and its task. See [`Exclusive::is_logged_in`].
+    /// The upstream connection that this client has logged in on, and its task. See
+    /// [`Exclusive::is_logged_in`].
     pub(super) logged_in: Cell<Option<(Backend, Exclusive)>>,
     requests: Cell<u32>,
     canceled: Cell<u32>,
@@ -77,13 +79,14 @@ impl Client {
         }
     }
 
-    /// Whether the client starts requests only to cancel them, which costs the tasks more than the client (HTTP/2 rapid
-    /// reset).
+    /// Whether the client starts requests only to cancel them, which costs the tasks more than the
+    /// client (HTTP/2 rapid reset).
     fn is_attacker(&self) -> bool {
         self.canceled.get() >= CANCELED_MAX && self.canceled.get() > self.requests.get() / 2
     }
 
-    /// Counts another request. Returns false if there's no room for it, not even at the expense of a greedier client.
+    /// Counts another request. Returns false if there's no room for it, not even at the expense of
+    /// a greedier client.
     fn admit(&self) -> bool {
         let Worker { clients, limits, .. } = &*self.worker;
         let is_admitted = self.slot.has_room(limits.requests)
@@ -92,20 +95,20 @@ impl Client {
         is_admitted
     }
 
-    /// Records that the connection's port no longer routes anywhere. By reconnecting, the client reaches whatever owns
-    /// the port then.
+    /// Records that the connection's port no longer routes anywhere. By reconnecting, the client
+    /// reaches whatever owns the port then.
     pub(super) fn dismiss(&self) {
         self.is_dismissed.set(true);
     }
 
-    /// Ready once [`Self::dismiss`] has been called. No waker is registered, because sending the response wakes the
-    /// connection anyway.
+    /// Ready once [`Self::dismiss`] has been called. No waker is registered, because sending the
+    /// response wakes the connection anyway.
     pub(super) fn poll_dismissed(&self) -> Poll<()> {
         if self.is_dismissed.get() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Whether the client should reconnect for its next request, because this connection no longer routes anywhere or
-    /// this process is retiring.
+    /// Whether the client should reconnect for its next request, because this connection no longer
+    /// routes anywhere or this process is retiring.
     pub(super) fn should_reconnect(&self) -> bool {
         let retires = || self.signals.is_ending() && self.worker.closing.is_cancelled();
         self.is_dismissed.get() || retires()

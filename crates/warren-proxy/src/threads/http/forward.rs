@@ -82,7 +82,8 @@ struct TaskResponse {
     keeps_pin: bool,
 }
 
-/// Handles a request, returning the task's response or an error response that says why there is none.
+/// Handles a request, returning the task's response or an error response that says why there is
+/// none.
 pub(super) async fn handle(
     mut exchange: Box<Exchange>,
     request: Box<Request<Upload>>,
@@ -154,8 +155,8 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     pass_expectation(request, is_http2 || from_http2);
     *request.version_mut() = Version::HTTP_11;
 
-    // A gRPC server only sends its headers with its first message, and gRPC clients set their own deadlines.
-    // Service-to-service calls have no timeout under Compose either.
+    // A gRPC server only sends its headers with its first message, and gRPC clients set their own
+    // deadlines. Service-to-service calls have no timeout under Compose either.
     let timeout = if is_internal || outcome::is_grpc(request.headers()) {
         limits.idle
     } else {
@@ -178,7 +179,8 @@ fn prepare(exchange: &mut Exchange, request: &mut Request<Upload>) -> Result<Pla
     })
 }
 
-/// Finds out who the client is, and whether it may use the route. Returns whether the peer is a trusted proxy.
+/// Finds out who the client is, and whether it may use the route. Returns whether the peer is a
+/// trusted proxy.
 fn admit(exchange: &mut Exchange, route: &Route, headers: &HeaderMap) -> Result<bool, Reason> {
     let is_trusted = route.trusts(exchange.client.address.ip());
     if is_trusted {
@@ -197,7 +199,8 @@ fn admit(exchange: &mut Exchange, route: &Route, headers: &HeaderMap) -> Result<
     if route.allows(exchange.address) { Ok(is_trusted) } else { Err(Reason::Forbidden) }
 }
 
-/// Sets the headers that tell the task about the client and the request. `is_internal` means that the peer is a task.
+/// Sets the headers that tell the task about the client and the request. `is_internal` means that
+/// the peer is a task.
 fn set_forwarding_headers(
     exchange: &Exchange,
     headers: &mut HeaderMap,
@@ -207,7 +210,8 @@ fn set_forwarding_headers(
     let client = &exchange.client;
     let scheme = if client.socket_use == SocketUse::IngressHttps { "https" } else { "http" };
 
-    // A task's own reverse proxy has already described the client, and the app counts on that one hop.
+    // A task's own reverse proxy has already described the client, and the app counts on that one
+    // hop.
     if is_internal && is_trusted && headers.contains_key("x-forwarded-for") {
         return;
     }
@@ -215,10 +219,12 @@ fn set_forwarding_headers(
     let host = headers.get(header::HOST).cloned();
     headers::forward(headers, &client.name, scheme, host, is_trusted);
 
-    // Leave these alone between tasks: a task's own reverse proxy sets them, as it would without Warren.
+    // Leave these alone between tasks: a task's own reverse proxy sets them, as it would without
+    // Warren.
     if !is_internal {
         headers::forward_port(headers);
-        // Always overwrite this header, because even a trusted proxy may pass on its client's value.
+        // Always overwrite this header, because even a trusted proxy may pass on its client's
+        // value.
         let real_ip = if is_trusted {
             HeaderValue::try_from(exchange.address.to_string()).ok()
         } else {
@@ -228,7 +234,8 @@ fn set_forwarding_headers(
     }
 
     let mut id = exchange.id.clone();
-    // Request IDs are unique, so keep them out of the HPACK table, where they would evict reusable headers.
+    // Request IDs are unique, so keep them out of the HPACK table, where they would evict reusable
+    // headers.
     id.set_sensitive(true);
     headers.insert(&REQUEST_ID, id);
 }
@@ -299,8 +306,8 @@ async fn forward(
             && !attempt.task.has_left()
             && let Some(copy) = copy
         {
-            // RFC 9112, section 9.3.1, allows this retry. It still counts as an error, because the task may have
-            // crashed.
+            // RFC 9112, section 9.3.1, allows this retry. It still counts as an error, because the
+            // task may have crashed.
             attempt.begin_again();
             request = copy;
             is_fresh = true;
@@ -310,10 +317,12 @@ async fn forward(
         let reason = record_failure(&worker, &port, attempt, &progress, &failure);
         failed_backends.push(attempt.backend);
 
-        // A task that Warren is stopping cuts off its long polls. That's no fault of theirs, so safe ones start over.
+        // A task that Warren is stopping cuts off its long polls. That's no fault of theirs, so
+        // safe ones start over.
         let may_repeat = || reason == Reason::Drain || (plan.retries && port.may_retry());
         request = match (failure.unsent, copy) {
-            // Don't resend for free after a second connection has failed: the request may be what crashes tasks.
+            // Don't resend for free after a second connection has failed: the request may be what
+            // crashes tasks.
             (Some(unsent), _) if !is_fresh => unsent,
             (_, Some(copy)) if may_repeat() => copy,
             _ => return Err(reason),
@@ -331,7 +340,8 @@ fn send_to_mirror(worker: &Rc<Worker>, choice: &Choice, plan: &Plan, request: &R
     mirror::send(worker, &choice.attempt.task.service, plan.target(backend.address, false), copy);
 }
 
-/// Sets the outcome of a failed attempt, and counts it towards ejection if it's the task's fault. Returns the cause.
+/// Sets the outcome of a failed attempt, and counts it towards ejection if it's the task's fault.
+/// Returns the cause.
 fn record_failure(
     worker: &Worker,
     port: &Port,
@@ -355,8 +365,9 @@ fn is_missing_asset(request: &Request<Upload>, response: &Response<TaskBody>) ->
     response.status() == StatusCode::NOT_FOUND && is_fingerprinted(request.uri().path())
 }
 
-/// Skew protection: asks the service's other revisions for an asset that the chosen one lacks. If one has it, the 404
-/// isn't counted. Otherwise these attempts aren't, and the caller goes on with its 404.
+/// Skew protection: asks the service's other revisions for an asset that the chosen one lacks. If
+/// one has it, the 404 isn't counted. Otherwise these attempts aren't, and the caller goes on with
+/// its 404.
 async fn find_asset(
     exchange: &mut Exchange,
     plan: &Plan,
@@ -382,7 +393,8 @@ async fn find_asset(
     }
 }
 
-/// The task and the connection that the client has logged in on, if the request's route still sends traffic there.
+/// The task and the connection that the client has logged in on, if the request's route still sends
+/// traffic there.
 async fn resume_login(exchange: &Exchange) -> Option<(Choice, Exclusive)> {
     let (backend, mut login) = exchange.client.logged_in.take()?;
     login.sender.ready().await.ok()?;
@@ -400,7 +412,8 @@ async fn resume_login(exchange: &Exchange) -> Option<(Choice, Exclusive)> {
     Some((choice, login))
 }
 
-/// Chooses the first task to try. During a rollout, the client's address or headers may determine the revision.
+/// Chooses the first task to try. During a rollout, the client's address or headers may determine
+/// the revision.
 async fn choose(exchange: &mut Exchange, request: &Request<Upload>) -> Result<Choice, Reason> {
     let worker = &exchange.client.worker;
     let headers = request.headers();
@@ -421,7 +434,8 @@ async fn choose(exchange: &mut Exchange, request: &Request<Upload>) -> Result<Ch
         return Err(Reason::NoReadyTask);
     };
 
-    // A client that has given up may have repeated its request, so the task must not get this one as well.
+    // A client that has given up may have repeated its request, so the task must not get this one
+    // as well.
     if choice.attempt.has_waited() {
         exchange.client.signals.ensure_peer().await;
     }
@@ -444,7 +458,8 @@ async fn choose_again(
         return Err(reason);
     }
 
-    // The only task is stopping, and its successor may be on its way. An open attempt would delay that.
+    // The only task is stopping, and its successor may be on its way. An open attempt would delay
+    // that.
     exchange.attempt = None;
     Ok(choose(exchange, request).await?.attempt)
 }
@@ -458,7 +473,8 @@ fn clone_request(request: &Request<Upload>, progress: &Rc<Progress>) -> Box<Requ
     copy
 }
 
-/// Whether a response is valid for the request: a task may only switch protocols if the client asked to upgrade.
+/// Whether a response is valid for the request: a task may only switch protocols if the client
+/// asked to upgrade.
 fn is_expected<B>(response: &Response<B>, wants_upgrade: bool) -> bool {
     wants_upgrade || response.status() != StatusCode::SWITCHING_PROTOCOLS
 }

@@ -1,5 +1,5 @@
-//! One request to an HTTP/2 upstream. This uses h2 directly, because hyper's client doesn't hand back a request that
-//! the server refused, and it spawns a tokio task per request.
+//! One request to an HTTP/2 upstream. This uses h2 directly, because hyper's client doesn't hand
+//! back a request that the server refused, and it spawns a tokio task per request.
 
 use super::failure::Failure;
 use super::upload::Upload;
@@ -15,17 +15,17 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
-/// How much of a request body is buffered until the task responds, so it can be replayed if the task refuses the
-/// stream. This is the default flow-control window, which a server accepts before it has looked at the request (RFC
-/// 9113, section 6.9.2).
+/// How much of a request body is buffered until the task responds, so it can be replayed if the
+/// task refuses the stream. This is the default flow-control window, which a server accepts before
+/// it has looked at the request (RFC 9113, section 6.9.2).
 const REPLAY_BYTES_MAX: usize = 64 * 1024;
 /// Per-frame memory overhead, counted so that many tiny frames hit the limit too.
 const FRAME_BYTES: usize = size_of::<Frame<Bytes>>();
 /// How long the rest of an upload may stall once the response is complete.
 const REST_STALLED_MAX: Duration = Duration::from_secs(60);
 
-/// Sends a request and returns as soon as the response head arrives. The rest of the request body is then sent in the
-/// `background`.
+/// Sends a request and returns as soon as the response head arrives. The rest of the request body
+/// is then sent in the `background`.
 ///
 /// # Errors
 /// The task didn't respond.
@@ -68,15 +68,16 @@ pub(super) async fn send(
     }
 }
 
-/// Whether the task itself reset the stream or closed the connection. In the latter case, the stream's error only says
-/// that the connection is gone.
+/// Whether the task itself reset the stream or closed the connection. In the latter case, the
+/// stream's error only says that the connection is gone.
 fn is_rejection(sender: &mut SendRequest<Bytes>, error: &h2::Error) -> bool {
     let connection = sender.poll_ready(&mut Context::from_waker(Waker::noop()));
     error.is_remote() || matches!(connection, Poll::Ready(Err(error)) if error.is_remote())
 }
 
-/// Whether the server guarantees that it hasn't processed the request (RFC 9113, section 8.7). For example, nginx
-/// closes each connection after 1,000 requests and refuses any that are already on their way.
+/// Whether the server guarantees that it hasn't processed the request (RFC 9113, section 8.7). For
+/// example, nginx closes each connection after 1,000 requests and refuses any that are already on
+/// their way.
 fn is_refusal(error: &h2::Error) -> bool {
     let refusal = if error.is_go_away() { Code::NO_ERROR } else { Code::REFUSED_STREAM };
     error.is_remote() && error.reason() == Some(refusal)
@@ -99,11 +100,13 @@ struct ReplayBuffer {
 }
 
 impl Uploader {
-    /// Ready once the whole body has been sent or either side has aborted. The response shows which.
+    /// Ready once the whole body has been sent or either side has aborted. The response shows
+    /// which.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while !self.is_done && self.stream.poll_reset(context).is_pending() {
             self.is_done = match ready!(Pin::new(self.request.body_mut()).poll_frame(context)) {
-                // The first frames don't wait for flow-control capacity, so a small request goes out in one piece.
+                // The first frames don't wait for flow-control capacity, so a small request goes
+                // out in one piece.
                 Some(Ok(frame)) if self.sent.is_some() || self.has_room_for(&frame) => {
                     self.send(frame)
                 }
@@ -125,8 +128,8 @@ impl Uploader {
         Poll::Ready(())
     }
 
-    /// Whether there's flow-control capacity for a frame. Capacity is only reserved for data already in hand; otherwise
-    /// idle streams could tie up the whole connection window.
+    /// Whether there's flow-control capacity for a frame. Capacity is only reserved for data
+    /// already in hand; otherwise idle streams could tie up the whole connection window.
     fn has_room_for(&mut self, frame: &Frame<Bytes>) -> bool {
         let has_data = frame.data_ref().is_some_and(|data| !data.is_empty());
         self.stream.reserve_capacity(has_data.into());
@@ -147,8 +150,9 @@ impl Uploader {
         is_last || sent.is_err()
     }
 
-    /// Sends the rest of the body in the background, because the client may not read the response until it has finished
-    /// uploading. Dropping the returned sender without sending stops the upload immediately.
+    /// Sends the rest of the body in the background, because the client may not read the response
+    /// until it has finished uploading. Dropping the returned sender without sending stops the
+    /// upload immediately.
     fn continue_in(mut self, background: &TaskTracker) -> Option<oneshot::Sender<()>> {
         if self.is_done {
             return None;
@@ -172,7 +176,8 @@ impl Uploader {
         Some(responded)
     }
 
-    /// Restores the request to its unsent state. Returns `None` if the body was too large to buffer.
+    /// Restores the request to its unsent state. Returns `None` if the body was too large to
+    /// buffer.
     fn rewind(mut self) -> Option<Box<Request<Upload>>> {
         for frame in self.sent?.frames.into_iter().rev() {
             self.request.body_mut().put_back(frame);
@@ -182,8 +187,8 @@ impl Uploader {
 }
 
 impl ReplayBuffer {
-    /// Adds a deep copy of a frame, since a reference would pin its whole backing buffer. Returns `None` if the limit
-    /// is exceeded.
+    /// Adds a deep copy of a frame, since a reference would pin its whole backing buffer. Returns
+    /// `None` if the limit is exceeded.
     fn with(mut self, frame: &Frame<Bytes>) -> Option<Self> {
         self.bytes += FRAME_BYTES + frame.data_ref().map_or(0, Bytes::len);
         if self.bytes > REPLAY_BYTES_MAX {

@@ -1,5 +1,6 @@
-//! Traffic mirroring: copies requests to a service's new revision, so that it sees real traffic before it serves users.
-//! Clients don't wait for mirrored requests, the responses are discarded, and only the mirroring counters include them.
+//! Traffic mirroring: copies requests to a service's new revision, so that it sees real traffic
+//! before it serves users. Clients don't wait for mirrored requests, the responses are discarded,
+//! and only the mirroring counters include them.
 
 use super::upload::Upload;
 use super::upstream::{self, Target};
@@ -14,7 +15,8 @@ use warren_core::spec::ServiceName;
 
 /// Marks a request as mirrored, so that tasks can skip side effects that must only happen once.
 static MIRRORED: HeaderName = HeaderName::from_static("x-warren-mirror");
-/// Maximum number of in-flight mirrored requests per thread. If the new revision is slow, the excess is dropped.
+/// Maximum number of in-flight mirrored requests per thread. If the new revision is slow, the
+/// excess is dropped.
 const IN_FLIGHT_MAX: usize = 100;
 /// Timeout for the entire response. No client is waiting for it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,5 +1,6 @@
-//! Forwards HTTP requests. `server` serves clients, `route_lookup` finds a request's route, `forward` handles it, and
-//! `upstream` sends it to tasks. `mirror` mirrors requests to a service's new revision.
+//! Forwards HTTP requests. `server` serves clients, `route_lookup` finds a request's route,
+//! `forward` handles it, and `upstream` sends it to tasks. `mirror` mirrors requests to a service's
+//! new revision.
 
 mod basic_auth;
 mod client_stream;

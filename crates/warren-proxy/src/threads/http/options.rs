@@ -66,8 +66,8 @@ impl ResponseOptions {
             return;
         }
 
-        // The cookie grants nothing, and a Socket.IO client on another site needs it too. Browsers only allow that with
-        // TLS.
+        // The cookie grants nothing, and a Socket.IO client on another site needs it too. Browsers
+        // only allow that with TLS.
         let scope = if self.is_https { "SameSite=None; Secure" } else { "SameSite=Lax" };
         if let Ok(cookie) =
             HeaderValue::try_from(format!("{name}={task}; Path=/; HttpOnly; {scope}"))
@@ -95,7 +95,8 @@ fn set_header(headers: &mut HeaderMap, name: &str, value: &str) {
     }
 }
 
-/// Removes a route's path prefix from an origin-form request, and passes it on in `X-Forwarded-Prefix`.
+/// Removes a route's path prefix from an origin-form request, and passes it on in
+/// `X-Forwarded-Prefix`.
 pub(super) fn strip<B>(request: &mut Request<B>, prefix: &str) -> Result<(), Reason> {
     if prefix == "/" {
         return Ok(());
@@ -104,10 +105,12 @@ pub(super) fn strip<B>(request: &mut Request<B>, prefix: &str) -> Result<(), Rea
     // The request may encode the prefix differently, but it has as many segments.
     let segments = prefix.split('/').count();
     let rest = request.uri().path().splitn(segments + 1, '/').nth(segments);
-    // A task that redirects to its own path would otherwise send the client from `/api//evil.example` to that host.
+    // A task that redirects to its own path would otherwise send the client from
+    // `/api//evil.example` to that host.
     let rest = rest.unwrap_or_default().trim_start_matches(['/', '\\']);
 
-    // `/api/../api/x` belongs to the route, but without its prefix it would climb out of the task's root.
+    // `/api/../api/x` belongs to the route, but without its prefix it would climb out of the task's
+    // root.
     let decoded =
         rest.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
     if decoded.split(['/', '\\', ';']).any(|segment| segment == "..") {

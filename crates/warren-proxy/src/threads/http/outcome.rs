@@ -23,11 +23,13 @@ pub(in crate::threads) fn of_status(status: StatusCode) -> RequestOutcome {
     }
 }
 
-/// The outcome of a gRPC call, if these headers contain its status: either trailers or a trailers-only response.
+/// The outcome of a gRPC call, if these headers contain its status: either trailers or a
+/// trailers-only response.
 pub(super) fn of_grpc(headers: &HeaderMap) -> Option<RequestOutcome> {
     let status = headers.get("grpc-status")?;
-    // CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE and DATA_LOSS are server errors. UNIMPLEMENTED is
-    // gRPC's 404. A client that cancels its call resets the stream, and gets no status.
+    // CANCELLED, UNKNOWN, DEADLINE_EXCEEDED, INTERNAL, UNAVAILABLE and DATA_LOSS are server errors.
+    // UNIMPLEMENTED is gRPC's 404. A client that cancels its call resets the stream, and gets no
+    // status.
     Some(match status.as_bytes() {
         b"0" => RequestOutcome::Ok,
         b"1" | b"2" | b"4" | b"13" | b"14" | b"15" => RequestOutcome::ServerError,

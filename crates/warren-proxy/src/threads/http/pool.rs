@@ -1,7 +1,7 @@
 //! The per-thread pool of upstream connections.
 //!
-//! An HTTP/2 connection only serves one client address at a time. Many servers close the whole connection over a single
-//! bad header, so otherwise anyone could break other clients' streams.
+//! An HTTP/2 connection only serves one client address at a time. Many servers close the whole
+//! connection over a single bad header, so otherwise anyone could break other clients' streams.
 
 use super::upload::Upload;
 use h2::client::SendRequest;
@@ -18,10 +18,11 @@ use tokio::time::Instant;
 
 /// Maximum number of idle connections per address. They're left over from bursts, and close soon.
 const IDLE_MAX: usize = 1024;
-/// Maximum concurrent streams per HTTP/2 connection. Servers should allow at least 100 (RFC 9113, section 6.5.2).
+/// Maximum concurrent streams per HTTP/2 connection. Servers should allow at least 100 (RFC 9113,
+/// section 6.5.2).
 pub(super) const STREAMS_MAX: u32 = 100;
-/// Maximum number of requests over an HTTP/2 connection's lifetime. By default nginx refuses any beyond this, and those
-/// with a large body can't be replayed.
+/// Maximum number of requests over an HTTP/2 connection's lifetime. By default nginx refuses any
+/// beyond this, and those with a large body can't be replayed.
 const REQUESTS_MAX: u32 = 1000;
 
 /// Open connections to tasks.
@@ -53,8 +54,8 @@ pub(super) enum Connection {
 }
 
 impl Connection {
-    /// Aborts an exchange whose response completed before the task read the whole request. Otherwise the client would
-    /// wait for the task to read the rest, which it may never do.
+    /// Aborts an exchange whose response completed before the task read the whole request.
+    /// Otherwise the client would wait for the task to read the rest, which it may never do.
     pub(super) fn abort(self) {
         if let Self::Http1(Exclusive { driver, .. }) = self {
             driver.abort();
@@ -69,8 +70,8 @@ pub(super) struct Exclusive {
     pub(super) driver: AbortHandle,
     /// Whether later requests may use it.
     pub(super) is_shared: bool,
-    /// Whether it has carried an NTLM or Negotiate login. Those authenticate the connection instead of the request
-    /// (RFC 4559), so it then belongs to one client.
+    /// Whether it has carried an NTLM or Negotiate login. Those authenticate the connection instead
+    /// of the request (RFC 4559), so it then belongs to one client.
     pub(super) is_logged_in: bool,
 }
 
@@ -91,7 +92,8 @@ impl Stream {
         Self { sender, streams: Rc::default(), client, requests: 1, since: Instant::now() }
     }
 
-    /// Whether the connection can take another request right away. Some servers allow fewer streams than they should.
+    /// Whether the connection can take another request right away. Some servers allow fewer streams
+    /// than they should.
     fn is_usable(&mut self) -> bool {
         let open = Rc::strong_count(&self.streams) - 1;
         open < STREAMS_MAX as usize
@@ -199,7 +201,8 @@ impl Pool {
         }
     }
 
-    /// Adds a new HTTP/2 connection to the pool, so that the same client's other requests can be multiplexed on it.
+    /// Adds a new HTTP/2 connection to the pool, so that the same client's other requests can be
+    /// multiplexed on it.
     pub(super) fn share(&self, address: SocketAddrV4, stream: &Stream) {
         let mut all = self.http2.borrow_mut();
         all.entry(Key { address, client: Some(stream.client) }).or_default().push(stream.clone());

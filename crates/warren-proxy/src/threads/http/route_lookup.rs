@@ -1,5 +1,5 @@
-//! Routes requests on the shared ingress ports. Warren responds itself to ACME challenges, to requests that must be
-//! redirected, and to requests that match no route.
+//! Routes requests on the shared ingress ports. Warren responds itself to ACME challenges, to
+//! requests that must be redirected, and to requests that match no route.
 
 use super::exchange::Exchange;
 use super::headers;
@@ -51,7 +51,8 @@ pub(super) fn find_route<B>(
     let needs_https = !is_https && routes.tls(&host, ingress).is_some();
     let (scheme, target, text) = match &ingress.rules.redirect {
         None if !needs_https => return None,
-        // Falling back to plain HTTP would expose the passwords and cookies of a site that asked for TLS.
+        // Falling back to plain HTTP would expose the passwords and cookies of a site that asked
+        // for TLS.
         None if !certificates.covers(if ingress.host.is_catch_all() { "" } else { &host }) => {
             return Some(exchange.refuse(Reason::NoCertificate));
         }

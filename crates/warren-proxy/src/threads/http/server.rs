@@ -25,16 +25,16 @@ use warren_wire::internal::SocketUse;
 
 /// Maximum concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 200;
-/// The per-stream flow-control window, which limits how much of an upload is buffered until the task reads it. 256 KiB
-/// allows 5 MB/s from a client 50ms away.
+/// The per-stream flow-control window, which limits how much of an upload is buffered until the
+/// task reads it. 256 KiB allows 5 MB/s from a client 50ms away.
 const UPLOAD_WINDOW: u32 = 256 * 1024;
-/// The connection-level window. Without it, a few hundred clients could exhaust memory. Go's HTTP server uses the same
-/// limit, and so do Caddy and Traefik.
+/// The connection-level window. Without it, a few hundred clients could exhaust memory. Go's HTTP
+/// server uses the same limit, and so do Caddy and Traefik.
 const UPLOADS_WINDOW: u32 = 1024 * 1024;
 /// How much of a response is buffered until the client reads it.
 const RESPONSE_BUFFER: usize = 64 * 1024;
-/// How many streams a client may reset before Warren has accepted them. Beyond that the connection is closed, to
-/// mitigate HTTP/2 rapid reset (CVE-2023-44487).
+/// How many streams a client may reset before Warren has accepted them. Beyond that the connection
+/// is closed, to mitigate HTTP/2 rapid reset (CVE-2023-44487).
 const RESETS_MAX: usize = 20;
 
 /// Serves a client connection until it closes. `socket_use` is the kind of port that it arrived on.
@@ -52,7 +52,8 @@ pub(in crate::threads) async fn serve(
     let stream = ClientStream::new(stream, Arc::clone(&client.signals), is_http2, limits);
     let stream = TokioIo::new(stream);
     let service = service_fn(|request| {
-        // This can't wait until `handle` is polled: the stream must learn about the request immediately.
+        // This can't wait until `handle` is polled: the stream must learn about the request
+        // immediately.
         let exchange = Exchange::new(Rc::clone(&client), &request);
         let request = request.map(|body| Upload::new(body, Rc::clone(&exchange.progress)));
         // All three are boxed, because they're large and moved many times.
@@ -71,9 +72,9 @@ pub(in crate::threads) async fn serve(
             .serve_connection(stream, service);
         drive(&client, connection, |connection| connection.graceful_shutdown()).await
     } else {
-        // Don't enable `pipeline_flush`: hyper would buffer everything that a slow client hasn't read yet. With
-        // `writev` off, head and body still go out in one write. The buffer can grow beyond its limit, so heads have
-        // their own.
+        // Don't enable `pipeline_flush`: hyper would buffer everything that a slow client hasn't
+        // read yet. With `writev` off, head and body still go out in one write. The buffer can grow
+        // beyond its limit, so heads have their own.
         let connection = http1::Builder::new()
             .header_read_timeout(None::<Duration>)
             .max_buf_size(HEAD_MAX.into())
@@ -81,23 +82,25 @@ pub(in crate::threads) async fn serve(
             .writev(false)
             .serve_connection(stream, service)
             .with_upgrades();
-        // hyper's graceful shutdown would close an idle connection immediately, even with a request on its way.
-        // `ClientStream` and `handle` are more careful.
+        // hyper's graceful shutdown would close an idle connection immediately, even with a request
+        // on its way. `ClientStream` and `handle` are more careful.
         drive(&client, connection, |_| {}).await
     };
 
     if let Err(error) = result
         && error.is_parse()
     {
-        // hyper rejected the request. Only its error message distinguishes a bad URL from other parse errors.
+        // hyper rejected the request. Only its error message distinguishes a bad URL from other
+        // parse errors.
         let is_url = error.to_string().contains("URI");
         let reason = if is_url { Reason::BadUrl } else { Reason::BadRequest };
         client.worker.log(&client.port, &Entry::closed(client.address, reason));
     }
 }
 
-/// Drives a connection. If its port no longer routes anywhere or this process is retiring, `close` asks the client to
-/// reconnect. If there are too many clients, the connection is only closed while idle.
+/// Drives a connection. If its port no longer routes anywhere or this process is retiring, `close`
+/// asks the client to reconnect. If there are too many clients, the connection is only closed while
+/// idle.
 async fn drive<C: Future<Output = hyper::Result<()>>>(
     client: &Client,
     connection: C,

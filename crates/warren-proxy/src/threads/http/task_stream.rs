@@ -10,10 +10,10 @@ use tokio::net::TcpStream;
 pub(super) type TaskTransport =
     tokio_util::either::Either<TcpStream, Box<tokio_rustls::client::TlsStream<TcpStream>>>;
 
-/// An upstream connection that ignores write errors caused by the task closing it. Some tasks respond before reading
-/// the whole request, for example because it's too large, and then close. hyper would give up on the failed write and
-/// lose the response. So the rest of the request is discarded here, while reads return the response and then EOF. After
-/// that, writes fail as usual.
+/// An upstream connection that ignores write errors caused by the task closing it. Some tasks
+/// respond before reading the whole request, for example because it's too large, and then close.
+/// hyper would give up on the failed write and lose the response. So the rest of the request is
+/// discarded here, while reads return the response and then EOF. After that, writes fail as usual.
 pub(super) struct TaskStream {
     stream: TaskTransport,
     /// Whether a read has hit EOF.
@@ -47,7 +47,8 @@ impl AsyncRead for TaskStream {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.has_ended = read.is_ready() && buffer.filled().len() == before;
 
-        // Many servers close without TLS's `close_notify`. hyper still notices a truncated body of known length.
+        // Many servers close without TLS's `close_notify`. hyper still notices a truncated body of
+        // known length.
         match read {
             Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => {
                 Poll::Ready(Ok(()))

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// A request body being streamed to a task. The upstream connection owns it while sending, so its state is observed
-/// through [`Progress`].
+/// A request body being streamed to a task. The upstream connection owns it while sending, so its
+/// state is observed through [`Progress`].
 pub(super) struct Upload {
     /// `None` once exhausted, and for clones of bodyless requests.
     body: Option<Incoming>,
@@ -29,11 +29,12 @@ pub(super) struct Upload {
     gate: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
-/// How long a task may take to answer `Expect: 100-continue`, which some never do. curl and Go wait as long.
+/// How long a task may take to answer `Expect: 100-continue`, which some never do. curl and Go wait
+/// as long.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Holds back the body of `request` until the task sends `100 Continue`. hyper passes that on to the client when the
-/// body is first read, so a task can refuse an upload before it starts.
+/// Holds back the body of `request` until the task sends `100 Continue`. hyper passes that on to
+/// the client when the body is first read, so a task can refuse an upload before it starts.
 pub(super) fn await_continue(request: &mut Request<Upload>) {
     let continues = Arc::new(Notify::new());
     let notify = Arc::clone(&continues);

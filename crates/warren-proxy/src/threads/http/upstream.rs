@@ -22,23 +22,27 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio_util::task::TaskTracker;
 
-/// Maximum size of a request or response head. Other proxies allow from 8 KiB (nginx) to 60 KiB (Envoy).
+/// Maximum size of a request or response head. Other proxies allow from 8 KiB (nginx) to 60 KiB
+/// (Envoy).
 pub(super) const HEAD_MAX: u16 = u16::MAX;
-/// The maximum number of header fields in an HTTP/1 response. hyper's default of 100 is too few for applications that
-/// set many cookies or preload links. Requests keep the default: any other limit costs two allocations per message.
+/// The maximum number of header fields in an HTTP/1 response. hyper's default of 100 is too few for
+/// applications that set many cookies or preload links. Requests keep the default: any other limit
+/// costs two allocations per message.
 const HEADERS_MAX: usize = 1000;
 
-/// The per-stream flow-control window and send buffer for HTTP/2 upstreams. The connection window covers all streams,
-/// so that a few clients that don't read can't block the rest. 128 KiB allows 1 Gbit/s on a local network.
+/// The per-stream flow-control window and send buffer for HTTP/2 upstreams. The connection window
+/// covers all streams, so that a few clients that don't read can't block the rest. 128 KiB allows 1
+/// Gbit/s on a local network.
 const STREAM_WINDOW: u32 = 128 * 1024;
-/// `TCP_USER_TIMEOUT` for HTTP/2 upstreams. By default the kernel would retransmit for 15 minutes, during which new
-/// requests would keep using the connection to a dead machine.
+/// `TCP_USER_TIMEOUT` for HTTP/2 upstreams. By default the kernel would retransmit for 15 minutes,
+/// during which new requests would keep using the connection to a dead machine.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How many reset streams an HTTP/2 upstream connection remembers. By default h2 remembers only 50, for one second, and
-/// after 1,024 late frames for forgotten streams it closes the connection with all its requests.
+/// How many reset streams an HTTP/2 upstream connection remembers. By default h2 remembers only 50,
+/// for one second, and after 1,024 late frames for forgotten streams it closes the connection with
+/// all its requests.
 const CANCELED_REMEMBERED: usize = 1000;
-/// How many pooled connections a request tries before opening a new one. A task may close them, or refuse streams on
-/// them, at any time.
+/// How many pooled connections a request tries before opening a new one. A task may close them, or
+/// refuse streams on them, at any time.
 const REUSED_MAX: usize = 3;
 
 /// An upstream response body, over HTTP/1 or HTTP/2.
@@ -114,8 +118,8 @@ pub(super) async fn send(
     }
 }
 
-/// Completes if the task hasn't responded within `limit`. The attempt is counted as slow long before that; otherwise a
-/// version that never responds would look healthy for a minute.
+/// Completes if the task hasn't responded within `limit`. The attempt is counted as slow long
+/// before that; otherwise a version that never responds would look healthy for a minute.
 async fn timed_out(worker: &Worker, attempt: &Attempt, progress: &Progress, limit: Duration) {
     progress.stalled(limit.min(worker.limits.long_wait)).await;
     if let Some(silence) = worker.silence_threshold(attempt)
@@ -214,7 +218,8 @@ async fn handshake_http1(
     let (sender, connection) = http1::Builder::new()
         .max_buf_size(HEAD_MAX.into())
         .max_headers(HEADERS_MAX)
-        // RFC 9112 (section 5.2) lets a proxy unfold these, and section 5.1 tells it to remove such spaces.
+        // RFC 9112 (section 5.2) lets a proxy unfold these, and section 5.1 tells it to remove such
+        // spaces.
         .allow_obsolete_multiline_headers_in_responses(true)
         .allow_spaces_after_header_name_in_responses(true)
         .handshake::<_, Upload>(TokioIo::new(TaskStream::new(stream)))
@@ -227,7 +232,8 @@ async fn handshake_http1(
 }
 
 impl Connection {
-    /// Sends a request and returns the response head. The rest of the request body may be sent in the `background`.
+    /// Sends a request and returns the response head. The rest of the request body may be sent in
+    /// the `background`.
     pub(super) async fn send(
         &mut self,
         request: Box<Request<Upload>>,
@@ -238,8 +244,8 @@ impl Connection {
                 open.is_logged_in |= has_connection_login(request.headers());
                 let result = open.sender.try_send_request(*request).await;
 
-                // Don't reuse a connection after an HTTP/1.0 response: hyper then downgrades to HTTP/1.0, and drops
-                // request bodies of unknown length.
+                // Don't reuse a connection after an HTTP/1.0 response: hyper then downgrades to
+                // HTTP/1.0, and drops request bodies of unknown length.
                 let is_modern = |head: &Response<_>| head.version() == Version::HTTP_11;
                 open.is_shared &= result.as_ref().is_ok_and(is_modern);
 

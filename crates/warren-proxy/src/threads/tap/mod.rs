@@ -1,7 +1,7 @@
 //! Counts the HTTP/1 requests on a plain TCP port, so that rollouts can be judged by them.
 //!
-//! The tap only reads along. It never changes, delays or waits for a byte, and gives up on a connection at the first
-//! thing that it doesn't understand.
+//! The tap only reads along. It never changes, delays or waits for a byte, and gives up on a
+//! connection at the first thing that it doesn't understand.
 
 mod parser;
 
@@ -90,7 +90,8 @@ impl<'c> Tap<'c> {
         }
     }
 
-    /// Reads the bytes that one side has sent. An empty slice means that it has closed or reset the connection.
+    /// Reads the bytes that one side has sent. An empty slice means that it has closed or reset the
+    /// connection.
     pub(super) fn read(&mut self, side: Side, bytes: &[u8]) {
         if self.has_stopped {
             return;
@@ -169,8 +170,8 @@ impl Opening {
     }
 }
 
-/// Notes each request that hangs, so that it counts before its client gives up. `requests` is notified whenever the
-/// client has sent something. Never returns.
+/// Notes each request that hangs, so that it counts before its client gives up. `requests` is
+/// notified whenever the client has sent something. Never returns.
 pub(super) async fn watch_for_stalls(tap: &RefCell<Tap<'_>>, requests: &Notify) {
     let interval = tap.borrow().pipeline.worker.limits.stall / 3;
     loop {
@@ -191,7 +192,8 @@ impl Pipeline<'_> {
         self.is_reused = true;
     }
 
-    /// Logs the oldest request if it's slow or has failed. `status` is that of its response, if it has one.
+    /// Logs the oldest request if it's slow or has failed. `status` is that of its response, if it
+    /// has one.
     fn log(&self, status: Option<StatusCode>, reason: Option<Reason>) {
         let Some(exchange) = self.open.front() else { return };
         let (method, target) = exchange.request.split_once(' ').unwrap_or_default();
@@ -239,7 +241,8 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Returns whether the client has given up. One that half-closes right after its request still wants the response.
+    /// Returns whether the client has given up. One that half-closes right after its request still
+    /// wants the response.
     fn client_closed(&mut self) -> bool {
         let worker = self.worker;
         let Some(exchange) = self.open.front_mut() else { return true };
@@ -272,7 +275,8 @@ impl Pipeline<'_> {
         let Some(exchange) = self.open.front_mut() else { return };
         let is_cut_short = match exchange.response {
             Some(framing) => framing != Framing::UntilClose,
-            // A server may close an idle connection just as the next request arrives, and clients then retry.
+            // A server may close an idle connection just as the next request arrives, and clients
+            // then retry.
             None => exchange.waiting_since.is_some_and(|since| {
                 !self.is_reused || since.elapsed() >= self.worker.limits.give_up
             }),

@@ -1,7 +1,8 @@
 //! Finds the HTTP/1 messages in one direction of a connection (RFC 9112).
 //!
-//! Unlike httparse, it needs no copy of a head that arrives in pieces. It may also be lenient: the bytes are forwarded
-//! whatever it makes of them, so a disagreement with the task costs a count and can't smuggle a request.
+//! Unlike httparse, it needs no copy of a head that arrives in pieces. It may also be lenient: the
+//! bytes are forwarded whatever it makes of them, so a disagreement with the task costs a count and
+//! can't smuggle a request.
 
 use hyper::StatusCode;
 use std::io::BufRead as _;
@@ -21,7 +22,8 @@ pub(super) trait Visitor {
     /// The first [`LINE_MAX`] bytes of a header line.
     fn header(&mut self, _line: &[u8]) {}
 
-    /// The end of the head. Returns how the body is delimited, given what the headers have `declared`.
+    /// The end of the head. Returns how the body is delimited, given what the headers have
+    /// `declared`.
     fn head(&mut self, declared: Option<Framing>) -> Result<Framing, NotHttp>;
 
     /// The end of the message.

@@ -1,4 +1,5 @@
-//! HTTP/2 denial-of-service attacks. Each attacker loses its connection, and other clients are unaffected.
+//! HTTP/2 denial-of-service attacks. Each attacker loses its connection, and other clients are
+//! unaffected.
 
 use super::*;
 use http_body_util::{BodyExt, Empty, Full};
@@ -141,7 +142,8 @@ async fn delayed_rapid_reset_closes_the_connection() {
     serves_others(&engine).await;
 }
 
-/// Reads until a frame of this type and returns its payload, or `None` if the connection closes first.
+/// Reads until a frame of this type and returns its payload, or `None` if the connection closes
+/// first.
 async fn next(stream: &mut TcpStream, wanted: [u8; 2]) -> Option<Vec<u8>> {
     loop {
         let mut head = [0; 9];
@@ -195,7 +197,8 @@ async fn continuation_flood_closes_the_connection() {
     serves_others(&engine).await;
 }
 
-/// Opens a connection from `source` whose requests can't complete, because its flow control window is zero.
+/// Opens a connection from `source` whose requests can't complete, because its flow control window
+/// is zero.
 async fn stall(engine: &Engine, source: [u8; 4], requests: u32) -> TcpStream {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind((source, 0).into()).unwrap();

@@ -3,8 +3,8 @@
 use super::*;
 use socket2::{Domain, Socket, Type};
 
-/// Tasks of one revision on these nodes and loopback addresses, all with this port. Each test has its own second
-/// address, where no other test can have taken the port.
+/// Tasks of one revision on these nodes and loopback addresses, all with this port. Each test has
+/// its own second address, where no other test can have taken the port.
 fn route_to(engine: &Engine, port: u16, tasks: &[(u64, u8)]) {
     let at = |host: u8| SocketAddr::from(([127, 0, 0, host], port));
     let endpoints = (1..).zip(tasks).map(|(task, &(node, host))| Endpoint {

@@ -1,4 +1,5 @@
-//! Regression tests for bugs reported against other proxies. The comment above each test cites the reports.
+//! Regression tests for bugs reported against other proxies. The comment above each test cites the
+//! reports.
 
 use super::*;
 

@@ -104,8 +104,8 @@ impl Engine {
         engine
     }
 
-    /// Routes to these tasks. Each has its own revision with the same number, weighted by `weights` in thousandths. The
-    /// first revision is stable.
+    /// Routes to these tasks. Each has its own revision with the same number, weighted by `weights`
+    /// in thousandths. The first revision is stable.
     fn route_to(&self, tasks: &[(u32, SocketAddr)], weights: &[(u32, u16)]) {
         let endpoints = tasks.iter().map(|&(number, address)| endpoint(number, number, address));
         self.route_to_endpoints(endpoints.collect(), tasks, weights);
@@ -166,12 +166,14 @@ impl Engine {
         self.routing.store(routes(&view), routes(&view.cut_off()));
     }
 
-    /// Stops the proxy thread's clock, so that none of its timeouts expire. The test's own clock keeps running.
+    /// Stops the proxy thread's clock, so that none of its timeouts expire. The test's own clock
+    /// keeps running.
     async fn freeze_clock(&self) {
         let freeze = |worker: &Worker| {
             tokio::time::pause();
 
-            // Tokio auto-advances a paused clock unless a blocking task is running. This one ends with the thread.
+            // Tokio auto-advances a paused clock unless a blocking task is running. This one ends
+            // with the thread.
             let (alive, exited) = oneshot::channel::<()>();
             tokio::task::spawn_blocking(move || exited.blocking_recv());
             worker.background.spawn_local(async move {

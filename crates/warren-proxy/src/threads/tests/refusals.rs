@@ -22,8 +22,8 @@ fn engine() -> Engine {
     Engine::start("http2", &patient_limits())
 }
 
-/// Serves HTTP/2 with at most `streams` concurrent requests. After reading a request, it refuses it if `is_refused`
-/// returns true for its number on this connection, and otherwise echoes its body.
+/// Serves HTTP/2 with at most `streams` concurrent requests. After reading a request, it refuses it
+/// if `is_refused` returns true for its number on this connection, and otherwise echoes its body.
 async fn serve(stream: TcpStream, streams: u32, is_refused: fn(u32) -> bool) {
     let builder = Builder::new().max_concurrent_streams(streams).handshake(stream);
     let mut connection = builder.await.unwrap();
@@ -117,7 +117,8 @@ async fn other_client(engine: &Engine) -> Client {
     client
 }
 
-/// Like [`serve`], but a request for `/bad` closes the whole connection, as a long header does in nginx.
+/// Like [`serve`], but a request for `/bad` closes the whole connection, as a long header does in
+/// nginx.
 async fn serve_strictly(stream: TcpStream) {
     let mut connection = Builder::new().handshake(stream).await.unwrap();
     while let Some(Ok((request, response))) = connection.accept().await {

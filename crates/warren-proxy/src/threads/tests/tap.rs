@@ -3,7 +3,8 @@
 use super::*;
 use RequestOutcome::{ClientError, Connected, Ok, Reset, ServerError};
 
-/// Sends `request` through a plain port to a task that sends `response` and closes. Returns what was counted.
+/// Sends `request` through a plain port to a task that sends `response` and closes. Returns what
+/// was counted.
 async fn outcomes(request: &'static str, response: &'static str) -> Vec<RequestOutcome> {
     let engine = Engine::start("tcp", &patient_limits());
     let at = task(move |mut stream| async move {

@@ -1,7 +1,8 @@
-//! Checks that no approval and no hook is passed without being met (I11), whichever command moves the rollout.
+//! Checks that no approval and no hook is passed without being met (I11), whichever command moves
+//! the rollout.
 //!
-//! It compares the rollout before and after an entry with its own record of the hooks' responses, and doesn't use
-//! Warren's list of gates.
+//! It compares the rollout before and after an entry with its own record of the hooks' responses,
+//! and doesn't use Warren's list of gates.
 
 use crate::world::World;
 use crate::world::state::{AllowedCall, Checked, ensure};
@@ -73,7 +74,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that each hook of a point has allowed the rollout to go on, in `step` if that's given.
+    /// Checks that each hook of a point has allowed the rollout to go on, in `step` if that's
+    /// given.
     fn check_hooks(&self, rollout: &Rollout, on: HookPoint, step: Option<u32>) -> Checked {
         let hooks = rollout.settings.hooks.iter().filter(|hook| hook.on == on);
         let of_step = step.and_then(|step| rollout.steps[step as usize - 1].run.as_ref());

@@ -1,5 +1,5 @@
-//! Checks the invariants of rollouts (I1 to I21) that involve several log entries or the passing of time. The
-//! invariants of a single state are in [`warren_core::invariant`].
+//! Checks the invariants of rollouts (I1 to I21) that involve several log entries or the passing of
+//! time. The invariants of a single state are in [`warren_core::invariant`].
 //!
 //! Those say what Warren must not do. `promises` says what visitors and operators can count on.
 
@@ -123,8 +123,8 @@ fn service_of(command: &Command) -> Option<ServiceId> {
     Some(*service)
 }
 
-/// I10: the stable revision changes only when a rollout, or a complete service without a rollout, is accepted, or
-/// when it returns to its predecessor before that rollout has ended.
+/// I10: the stable revision changes only when a rollout, or a complete service without a rollout,
+/// is accepted, or when it returns to its predecessor before that rollout has ended.
 fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
     let accepts = matches!(
         command,
@@ -140,7 +140,8 @@ fn check_stable(was: &Service, now: &Service, command: &Command) -> Checked {
     )
 }
 
-/// I18: an ended rollout never changes, and is kept with its outcome. I20: a rollback can only end as a rollback.
+/// I18: an ended rollout never changes, and is kept with its outcome. I20: a rollback can only end
+/// as a rollback.
 fn check_ended(old_service: &Service, new_service: &Service) -> Checked {
     for old in &old_service.past {
         let kept = new_service.past.iter().find(|kept| kept.id == old.id);

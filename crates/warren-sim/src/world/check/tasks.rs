@@ -18,7 +18,8 @@ use warren_core::units::Weight;
 impl World {
     pub(super) fn check_tasks(&self, before: &State, command: &Command) -> Checked {
         match command {
-            // A replayed command must keep the state valid, but its plan is outdated, so these checks do not apply.
+            // A replayed command must keep the state valid, but its plan is outdated, so these
+            // checks do not apply.
             _ if self.outdated => Ok(()),
             Command::PlaceTasks { service, .. } => self.check_surge(*service),
             Command::DrainTasks { service, tasks, reason, .. } => {
@@ -105,9 +106,9 @@ impl World {
         self.check_target(before, found, tasks, reason)
     }
 
-    /// I3: there are never more tasks than the wanted number plus the surge. With two revisions side by side, in
-    /// a pause and in a rollback, the wanted number counts twice. Tasks that have left traffic only count if the old
-    /// task has to stop first.
+    /// I3: there are never more tasks than the wanted number plus the surge. With two revisions
+    /// side by side, in a pause and in a rollback, the wanted number counts twice. Tasks that have
+    /// left traffic only count if the old task has to stop first.
     fn check_surge(&self, id: ServiceId) -> Checked {
         if self.is_last_plan_unknown {
             return Ok(());
@@ -143,8 +144,8 @@ impl World {
         ensure(count <= max as usize, "I3: no more tasks than surge allows", about)
     }
 
-    /// I2: a planned stop leaves enough ready tasks, except for a drain past its deadline or of a shared volume's node.
-    /// With a traffic split, each revision keeps enough for its weight.
+    /// I2: a planned stop leaves enough ready tasks, except for a drain past its deadline or of a
+    /// shared volume's node. With a traffic split, each revision keeps enough for its weight.
     fn check_serving(&self, before: &State, service: &Service) -> Checked {
         let Mode::Replicated { replicas } = service.spec.mode else { return Ok(()) };
         let rollout = service.active_rollout();
@@ -225,22 +226,22 @@ impl World {
                 continue;
             }
 
-            // The leader waits for a silent DNS server until its node is down. By then its traffic lease has long
-            // expired.
+            // The leader waits for a silent DNS server until its node is down. By then its traffic
+            // lease has long expired.
             let deadlines = SilenceDeadlines::of(&self.state);
             self.check_forgotten(task.id, deadlines.given_up - TRAFFIC_LATE)?;
         }
         Ok(())
     }
 
-    /// I6, for a container that the cluster has given up on: it kept running until no client could reach it any more.
-    /// DNS servers whose traffic lease has expired do not count.
+    /// I6, for a container that the cluster has given up on: it kept running until no client could
+    /// reach it any more. DNS servers whose traffic lease has expired do not count.
     pub(in crate::world) fn check_left(&self, task: TaskId) -> Checked {
         self.check_forgotten(task, TRAFFIC_LEASE)
     }
 
-    /// Checks that no DNS server or cache returns a task any more. DNS servers without contact to a leader for
-    /// `silence` do not count.
+    /// Checks that no DNS server or cache returns a task any more. DNS servers without contact to a
+    /// leader for `silence` do not count.
     fn check_forgotten(&self, task: TaskId, silence: Duration) -> Checked {
         for node in self.nodes.values().filter(|node| node.up) {
             let resolver = &node.resolver;

@@ -12,15 +12,15 @@ use warren_core::time::millis;
 use warren_core::traffic::TRAFFIC_LEASE;
 use warren_core::units::Weight;
 
-/// The maximum time to inform DNS servers, in milliseconds. It covers two network hops and other work at the same
-/// moment.
+/// The maximum time to inform DNS servers, in milliseconds. It covers two network hops and other
+/// work at the same moment.
 const PROPAGATION_MS: u64 = 500;
 /// How long DNS answers may still contain an unready task, in milliseconds.
 const UNREADY_MS_MAX: u64 = 1_000;
 
 impl World {
-    /// I4, I5 and I8: a revision gets only as much traffic as it can carry, and a revision that is rolled back never
-    /// gets more.
+    /// I4, I5 and I8: a revision gets only as much traffic as it can carry, and a revision that is
+    /// rolled back never gets more.
     pub(super) fn check_split(&self, was: &Service, now: &Service) -> Checked {
         let Mode::Replicated { replicas } = now.spec.mode else { return Ok(()) };
         if was.split == now.split || now.deleting || replicas == 0 {
@@ -54,7 +54,8 @@ impl World {
         ready
     }
 
-    /// L3: after an immediate rollback, no DNS answer contains the failed revision once the traffic lease has passed.
+    /// L3: after an immediate rollback, no DNS answer contains the failed revision once the traffic
+    /// lease has passed.
     pub(super) fn note_rollback(&mut self, was: &Service, now: &Service) {
         let (Some(old), Some(new)) = (&was.rollout, &now.rollout) else { return };
         let Some(abort) = &new.abort else { return };
@@ -233,7 +234,8 @@ fn ready_count(ready: &BTreeMap<RevisionNumber, u32>, revision: RevisionNumber) 
     ready.get(&revision).copied().unwrap_or(0)
 }
 
-/// The traffic share of each revision in thousandths, from the traffic split or from equal shares per ready task.
+/// The traffic share of each revision in thousandths, from the traffic split or from equal shares
+/// per ready task.
 fn shares(
     service: &Service,
     ready: &BTreeMap<RevisionNumber, u32>,

@@ -36,8 +36,8 @@ pub(crate) struct AllowedCall {
     pub(in crate::world) url: HookUrl,
 }
 
-/// What an operator would have noted about a service. The promises are checked against this, so that they don't rely on
-/// what Warren remembers.
+/// What an operator would have noted about a service. The promises are checked against this, so
+/// that they don't rely on what Warren remembers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     /// What `warren service ls` and `warren why` last said.
@@ -56,7 +56,8 @@ pub(crate) struct Ledger {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ObservedRollout {
     pub(in crate::world) id: Option<RolloutId>,
-    /// Whether the service had replicas when the rollout began, or when an undecided one before it did.
+    /// Whether the service had replicas when the rollout began, or when an undecided one before it
+    /// did.
     pub(in crate::world) began_with_replicas: bool,
     /// Whether it's an update that has been neither accepted nor rolled back.
     pub(in crate::world) is_undecided: bool,

@@ -18,7 +18,8 @@ pub(crate) struct Conversions {
     pub(in crate::world) migrations: BTreeSet<TaskId>,
     /// What users have accepted for each service, since it last had nothing in progress.
     pub(in crate::world) accepted: BTreeMap<ServiceName, Consent>,
-    /// All that they have ever accepted. A retry repeats an earlier change, with the consent that this had.
+    /// All that they have ever accepted. A retry repeats an earlier change, with the consent that
+    /// this had.
     pub(in crate::world) ever_accepted: Consent,
 }
 

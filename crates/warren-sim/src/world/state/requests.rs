@@ -43,7 +43,8 @@ pub(crate) struct Requests {
     pub(in crate::world) repeats: BTreeMap<NodeId, Arc<RepeatFilter>>,
     /// The paths that have had a successful response.
     pub(in crate::world) worked: BTreeMap<Arc<str>, PageHistory>,
-    /// How each revision responds, for one path or all. There's at most one fault of each kind for each.
+    /// How each revision responds, for one path or all. There's at most one fault of each kind for
+    /// each.
     pub(in crate::world) faults: Vec<ResponseFault>,
     /// When each task that's warming up had its first request, in milliseconds.
     pub(in crate::world) first_requests: BTreeMap<TaskId, u64>,

@@ -25,11 +25,13 @@ pub(crate) struct Resolver {
     /// The last received answers.
     pub(crate) received: Arc<Answers>,
     pub(crate) answers: Arc<Answers>,
-    /// When the agent sent the last heartbeat that a leader acknowledged. The traffic lease starts at this time.
+    /// When the agent sent the last heartbeat that a leader acknowledged. The traffic lease starts
+    /// at this time.
     pub(crate) confirmed: u64,
     /// Whether an event is scheduled for the end of the traffic lease.
     pub(in crate::world) watched: bool,
-    /// The tasks that answers no longer contain, each with the time when the last cached answer expires.
+    /// The tasks that answers no longer contain, each with the time when the last cached answer
+    /// expires.
     pub(crate) expires: BTreeMap<TaskId, u64>,
 }
 

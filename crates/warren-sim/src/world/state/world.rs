@@ -113,13 +113,15 @@ pub(crate) struct World {
     pub(crate) delayed: Duration,
     /// Whether the current command was planned for an earlier state.
     pub(crate) outdated: bool,
-    /// Whether the leader planned without knowing the result of its last plan. It may then start one task too many.
+    /// Whether the leader planned without knowing the result of its last plan. It may then start
+    /// one task too many.
     pub(crate) is_last_plan_unknown: bool,
     pub(in crate::world) checker: Checker,
     pub(crate) broken: Option<Violation>,
 }
 
-/// The values that faults have set, for all tasks of a revision. Absent if the tasks do not report the metric.
+/// The values that faults have set, for all tasks of a revision. Absent if the tasks do not report
+/// the metric.
 pub(crate) type MetricValues = BTreeMap<(RevisionNumber, MetricName), Option<Amount>>;
 
 impl World {

@@ -1,8 +1,8 @@
-//! Tries every event in every phase of every strategy, by enumeration. The simulator checks its invariants throughout,
-//! and at the end every rollout has to finish once the faults are gone.
+//! Tries every event in every phase of every strategy, by enumeration. The simulator checks its
+//! invariants throughout, and at the end every rollout has to finish once the faults are gone.
 //!
-//! The outcomes of single events are golden tables in `test/data/outcomes`. `UPDATE_EXPECT=1` regenerates them; read the
-//! diff for anything that would surprise a user.
+//! The outcomes of single events are golden tables in `test/data/outcomes`. `UPDATE_EXPECT=1`
+//! regenerates them; read the diff for anything that would surprise a user.
 
 mod event;
 mod moments;
@@ -18,19 +18,23 @@ use warren_core::objects::service::Service;
 use warren_core::rollout::Kind;
 use warren_sim::Scenario;
 
-/// How long the consequences of an event are watched. That's more than any two deadlines of a [`Setup`] together.
+/// How long the consequences of an event are watched. That's more than any two deadlines of a
+/// [`Setup`] together.
 const WATCHED: Duration = Duration::from_secs(8 * 60);
 /// How often the operator polls for a missing approval.
 const POLL: Duration = Duration::from_secs(10);
 /// Watching continues for this many polls after the rollout has ended, in case another one starts.
 const QUIET_POLLS: u32 = 6;
-/// The times between the two events of a pair: before Warren has noticed the first, and after it has reacted.
+/// The times between the two events of a pair: before Warren has noticed the first, and after it
+/// has reacted.
 const GAPS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(40)];
-/// One pair in this many is tried, which takes about 15 minutes on two cores. It's prime, so that the sample doesn't
-/// fall into step with the number of events. `WARREN_SIM_STRIDE` overrides it, and `WARREN_SIM_FIRST` shifts it.
+/// One pair in this many is tried, which takes about 15 minutes on two cores. It's prime, so that
+/// the sample doesn't fall into step with the number of events. `WARREN_SIM_STRIDE` overrides it,
+/// and `WARREN_SIM_FIRST` shifts it.
 const PAIRS_STRIDE: usize = 7;
 
-/// Lets a rollout run its course, with an operator who only approves, and ends the freeze that it started in.
+/// Lets a rollout run its course, with an operator who only approves, and ends the freeze that it
+/// started in.
 fn watch(scenario: &mut Scenario) {
     let until = scenario.cluster().elapsed() + WATCHED;
     let mut quiet_polls = 0;

@@ -6,7 +6,8 @@ use warren_core::objects::service::Service;
 use warren_core::rollout::Phase;
 use warren_sim::Scenario;
 
-/// What each task reserves. A node has room for three, so the cluster holds both versions even without one node.
+/// What each task reserves. A node has room for three, so the cluster holds both versions even
+/// without one node.
 pub(super) const CPUS_PER_TASK: u32 = 20;
 pub(super) const TASKS_PER_CLUSTER: usize = 9;
 
@@ -69,7 +70,8 @@ impl Setup {
         let mut completed = moments.last().unwrap().scenario.clone();
         run(&mut completed, &["wait web completed", "rollback web"]);
 
-        // The other moments branch off when the new version has most of the traffic that it will get before the end.
+        // The other moments branch off when the new version has most of the traffic that it will
+        // get before the end.
         let mut serving = start;
         run(&mut serving, &["update web --image web:2 --failure-action pause"]);
         advance_to_traffic(&mut serving, self);

@@ -16,8 +16,8 @@ use maud::{Html, html};
 use warren_view::format::share;
 use warren_wire::v1::{self, RolloutOutcome, RolloutPhase};
 
-/// The field with the rollout that the form was rendered for. The cluster refuses the form if that is no longer the
-/// latest, so that nobody approves a version they haven't seen.
+/// The field with the rollout that the form was rendered for. The cluster refuses the form if that
+/// is no longer the latest, so that nobody approves a version they haven't seen.
 const ROLLOUT: &str = "rollout";
 /// The field with the step that the form was rendered for.
 const STEP: &str = "step";
@@ -124,7 +124,8 @@ impl Action {
         }
     }
 
-    /// Sends the form's request. It depends only on the form, so a double click sends the same request twice.
+    /// Sends the form's request. It depends only on the form, so a double click sends the same
+    /// request twice.
     async fn send(self, visit: &Visit, service_id: String) -> Result<(), Failure> {
         let fields = &visit.fields;
         let mut rollouts = visit.api().rollouts();
@@ -219,7 +220,8 @@ impl Action {
         }
     }
 
-    /// The form's fields other than the reason: the visitor's choice, and the rollout and step it applies to.
+    /// The form's fields other than the reason: the visitor's choice, and the rollout and step it
+    /// applies to.
     fn choices(self, visit: &Visit, rollout: &v1::Rollout, to: u32) -> Html {
         if self == Self::RollBack {
             return html! {

@@ -32,7 +32,8 @@ pub(super) struct Log {
     pub(super) problems: BTreeMap<(String, String), BTreeSet<String>>,
     /// The timestamp of the latest line read from each task.
     newest: BTreeMap<String, u64>,
-    /// A snapshot of `newest` from when the last stream started. That stream repeats lines up to these timestamps.
+    /// A snapshot of `newest` from when the last stream started. That stream repeats lines up to
+    /// these timestamps.
     known: BTreeMap<String, u64>,
 }
 
@@ -52,7 +53,8 @@ impl Log {
         self.known.clone_from(&self.newest);
     }
 
-    /// Forgets all tasks but these. Their lines cannot be read again, and those that were read stay.
+    /// Forgets all tasks but these. Their lines cannot be read again, and those that were read
+    /// stay.
     pub(super) fn retain_tasks(&mut self, tasks: &BTreeSet<&str>) {
         self.newest.retain(|id, _| tasks.contains(id.as_str()));
     }

@@ -1,4 +1,5 @@
-//! A service's logs: the output of all its tasks, including those that have exited, ordered by time.
+//! A service's logs: the output of all its tasks, including those that have exited, ordered by
+//! time.
 
 mod log;
 mod reader;
@@ -183,7 +184,8 @@ impl Logs {
         }
     }
 
-    /// Notes on which lines are shown and which are missing. `tasks` is the number of matching tasks.
+    /// Notes on which lines are shown and which are missing. `tasks` is the number of matching
+    /// tasks.
     fn notes(&self, tasks: usize, reader: &Reader) -> Html {
         let is_search = !self.filter.search.is_empty();
         html! {
@@ -270,7 +272,8 @@ mod tests {
         Logs::new("web".to_owned(), &Fields::parse(query.as_bytes()))
     }
 
-    /// The page with this query. The service has a task on each of two nodes, and the second node does not respond.
+    /// The page with this query. The service has a task on each of two nodes, and the second node
+    /// does not respond.
     async fn shown(query: &str) -> String {
         let api = fake_cluster::api(|call, request| {
             if call == "ListTasks" {

@@ -15,7 +15,8 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(4);
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// A poll ends once the stream has been idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(50);
-/// Maximum new lines per poll. Beyond that, the page skips ahead to the latest lines so that it never falls behind.
+/// Maximum new lines per poll. Beyond that, the page skips ahead to the latest lines so that it
+/// never falls behind.
 const POLL_LINES_MAX: usize = 10_000;
 /// Delay before requesting missing lines again.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
@@ -55,7 +56,8 @@ impl Reader {
         Self { log, has_skipped: false, is_late: false, live_stream: None, backlog_due }
     }
 
-    /// Adds the lines written since the last poll. The first poll reads the last `depth` lines of each task.
+    /// Adds the lines written since the last poll. The first poll reads the last `depth` lines of
+    /// each task.
     ///
     /// # Errors
     /// The cluster rejects the request or is unavailable.
@@ -72,7 +74,8 @@ impl Reader {
                 read(live_stream, &mut self.log, IDLE_TIMEOUT, POLL_TIMEOUT, POLL_LINES_MAX).await;
             let retry_at = match stop {
                 Ok(Stop::Timeout) => None,
-                // All tasks have exited, so retry later. Without any lines, don't wait: a task may be about to start.
+                // All tasks have exited, so retry later. Without any lines, don't wait: a task may
+                // be about to start.
                 Ok(Stop::End) if !self.log.is_new() => Some(Instant::now() + RETRY_DELAY),
                 // After an error, retry at once: another manager may respond.
                 Ok(Stop::End | Stop::LineLimit) | Err(_) => Some(Instant::now()),
@@ -129,7 +132,8 @@ async fn open(api: &Api, request: v1::LogsRequest) -> Result<Lines, Failure> {
     }
 }
 
-/// Adds up to `max_lines` lines to `log`, until the stream is idle for `idle_timeout` or `total_timeout` has elapsed.
+/// Adds up to `max_lines` lines to `log`, until the stream is idle for `idle_timeout` or
+/// `total_timeout` has elapsed.
 async fn read(
     lines: &mut Lines,
     log: &mut Log,
@@ -141,7 +145,8 @@ async fn read(
     let mut stop = Stop::LineLimit;
     for _ in 0..max_lines {
         let now = Instant::now();
-        // Check the deadline here too, because a stream that's always ready would never trigger the timeout.
+        // Check the deadline here too, because a stream that's always ready would never trigger the
+        // timeout.
         if now >= deadline {
             stop = Stop::Timeout;
             break;

@@ -1,5 +1,5 @@
-//! The rollout of a service: how much traffic each version gets, whether the new one is healthy, what happens next,
-//! and whether anybody has to act.
+//! The rollout of a service: how much traffic each version gets, whether the new one is healthy,
+//! what happens next, and whether anybody has to act.
 
 mod compare;
 mod endpoints;
@@ -27,7 +27,8 @@ use warren_wire::v1;
 
 /// How many of the last events the page shows.
 const MOMENTS_SHOWN: usize = 6;
-/// The phases that every step goes through, and what the headline repeats. They're only on the page with all events.
+/// The phases that every step goes through, and what the headline repeats. They're only on the page
+/// with all events.
 const ROUTINE: [&str; 6] = ["scaling", "promoting", "shifting", "holding", "gating", "rolled-back"];
 
 struct RolloutPage {
@@ -114,7 +115,8 @@ fn headline(visit: &Visit, data: &Data) -> Html {
     let rollout = &data.rollout;
     let summary = Summary::of(rollout);
     let class = class(summary.state);
-    // Without the health: it has counts, and a screen reader would read them aloud every ten seconds.
+    // Without the health: it has counts, and a screen reader would read them aloud every ten
+    // seconds.
     let announcement = [summary.state.label(), &summary.next, &summary.to_do].join(" ");
 
     html! {

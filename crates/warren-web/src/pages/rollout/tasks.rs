@@ -1,4 +1,5 @@
-//! The tasks of a service during a rollout: one row for each slot, with the old and the new task side by side.
+//! The tasks of a service during a rollout: one row for each slot, with the old and the new task
+//! side by side.
 
 use crate::pages::last_lines::LinesByTask;
 use maud::{Html, html};
@@ -11,9 +12,9 @@ const SLOTS_SHOWN: usize = 50;
 /// Maximum dead tasks whose last lines are shown. They usually die for the same reason.
 const DEAD_SHOWN: usize = 5;
 
-/// The tasks whose last lines help to find a fault: those that have died, and those of a version that was rolled back.
-/// Warren stops these, even if they have crashed before. A rejected task has never run, and the node of a lost one is
-/// gone.
+/// The tasks whose last lines help to find a fault: those that have died, and those of a version
+/// that was rolled back. Warren stops these, even if they have crashed before. A rejected task has
+/// never run, and the node of a lost one is gone.
 pub(super) fn dead<'a>(tasks: &'a [v1::Task], rollout: &v1::Rollout) -> Vec<&'a v1::Task> {
     let is_rollback = rollout.has_trigger();
     let was_rolled_back = |task: &v1::Task| {

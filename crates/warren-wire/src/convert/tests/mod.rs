@@ -256,7 +256,8 @@ fn encryption() -> impl Strategy<Value = Encryption> {
         .prop_map(|(wireguard, only)| Encryption { wireguard, only })
 }
 
-/// Any spec that a manager would store. Like every stored one, it has the steps of its profile instead of none.
+/// Any spec that a manager would store. Like every stored one, it has the steps of its profile
+/// instead of none.
 fn admitted_spec() -> impl Strategy<Value = ServiceSpec> {
     let admit = |spec| warren_manifest::parse(document(&spec)).ok();
     // Unboxed, the value tree overflows the stack of a debug build.

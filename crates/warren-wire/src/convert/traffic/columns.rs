@@ -1,5 +1,5 @@
-//! Endpoints as columns of numbers, which are much smaller than rows of text. The size matters, since a leader sends
-//! every task to every node.
+//! Endpoints as columns of numbers, which are much smaller than rows of text. The size matters,
+//! since a leader sends every task to every node.
 
 use crate::internal;
 use std::net::Ipv4Addr;
@@ -92,7 +92,8 @@ pub(super) fn split(mut columns: internal::Endpoints, max: usize) -> Vec<interna
     parts
 }
 
-/// Delta-encodes ascending task IDs: the first ID, followed by the difference between each ID and the previous one.
+/// Delta-encodes ascending task IDs: the first ID, followed by the difference between each ID and
+/// the previous one.
 #[must_use]
 pub fn steps(tasks: impl IntoIterator<Item = TaskId>) -> Vec<u64> {
     let mut last = 0;

@@ -1,5 +1,5 @@
-//! Compresses large traffic messages. The leader does that once for all nodes, whereas gRPC's own compression would
-//! repeat it for each connection.
+//! Compresses large traffic messages. The leader does that once for all nodes, whereas gRPC's own
+//! compression would repeat it for each connection.
 
 use crate::internal;
 use flate2::Compression;

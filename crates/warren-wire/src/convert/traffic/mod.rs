@@ -21,8 +21,8 @@ use warren_core::traffic::{
 };
 use warren_core::units::Weight;
 
-/// The maximum number of endpoints in one message, about 40 KiB before compression. A connection keeps a buffer as
-/// large as its largest message, and the leader has one connection for each node.
+/// The maximum number of endpoints in one message, about 40 KiB before compression. A connection
+/// keeps a buffer as large as its largest message, and the leader has one connection for each node.
 const ITEMS_PER_MESSAGE: usize = 4_000;
 /// How many endpoints take as much space as one published port or route.
 const ITEMS_PER_PORT: usize = 10;
@@ -129,8 +129,8 @@ fn split(mut traffic: internal::Traffic) -> Vec<internal::Traffic> {
     parts
 }
 
-/// Splits a service into parts that fit into messages. The first part has everything except the endpoints that the
-/// other parts add.
+/// Splits a service into parts that fit into messages. The first part has everything except the
+/// endpoints that the other parts add.
 fn split_service(mut service: internal::ServiceTraffic) -> Vec<internal::ServiceTraffic> {
     let parts = columns::split(service.endpoints.take().unwrap_or_default(), ITEMS_PER_MESSAGE);
     let continuation =
@@ -194,8 +194,8 @@ fn change(name: &str, old: &ServiceTraffic, new: &ServiceTraffic) -> internal::S
     }
 }
 
-/// The endpoints that are new or different in `new`, and the tasks that no longer serve. Both services order their
-/// endpoints by task ID, so one pass over both is enough.
+/// The endpoints that are new or different in `new`, and the tasks that no longer serve. Both
+/// services order their endpoints by task ID, so one pass over both is enough.
 fn endpoint_changes<'a>(
     old: &ServiceTraffic,
     new: &'a ServiceTraffic,

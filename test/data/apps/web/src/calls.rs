@@ -1,5 +1,5 @@
-//! As much of HTTP/2 (RFC 9113) and gRPC as a call without an end needs. Whatever a client calls, it gets a message ten
-//! times a second, until it cancels the call or the server is told to stop.
+//! As much of HTTP/2 (RFC 9113) and gRPC as a call without an end needs. Whatever a client calls,
+//! it gets a message ten times a second, until it cancels the call or the server is told to stop.
 
 use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind, Result, Write as _};
@@ -17,7 +17,8 @@ const STATUS_200: u8 = 0x88;
 const HEAD_BYTES: usize = 9;
 /// The largest frame that a client may send.
 const FRAME_BYTES_MAX: usize = 16 * 1024;
-/// A message: not compressed, four bytes long. With so few bytes, no client runs out of window while it reads.
+/// A message: not compressed, four bytes long. With so few bytes, no client runs out of window
+/// while it reads.
 const MESSAGE: &[u8] = b"\0\0\0\0\x04tick";
 
 /// The kinds of frames.
@@ -105,7 +106,8 @@ fn frame(kind: u8, flags: u8, call: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &call.to_be_bytes(), payload].concat()
 }
 
-/// A header without any compression (RFC 7541, section 6.2.2). Its name and its value have at most 126 bytes.
+/// A header without any compression (RFC 7541, section 6.2.2). Its name and its value have at most
+/// 126 bytes.
 fn header(name: &str, value: &str) -> Vec<u8> {
     let mut header = vec![0];
     for text in [name, value] {

@@ -20,7 +20,8 @@ pub(crate) struct Answer {
     pub(crate) body: Vec<u8>,
 }
 
-/// Fetches `http://HOST[:PORT][/PATH]` from the first address of the host that accepts a connection.
+/// Fetches `http://HOST[:PORT][/PATH]` from the first address of the host that accepts a
+/// connection.
 pub(crate) fn get(url: &str) -> Result<Answer> {
     let (host, port, path) = split(url)?;
     let mut last = Error::new(ErrorKind::NotFound, format!("{host} has no address"));

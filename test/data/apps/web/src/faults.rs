@@ -1,10 +1,11 @@
 //! The ways in which the server can be told to misbehave.
 
-/// Every fault, switched off by default. Set by environment (`FAULT_ERROR_RATE=0.1`) and, while it runs, by
-/// `POST /admin/faults` (`error_rate=0.1&latency_ms=50`).
+/// Every fault, switched off by default. Set by environment (`FAULT_ERROR_RATE=0.1`) and, while it
+/// runs, by `POST /admin/faults` (`error_rate=0.1&latency_ms=50`).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Faults {
-    /// The share of requests, 0 to 1, that get a 500. Spread evenly, not at random, so that a test can count on it.
+    /// The share of requests, 0 to 1, that get a 500. Spread evenly, not at random, so that a test
+    /// can count on it.
     pub(crate) error_rate: f64,
     /// Added to every request, in milliseconds.
     pub(crate) latency_ms: u64,
@@ -30,7 +31,8 @@ pub(crate) struct Faults {
     pub(crate) cache_used: f64,
 }
 
-/// The names of the faults, as in the admin form; in the environment they are upper case after `FAULT_`.
+/// The names of the faults, as in the admin form; in the environment they are upper case after
+/// `FAULT_`.
 pub(crate) const NAMES: [&str; 12] = [
     "error_rate",
     "latency_ms",

@@ -1,4 +1,5 @@
-//! As much of HTTP/1.1 as a demo server needs: requests with a length, answers with a length, kept connections.
+//! As much of HTTP/1.1 as a demo server needs: requests with a length, answers with a length, kept
+//! connections.
 
 use std::io::{Error, ErrorKind, Read, Result, Write};
 use std::time::{Duration, Instant};
@@ -7,7 +8,8 @@ use std::time::{Duration, Instant};
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// A request body; `/echo` gives it back, so it is also the largest answer.
 pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
-/// A client gets so long to send one whole request, so that a slow one cannot hold a thread for ever.
+/// A client gets so long to send one whole request, so that a slow one cannot hold a thread for
+/// ever.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// One request, read whole.
@@ -41,8 +43,8 @@ impl Request {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Refusal(pub(crate) u16, pub(crate) &'static str);
 
-/// Reads the next request; `buffer` holds what was read beyond the one before. `Ok(None)` where the client hung up
-/// between requests.
+/// Reads the next request; `buffer` holds what was read beyond the one before. `Ok(None)` where the
+/// client hung up between requests.
 pub(crate) fn read_request(
     stream: &mut impl Read,
     buffer: &mut Vec<u8>,

@@ -1,8 +1,10 @@
-//! A queue of items that a worker takes off: something real for a functional probe to make and a gauge to watch.
+//! A queue of items that a worker takes off: something real for a functional probe to make and a
+//! gauge to watch.
 
 use std::sync::Mutex;
 
-/// Beyond this the server refuses items, so that a stalled queue shows as errors before it eats the memory.
+/// Beyond this the server refuses items, so that a stalled queue shows as errors before it eats the
+/// memory.
 const QUEUED_MAX: usize = 10_000;
 
 #[derive(Default)]
@@ -18,7 +20,8 @@ pub(crate) struct Items {
 }
 
 impl Items {
-    /// Takes an item in and gives its number and the depth of the queue; `None` where the queue is full.
+    /// Takes an item in and gives its number and the depth of the queue; `None` where the queue is
+    /// full.
     pub(crate) fn add(&self) -> Option<(u64, usize)> {
         let mut queue = self.queue.lock().expect("no holder panics");
         if queue.queued == QUEUED_MAX {

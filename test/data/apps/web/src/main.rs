@@ -1,7 +1,8 @@
-//! The demo workload: a small HTTP server whose faults can be switched on, and the few tools that a test needs inside
-//! a container that has no shell.
+//! The demo workload: a small HTTP server whose faults can be switched on, and the few tools that a
+//! test needs inside a container that has no shell.
 //!
-//! One static binary with only the standard library and the kernel's signals, so that an image of it is one file.
+//! One static binary with only the standard library and the kernel's signals, so that an image of
+//! it is one file.
 //!
 //! ```text
 //! web [serve] [--version V]   serve HTTP on WARREN_ADDRESS:PORT (0.0.0.0:8080)

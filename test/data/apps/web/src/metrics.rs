@@ -1,5 +1,5 @@
-//! What `/metrics` says, in the Prometheus text form. Probes, metrics and the admin page are not counted: they would
-//! water down the error rate of what users ask for.
+//! What `/metrics` says, in the Prometheus text form. Probes, metrics and the admin page are not
+//! counted: they would water down the error rate of what users ask for.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,7 +12,8 @@ const BOUNDS_S: [f64; 12] = [0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 /// How long things took.
 #[derive(Default)]
 pub(crate) struct Histogram {
-    /// One per bound; each counts the times up to its own bound only, and they are added up when shown.
+    /// One per bound; each counts the times up to its own bound only, and they are added up when
+    /// shown.
     by_bound: [u64; BOUNDS_S.len()],
     total: u64,
     total_time: Duration,

@@ -1,7 +1,7 @@
 //! Asks the resolver of the container for IPv4 addresses.
 //!
-//! A static binary cannot use the C library's resolver, which loads modules when it runs. What a container has is two
-//! files, and one question over UDP is all that a test needs.
+//! A static binary cannot use the C library's resolver, which loads modules when it runs. What a
+//! container has is two files, and one question over UDP is all that a test needs.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -94,7 +94,8 @@ fn ask(server: SocketAddr, name: &str) -> Result<Vec<Ipv4Addr>> {
     let socket = UdpSocket::bind(any)?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(RESPONSE_TIME_MAX))?;
-    // The local port tells answers apart from those to other sockets; the id does so among the tries on this one.
+    // The local port tells answers apart from those to other sockets; the id does so among the
+    // tries on this one.
     let mut last = Error::from(ErrorKind::TimedOut);
     for id in 1..=TRIES {
         let id = u16::try_from(id).unwrap_or_default();

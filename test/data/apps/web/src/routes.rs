@@ -16,7 +16,8 @@ pub(crate) fn respond(server: &Server, request: &Request) -> Response {
     response
 }
 
-/// Probes, metrics and faults: not counted, and never made slow or failing by a fault that is for users.
+/// Probes, metrics and faults: not counted, and never made slow or failing by a fault that is for
+/// users.
 fn respond_to_operator(server: &Server, request: &Request) -> Option<Response> {
     let faults = server.faults();
     let version = &server.options.version;

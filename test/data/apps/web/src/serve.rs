@@ -1,4 +1,5 @@
-//! The server: one thread per connection, and the main thread, which keeps time and ends the process.
+//! The server: one thread per connection, and the main thread, which keeps time and ends the
+//! process.
 
 use std::io::{Result, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -25,7 +26,8 @@ const STACK_BYTES: usize = 128 * 1024;
 const TICK: Duration = Duration::from_millis(20);
 /// Items worked off in a tick: 1,000 a second, the rate that is called normal for this service.
 const ITEMS_PER_TICK: usize = 20;
-/// How long requests in flight may hold up the end; under the ten seconds that runtimes give by default.
+/// How long requests in flight may hold up the end; under the ten seconds that runtimes give by
+/// default.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(8);
 /// How long a connection that has not said a word holds up the end.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -34,12 +36,14 @@ const CRASH_CODE: u8 = 70;
 
 /// What the server was started with.
 pub(crate) struct Options {
-    /// Where to listen. A plain process shares the ports of its machine, so it uses its own loopback address,
-    /// `WARREN_ADDRESS`. A container listens on every address, because its `HEALTHCHECK` asks 127.0.0.1.
+    /// Where to listen. A plain process shares the ports of its machine, so it uses its own
+    /// loopback address, `WARREN_ADDRESS`. A container listens on every address, because its
+    /// `HEALTHCHECK` asks 127.0.0.1.
     pub(crate) address: IpAddr,
     /// `PORT`, else 8080; 0 takes a free one and prints it.
     pub(crate) port: u16,
-    /// `--version`, else `VERSION`, else `WARREN_VERSION`, which is the number of the revision, else `v1`.
+    /// `--version`, else `VERSION`, else `WARREN_VERSION`, which is the number of the revision,
+    /// else `v1`.
     pub(crate) version: String,
     /// `WARREN_TASK`; empty outside Warren.
     pub(crate) task: String,
@@ -192,8 +196,8 @@ impl Server {
         switched.hog = vec![1; faults.memory_mib.saturating_mul(1024 * 1024)];
     }
 
-    /// Whether this request is among the failing share. The n-th fails where the share of n passes a whole number:
-    /// a tenth fails the 10th, 20th, … of them.
+    /// Whether this request is among the failing share. The n-th fails where the share of n passes
+    /// a whole number: a tenth fails the 10th, 20th, … of them.
     pub(crate) fn is_this_one_to_fail(&self, rate: f64) -> bool {
         if rate <= 0.0 {
             return false;
@@ -238,7 +242,8 @@ impl Server {
     }
 
     fn begin(self: &Arc<Self>, stream: TcpStream) {
-        // From here on: who has got through to us is answered, also where we are told to stop before a word was read.
+        // From here on: who has got through to us is answered, also where we are told to stop
+        // before a word was read.
         let connections = {
             let mut load = self.load.lock().expect("no holder panics");
             load.connections += 1;
@@ -332,7 +337,8 @@ impl Server {
         }
     }
 
-    /// Takes who is in the queue already, then nobody any more, and waits for the requests in flight, but not for ever.
+    /// Takes who is in the queue already, then nobody any more, and waits for the requests in
+    /// flight, but not for ever.
     fn drain(self: &Arc<Self>, listener: &TcpListener) {
         // To shut a socket that listens is to cut off who waits in its queue.
         if listener.set_nonblocking(true).is_ok() {

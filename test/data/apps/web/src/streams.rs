@@ -1,5 +1,6 @@
-//! Answers that take long. `/events` sends an event ten times a second, and `/socket` is a WebSocket that returns every
-//! message. They last until the client hangs up or the server is told to stop. `/v1/chat/completions` sends tokens.
+//! Answers that take long. `/events` sends an event ten times a second, and `/socket` is a
+//! WebSocket that returns every message. They last until the client hangs up or the server is told
+//! to stop. `/v1/chat/completions` sends tokens.
 
 use std::io::{ErrorKind, Read as _, Result, Write as _};
 use std::net::TcpStream;

@@ -1,5 +1,6 @@
-//! A stand-in for a server of language models. `POST /v1/chat/completions` streams an answer token by token. The answer
-//! means nothing, so no model has to be downloaded. The metrics have the names of vLLM.
+//! A stand-in for a server of language models. `POST /v1/chat/completions` streams an answer token
+//! by token. The answer means nothing, so no model has to be downloaded. The metrics have the names
+//! of vLLM.
 
 use std::fmt::Write as _;
 use std::io::{Result, Write as _};
@@ -70,7 +71,8 @@ impl Model {
         Running(self)
     }
 
-    /// What `/metrics` says about the model. `cache_used` is the share of the cache that no answer needs.
+    /// What `/metrics` says about the model. `cache_used` is the share of the cache that no answer
+    /// needs.
     pub(crate) fn page(&self, version: &str, cache_used: f64) -> String {
         let state = self.state();
         let mut page = String::new();
@@ -104,7 +106,8 @@ impl Model {
     }
 }
 
-/// Sends the answer to a request. If the server is told to stop, it cuts the answer off, as vLLM does by default.
+/// Sends the answer to a request. If the server is told to stop, it cuts the answer off, as vLLM
+/// does by default.
 pub(crate) fn respond(server: &Server, question: &[u8], stream: &mut TcpStream) -> Result<()> {
     let (mut last, faults, length) = (Instant::now(), server.faults(), length(question));
     let _running = server.model.begin();

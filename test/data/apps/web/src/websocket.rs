@@ -1,4 +1,5 @@
-//! As much of the WebSocket protocol (RFC 6455) as an echo needs: the handshake, and messages of one short frame.
+//! As much of the WebSocket protocol (RFC 6455) as an echo needs: the handshake, and messages of
+//! one short frame.
 
 use std::io::{Error, ErrorKind, Result};
 
@@ -16,8 +17,8 @@ pub(crate) fn accept(key: &str) -> String {
     base64(&sha1(format!("{key}{SUFFIX}").as_bytes()))
 }
 
-/// Takes the next frame out of `buffer`, and returns the same message as a server sends it. `None` if the frame is not
-/// complete.
+/// Takes the next frame out of `buffer`, and returns the same message as a server sends it. `None`
+/// if the frame is not complete.
 pub(crate) fn reply(buffer: &mut Vec<u8>) -> Result<Option<Vec<u8>>> {
     // The rest begins with four bytes that mask the message.
     let [kind, length, rest @ ..] = &buffer[..] else { return Ok(None) };

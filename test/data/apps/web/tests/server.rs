@@ -217,7 +217,8 @@ fn a_call_gets_messages_until_the_server_is_told_to_stop() {
     let mut web = start(&[]);
     let mut stream = TcpStream::connect(&web.address).expect("it accepts");
     stream.set_read_timeout(Some(DEADLINE)).expect("a time-out");
-    // The beginning of HTTP/2, the default settings, and a call whose headers the server does not read.
+    // The beginning of HTTP/2, the default settings, and a call whose headers the server does not
+    // read.
     let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     stream.write_all(begin).expect("it reads");
     stream.write_all(b"\0\0\0\x01\x05\0\0\0\x01").expect("it reads");

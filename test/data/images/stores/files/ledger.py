@@ -1,7 +1,8 @@
 """Keeps a ledger in /data: `ledger.py write|check postgres|mariadb|sqlite|lmdb`.
 
-Transaction N adds row N, and sets one of the first ten rows to N. `write` prints each N once it's committed. `check`
-fails unless the data is exactly what some transaction has left, and prints that N.
+Transaction N adds row N, and sets one of the first ten rows to N. `write` prints each N once it's
+committed. `check` fails unless the data is exactly what some transaction has left, and prints that
+N.
 """
 
 import glob

@@ -1,7 +1,7 @@
 """A site with data, for tests/e2e/apps/visitors.
 
-FAULT lists what it does wrong or unusually, separated by spaces. Its notes are in PostgreSQL if DB_HOST is set, in
-files with the fault `uploads`, and otherwise in SQLite.
+FAULT lists what it does wrong or unusually, separated by spaces. Its notes are in PostgreSQL if
+DB_HOST is set, in files with the fault `uploads`, and otherwise in SQLite.
 """
 
 import http.server

@@ -1,5 +1,5 @@
-//! Measures how quickly a canary that returns errors is rolled back, with a real node and real requests. Then measures
-//! what the canaries of a thousand services cost the leader.
+//! Measures how quickly a canary that returns errors is rolled back, with a real node and real
+//! requests. Then measures what the canaries of a thousand services cost the leader.
 //!
 //! [`tables`] has the measurements with simulated requests.
 
@@ -33,7 +33,8 @@ const HELD_MS: u64 = 600_000;
 const ERRORS: (&str, &str) = ("0.001", "0.5");
 /// The number of tasks of the stable version.
 const TASKS: u32 = 3;
-/// The number of clients, and the time between two requests of each. Together, they send 200 requests per second.
+/// The number of clients, and the time between two requests of each. Together, they send 200
+/// requests per second.
 const CLIENTS: u32 = 20;
 const PACE: Duration = Duration::from_millis(100);
 /// The minimum request rate, per second, for the result to count.
@@ -83,7 +84,8 @@ async fn roll_back_canaries() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a canary that must be rolled back. Returns the seconds from its first response to its last.
+/// Starts a canary that must be rolled back. Returns the seconds from its first response to its
+/// last.
 async fn roll_back(web: &Web, version: &'static str, responses: &Answers) -> anyhow::Result<f64> {
     let steps = steps(&[(SHARE, HELD_MS), (100, 0)]);
     let change = Change {

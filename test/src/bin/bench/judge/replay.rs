@@ -1,5 +1,5 @@
-//! Replays the requests of simulated rollouts through the judge, as the leader does. `test/suites/judge/traffic.py` describes
-//! their format.
+//! Replays the requests of simulated rollouts through the judge, as the leader does.
+//! `test/suites/judge/traffic.py` describes their format.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,13 +11,14 @@ use warren_core::id::{NodeId, RevisionNumber, TaskId};
 use warren_core::spec::ServiceName;
 use warren_core::units::Weight;
 
-/// The number of stable tasks. Each runs on a node of its own. The new tasks run on the first of these nodes.
+/// The number of stable tasks. Each runs on a node of its own. The new tasks run on the first of
+/// these nodes.
 pub(super) const STABLE: usize = 10;
-/// The cells between the start of the rollout and the first request to a new task. By default, it has to be ready for
-/// 10 s. They look like the last ones before the rollout.
+/// The cells between the start of the rollout and the first request to a new task. By default, it
+/// has to be ready for 10 s. They look like the last ones before the rollout.
 const START: usize = 5;
-/// The judge's number of the simulation's first bucket. The simulation's buckets start from 4 ms, and the judge's from
-/// 4.096 ms. So all latencies are 2 % higher than in the design.
+/// The judge's number of the simulation's first bucket. The simulation's buckets start from 4 ms,
+/// and the judge's from 4.096 ms. So all latencies are 2 % higher than in the design.
 const FIRST_BUCKET: usize = 97;
 
 /// A service with a new version, and one proxy that sends requests to it.
@@ -75,8 +76,9 @@ impl Service {
         })
     }
 
-    /// Judges a rollout. `before` has the requests before it, in at least [`START`] cells. Returns the number of cells
-    /// from the first request to a new task until the rollback, or `None` if there is none.
+    /// Judges a rollout. `before` has the requests before it, in at least [`START`] cells. Returns
+    /// the number of cells from the first request to a new task until the rollback, or `None` if
+    /// there is none.
     pub(super) fn judge(&mut self, before: &[u16], requests: &[u16]) -> Option<usize> {
         let (metric, new_tasks, reports) = (self.metric, self.new_tasks, &mut self.reports);
         let before = before.chunks_exact(STABLE * width(metric));

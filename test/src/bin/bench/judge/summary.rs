@@ -2,7 +2,8 @@
 
 use serde::Deserialize;
 
-/// The significance threshold, in standard deviations. One comparison in 1,000 exceeds it by chance.
+/// The significance threshold, in standard deviations. One comparison in 1,000 exceeds it by
+/// chance.
 const CHANCE: f64 = 3.1;
 
 /// What one judge decided in the rollouts of a row.
@@ -76,7 +77,8 @@ impl Summary {
         is_more(self.found, design.found, (self.rollouts, design.rollouts))
     }
 
-    /// The text for `docs/reference/statistics.md`. For a good version, each rollback is a false alarm.
+    /// The text for `docs/reference/statistics.md`. For a good version, each rollback is a false
+    /// alarm.
     pub(super) fn text(&self, has_fault: bool) -> String {
         if !has_fault {
             return percent(self.found);
@@ -93,8 +95,8 @@ impl Summary {
     }
 }
 
-/// Whether one percentage is significantly higher than another, by a two-proportion z-test. `rollouts` is each one's
-/// sample size.
+/// Whether one percentage is significantly higher than another, by a two-proportion z-test.
+/// `rollouts` is each one's sample size.
 fn is_more(ours: f64, theirs: f64, rollouts: (f64, f64)) -> bool {
     let (n, m) = rollouts;
     let both = (ours * n + theirs * m) / (n + m);
@@ -111,7 +113,8 @@ fn percent(value: f64) -> String {
 mod tests {
     use super::*;
 
-    /// A tenth of the rollouts is not rolled back. The others take 2, 4, 6 … seconds, and `late` seconds more.
+    /// A tenth of the rollouts is not rolled back. The others take 2, 4, 6 … seconds, and `late`
+    /// seconds more.
     fn decisions(late: f64) -> Decisions {
         let mut decisions = Decisions::default();
         for number in 1..=500_u32 {

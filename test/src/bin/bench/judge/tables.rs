@@ -1,5 +1,5 @@
-//! `bench judge-tables` repeats the measurements from the judge's design with the shipped judge, and marks the rows
-//! where it does worse.
+//! `bench judge-tables` repeats the measurements from the judge's design with the shipped judge,
+//! and marks the rows where it does worse.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::num::NonZero;
@@ -47,7 +47,8 @@ struct Wanted<'a> {
 struct Row {
     metric: Metric,
     traffic: String,
-    /// The percentage of errors of the new version, or how many times slower it is. Absent for a good version.
+    /// The percentage of errors of the new version, or how many times slower it is. Absent for a
+    /// good version.
     fault: Option<f64>,
     /// The new version's traffic weight, in percent.
     share: u16,

@@ -27,7 +27,8 @@ pub(super) const GRPC: Kind = (
 
 /// Sends as many requests as possible for five seconds, on 64 connections.
 pub(super) const FIVE_SECONDS: &[&str] = &["--duration=5", "--clients=64"];
-/// Sends one request on each of 4,000 new connections, which is as many as a port's listen backlog holds.
+/// Sends one request on each of 4,000 new connections, which is as many as a port's listen backlog
+/// holds.
 pub(super) const NEW_CONNECTIONS: &[&str] = &["--requests=4000", "--clients=4000"];
 /// Sends a single request.
 pub(super) const ONCE: &[&str] = &["--requests=1", "--clients=1", "--threads=1"];

@@ -1,5 +1,6 @@
-//! Compares published ports and a route with other proxies. All forward to the same tasks of a service with a
-//! canary at 10 %. These tasks are nginx servers, and share this machine with the proxies and with the clients.
+//! Compares published ports and a route with other proxies. All forward to the same tasks of a
+//! service with a canary at 10 %. These tasks are nginx servers, and share this machine with the
+//! proxies and with the clients.
 
 mod h2load;
 mod peers;
@@ -28,7 +29,8 @@ use crate::process::{children, cpu_seconds, resident_mib};
 use crate::{Figure, Unit, median, row, say, switch};
 use peers::Peer;
 
-/// How many times each proxy is measured, interleaved with the others. Single runs vary by about 10%.
+/// How many times each proxy is measured, interleaved with the others. Single runs vary by about
+/// 10%.
 const RUNS: usize = 5;
 /// The number of idle connections in the memory measurement.
 const IDLE: u32 = 10_000;
@@ -40,7 +42,8 @@ const FILES: u64 = 16_384;
 const HELD: Duration = Duration::from_secs(3600);
 /// The number of traffic switches.
 const SWITCHES: usize = 4;
-/// The connections on which requests are sent during a switch. Each thread of the data plane gets some.
+/// The connections on which requests are sent during a switch. Each thread of the data plane gets
+/// some.
 const CLIENTS: usize = 8;
 /// The pause between a client's requests. Without it, they would starve the node of CPU.
 const PACE: Duration = Duration::from_millis(1);
@@ -60,8 +63,8 @@ const HOST: &str = "web.example";
 /// The port of the tasks that speaks gRPC.
 const TASK_GRPC_PORT: u16 = 8081;
 
-/// The tasks' command: an nginx that responds to every request with its version, and to every gRPC call with success.
-/// It runs as a single process, so killing it leaves nothing behind.
+/// The tasks' command: an nginx that responds to every request with its version, and to every gRPC
+/// call with success. It runs as a single process, so killing it leaves nothing behind.
 const TASK: &str = r#"#!/bin/sh
 echo "
 daemon off;
@@ -159,7 +162,8 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Creates a service with a task for each core. Its HTTP port is published for HTTP and for TCP, and has a route.
+/// Creates a service with a task for each core. Its HTTP port is published for HTTP and for TCP,
+/// and has a route.
 async fn create(node: &Node, certificate: &str) -> anyhow::Result<Web> {
     let said = node.command_with_input(&["secret", "create", "web-tls"], certificate).await?;
     ensure!(said.code == Some(0), "{said:#?}");
@@ -216,7 +220,8 @@ async fn compare(node: &Node, web: &Web, ours: &Proxy, certificate: &str) -> any
     Ok(())
 }
 
-/// Measures what it costs to count the requests on a TCP port. The tap gives up at a target in absolute form.
+/// Measures what it costs to count the requests on a TCP port. The tap gives up at a target in
+/// absolute form.
 pub(crate) async fn tap_cost() -> anyhow::Result<()> {
     if !peers::are_installed() {
         say(&format!("| (the tap is not measured without `{}`) | | | | |", peers::INSTALL));
@@ -261,7 +266,8 @@ fn report(what: &str, proxies: &[&Proxy; 5], figures: [Figure; 5], aim: &str) {
     }
 }
 
-/// Starts a canary that keeps a tenth of the traffic. Returns the addresses of all tasks, with their weights.
+/// Starts a canary that keeps a tenth of the traffic. Returns the addresses of all tasks, with
+/// their weights.
 async fn hold_canary(web: &Web) -> anyhow::Result<Vec<(String, usize)>> {
     let config = Settings {
         steps: steps(&[(10, HELD.as_secs() * 1000), (100, 0)]),
@@ -301,7 +307,8 @@ async fn idle(proxies: &[&Proxy; 5]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens a connection and sends one request on it. Proxies may close a connection that never had any.
+/// Opens a connection and sends one request on it. Proxies may close a connection that never had
+/// any.
 async fn used_connection(address: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n").await?;
@@ -366,8 +373,8 @@ impl Proxy {
     }
 }
 
-/// Moves all traffic to another version and back. Returns the milliseconds from the log entry that moved it to the old
-/// version's last response.
+/// Moves all traffic to another version and back. Returns the milliseconds from the log entry that
+/// moved it to the old version's last response.
 async fn switch_version(web: &Web, address: SocketAddr, round: usize) -> anyhow::Result<f64> {
     web.update(&switch::change(round)).await?;
     web.asked(0).await?;
@@ -380,7 +387,8 @@ async fn switch_version(web: &Web, address: SocketAddr, round: usize) -> anyhow:
     Ok(1000.0 * last.saturating_duration_since(proposed).as_secs_f64())
 }
 
-/// Sends requests on one connection until the old version stops responding. Returns when it last did.
+/// Sends requests on one connection until the old version stops responding. Returns when it last
+/// did.
 async fn last_old_response(address: SocketAddr) -> anyhow::Result<Instant> {
     let mut client = Client::new(address);
     let mut last = Instant::now();

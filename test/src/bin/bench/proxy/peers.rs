@@ -1,5 +1,6 @@
-//! Other proxies, configured to do the work of published ports and a route. They forward to the same tasks with the
-//! same weights. nginx and haproxy add the same six headers as Warren, Traefik six of its own, and Caddy three.
+//! Other proxies, configured to do the work of published ports and a route. They forward to the
+//! same tasks with the same weights. nginx and haproxy add the same six headers as Warren, Traefik
+//! six of its own, and Caddy three.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -19,8 +19,8 @@ pub(super) struct Load {
     pub(super) trouble: Option<String>,
 }
 
-/// Sends requests to `address`, with additional `options` of `wrk`. It uses half of the cores, so that the others have
-/// some left.
+/// Sends requests to `address`, with additional `options` of `wrk`. It uses half of the cores, so
+/// that the others have some left.
 pub(super) async fn run(address: SocketAddr, options: &[&str]) -> anyhow::Result<Load> {
     let threads = (super::cores() / 2).clamp(1, 64).to_string();
     let mut wrk = Command::new("wrk");

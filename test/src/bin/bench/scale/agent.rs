@@ -1,9 +1,10 @@
-//! One simulated node. It speaks the agent's side of the session protocol over a real connection, but its tasks only
-//! pretend to run.
+//! One simulated node. It speaks the agent's side of the session protocol over a real connection,
+//! but its tasks only pretend to run.
 //!
-//! The agent keeps its assignments and checks their digest. It responds to every change, sends heartbeats, and resends
-//! its tasks' statuses until the leader acknowledges them. It has no runtime, probes or DNS server, and only reads the
-//! epoch from the traffic data. If the leader asks for requests or metrics, it reports the same ones every time.
+//! The agent keeps its assignments and checks their digest. It responds to every change, sends
+//! heartbeats, and resends its tasks' statuses until the leader acknowledges them. It has no
+//! runtime, probes or DNS server, and only reads the epoch from the traffic data. If the leader
+//! asks for requests or metrics, it reports the same ones every time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,12 +35,13 @@ use warren_wire::status::LEADER;
 
 use super::fleet::{LABEL, Shared};
 
-/// The real agent's intervals for batching statuses, resending unacknowledged ones, and reconnecting to a manager.
+/// The real agent's intervals for batching statuses, resending unacknowledged ones, and
+/// reconnecting to a manager.
 const COALESCE: Duration = Duration::from_millis(200);
 const RESEND: Duration = Duration::from_secs(60);
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The real agent's limits: the timeout for the response to Hello, and the session length after which it reconnects
-/// quickly.
+/// The real agent's limits: the timeout for the response to Hello, and the session length after
+/// which it reconnects quickly.
 const WELCOME_TIME_MAX: Duration = Duration::from_secs(20);
 const SETTLED: Duration = Duration::from_secs(10);
 /// The timeout of a join. It allows for thousands of joins at the same time.
@@ -281,7 +283,8 @@ impl Agent {
         Ok((say, inbound, Duration::from_millis(welcome.lease_ms.max(100))))
     }
 
-    /// Resets everything that the leader acknowledged, after a session ended or could not be opened.
+    /// Resets everything that the leader acknowledged, after a session ended or could not be
+    /// opened.
     fn left(&mut self) {
         let counts = &self.shared.counts;
         counts.acknowledged.fetch_sub(self.acknowledged.len(), Ordering::Relaxed);
@@ -321,7 +324,8 @@ impl Agent {
                 let TrafficHead { epoch, more, digest } = prost::Message::decode(bytes)?;
                 if !more {
                     self.traffic_epoch = epoch;
-                    // The agent does not compute this digest, because it does not keep the traffic data.
+                    // The agent does not compute this digest, because it does not keep the traffic
+                    // data.
                     self.hello.traffic_digest = digest.to_vec();
                 }
                 let applied =
@@ -343,7 +347,8 @@ impl Agent {
         })
     }
 
-    /// Accepts assignments like the real agent: only if their digest is the one that the leader sent.
+    /// Accepts assignments like the real agent: only if their digest is the one that the leader
+    /// sent.
     fn take(&mut self, next: Assignments, revision: u64, wanted: &[u8]) -> anyhow::Result<Say> {
         let digest = digest(&next);
         ensure!(digest == wanted, "the digest of revision {revision} does not match");
@@ -432,8 +437,8 @@ impl Agent {
     }
 }
 
-/// A task's status. It's running and ready as soon as the leader wants it to run, and exits as soon as the leader
-/// doesn't.
+/// A task's status. It's running and ready as soon as the leader wants it to run, and exits as soon
+/// as the leader doesn't.
 fn status(task: TaskId, want: Want) -> internal::TaskStatus {
     let runs = want == Want::Run;
     internal::TaskStatus {

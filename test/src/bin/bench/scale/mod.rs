@@ -1,6 +1,6 @@
-//! Three real managers with thousands of simulated nodes. The managers are processes with their stores on disk. This
-//! process contains the agents, which use the session protocol over TLS but run nothing. The benchmark measures the
-//! work of the managers.
+//! Three real managers with thousands of simulated nodes. The managers are processes with their
+//! stores on disk. This process contains the agents, which use the session protocol over TLS but
+//! run nothing. The benchmark measures the work of the managers.
 
 mod agent;
 mod fleet;
@@ -33,11 +33,12 @@ const WATCHED: Duration = Duration::from_secs(20);
 /// The timeout of each step. A step that takes longer has failed.
 const STEP_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// The `nice` value of this process. The managers get the CPU first, and the rest is enough for the agents.
+/// The `nice` value of this process. The managers get the CPU first, and the rest is enough for the
+/// agents.
 const GIVE_WAY: u32 = 10;
 
-/// Published results of other tools. They come from other machines, and from real nodes in Nomad's case, so they aren't
-/// comparable.
+/// Published results of other tools. They come from other machines, and from real nodes in Nomad's
+/// case, so they aren't comparable.
 const RECORDS: &str = "records of others, on their own machines: Kubernetes scheduler_perf, thresholds of 680 to 810 \
     pods/s at 5,000 nodes (kubernetes/test/integration/scheduler_perf); HashiCorp C1M, 3,750 containers/s on 5,000 \
     real hosts (hashicorp.com/c1m)";
@@ -49,7 +50,8 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     say(&format!("| ({name}, 3 real managers: {}) | | | | |", conditions()));
     say(&format!("| ({RECORDS}) | | | | |"));
     let mut managers = Managers::start(Some(POOL)).await?;
-    // On machines of their own, managers would not have to wait for the CPU behind thousands of agents.
+    // On machines of their own, managers would not have to wait for the CPU behind thousands of
+    // agents.
     give_way(GIVE_WAY)?;
     let fleet = attach(&managers, &name, count).await?;
     let empty = sizes(&managers)?;
@@ -144,7 +146,8 @@ fn spec(number: usize) -> ServiceSpec {
             constraints: vec![format!("node.self.{label}=={value}")],
             ..Placement::default()
         }),
-        // Replaces all tasks at once, because this benchmark measures the managers and not a careful rollout.
+        // Replaces all tasks at once, because this benchmark measures the managers and not a
+        // careful rollout.
         update: Some(UpdateSettings {
             parallelism: Some(0),
             min_ready: "0s".to_owned(),
@@ -196,7 +199,8 @@ async fn memory(
     Ok(())
 }
 
-/// Kills the leader. Waits for the next acknowledged write, for all nodes to reconnect, and for all of their reports.
+/// Kills the leader. Waits for the next acknowledged write, for all nodes to reconnect, and for all
+/// of their reports.
 async fn failover(
     managers: &mut Managers,
     fleet: &Fleet,

@@ -1,6 +1,6 @@
-//! Measures what it costs the leader to judge the new versions of a thousand services at the same time, and to measure
-//! five metrics of each. The managers are real. The nodes are simulated, and report the requests of clients and the
-//! metrics of tasks.
+//! Measures what it costs the leader to judge the new versions of a thousand services at the same
+//! time, and to measure five metrics of each. The managers are real. The nodes are simulated, and
+//! report the requests of clients and the metrics of tasks.
 
 use anyhow::ensure;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
@@ -26,17 +26,18 @@ use crate::{Figure, Unit, row, say};
 
 const SERVICES: u16 = 1_000;
 const REPLICAS: u32 = 3;
-/// The nodes that forward requests. Each one reports on every service. A subnet has addresses for 252 tasks, so fewer
-/// nodes would not hold three tasks and a canary of each service.
+/// The nodes that forward requests. Each one reports on every service. A subnet has addresses for
+/// 252 tasks, so fewer nodes would not hold three tasks and a canary of each service.
 const NODES: usize = 16;
 /// The first published port.
 const FIRST_PORT: u16 = 20_000;
-/// The address of the published ports. No machine has it, so the managers do not open a thousand ports.
+/// The address of the published ports. No machine has it, so the managers do not open a thousand
+/// ports.
 const NOWHERE: &str = "192.0.2.1";
 /// How long the canaries hold their weight: longer than the measurement.
 const HELD_MS: u64 = 3_600_000;
-/// The requests to each task that a node forwards in two seconds. With all nodes, a service gets 104 per second, and
-/// its new version has 8 % of them.
+/// The requests to each task that a node forwards in two seconds. With all nodes, a service gets
+/// 104 per second, and its new version has 8 % of them.
 const TO_STABLE: u8 = 4;
 const TO_NEW: u8 = 1;
 /// The bucket of the fastest response. Each further one takes 9% longer.

@@ -1,5 +1,6 @@
-//! Runs the project in `test/data/compose/differential` with Compose and with Warren, and compares what becomes of it after
-//! a deploy, a redeploy, a reboot and removal. Everything must be equal, except what `differences.txt` lists.
+//! Runs the project in `test/data/compose/differential` with Compose and with Warren, and compares
+//! what becomes of it after a deploy, a redeploy, a reboot and removal. Everything must be equal,
+//! except what `differences.txt` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +109,8 @@ async fn run_lifecycle(tool: &Tool) -> anyhow::Result<BTreeMap<&'static str, Fac
 }
 
 async fn prepare(fleet: &mut Fleet) -> anyhow::Result<Project> {
-    // If it finds this hook at its start, Docker accepts requests for GPUs, and puts them in the environment.
+    // If it finds this hook at its start, Docker accepts requests for GPUs, and puts them in the
+    // environment.
     let hook = fleet.bed_mut().engine(0).socket().with_file_name("nvidia-container-runtime-hook");
     std::os::unix::fs::symlink("/bin/true", hook)?;
     reboot(fleet).await?;
@@ -129,7 +131,8 @@ async fn reboot(fleet: &mut Fleet) -> anyhow::Result<()> {
     fleet.power_up(0).await
 }
 
-/// Checks that the differences, each with its stages, are exactly those of `differences.txt` and of the guide.
+/// Checks that the differences, each with its stages, are exactly those of `differences.txt` and of
+/// the guide.
 fn check_documented(differences: &BTreeMap<String, Vec<&str>>) -> anyhow::Result<()> {
     let list = std::fs::read_to_string(fixture("differences.txt"))?;
     let allowed: Vec<_> = list.lines().filter_map(|line| line.strip_prefix("  ")).collect();

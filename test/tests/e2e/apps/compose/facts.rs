@@ -1,4 +1,5 @@
-//! Describes the containers of the differential test, from inside and outside, in a form that can be compared.
+//! Describes the containers of the differential test, from inside and outside, in a form that can
+//! be compared.
 
 use std::collections::BTreeSet;
 

@@ -99,7 +99,8 @@ async fn names_of_other_services_cannot_be_captured() {
     testbed::or_skip(test, Box::pin(run).await);
 }
 
-/// nginx only resolves its backend when it starts. Here it's created first, because the backend waits for a job.
+/// nginx only resolves its backend when it starts. Here it's created first, because the backend
+/// waits for a job.
 #[tokio::test]
 async fn backend_with_a_hostname_stays_reachable_through_updates() {
     const SERVICES: &str = "
@@ -273,7 +274,8 @@ volumes: {empty: }
         ensure!(variables.contains("FROM_ENTRYPOINT=yes"), "{variables}");
         ensure!(variables.contains("ZONE=north"), "{variables}");
 
-        // A `command` from elsewhere is the whole program. This one would ignore the arguments, and succeed.
+        // A `command` from elsewhere is the whole program. This one would ignore the arguments, and
+        // succeed.
         let program = r#"[sh, -c, 'test "$0" != sh || exec sleep 1d']"#;
         let manifest =
             format!("name: batch\nimage: {IMAGE}\nstop: {{timeout: 0s}}\ncommand: {program}");

@@ -1,4 +1,5 @@
-//! No key of Compose's schema goes unnoticed: the differential test uses it, or Warren notes or refuses it.
+//! No key of Compose's schema goes unnoticed: the differential test uses it, or Warren notes or
+//! refuses it.
 
 use std::collections::BTreeSet;
 

@@ -247,7 +247,8 @@ async fn deleted_backups_come_back_from_a_versioned_bucket() {
         let shop = Shop::start(1).await?;
         let _bucket = Bucket::start(&shop.fleet, &shop.project).await?;
 
-        // rclone gets the same settings as in the guide. `backup setup` has a question that a person would answer.
+        // rclone gets the same settings as in the guide. `backup setup` has a question that a
+        // person would answer.
         let recipe = Bucket::localize(&example("backups.md", "bash")?);
         let recipe = format!("{} --yes", recipe.trim_end());
         let settings = recipe.lines().take(2).collect::<Vec<_>>().join("; ");

@@ -40,7 +40,8 @@ async fn restore_by_one_name() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A shell command that runs `command` on a terminal. A second question would get no answer, which means no.
+/// A shell command that runs `command` on a terminal. A second question would get no answer, which
+/// means no.
 fn answer_once(answer: &str, command: &str) -> String {
     format!("echo {answer} | script --quiet --return --command '{command}' /dev/null")
 }

@@ -29,7 +29,8 @@ volumes:
   db: {}
 ";
 
-/// Appends a line to its output for each commit that PostgreSQL has acknowledged, until a statement fails.
+/// Appends a line to its output for each commit that PostgreSQL has acknowledged, until a statement
+/// fails.
 const WRITER: &str = "warren service exec shop-db -- sh -c \
     \"while echo 'insert into orders default values returning id;'; do sleep 0.02; done \
     | psql -U postgres -qAt -v ON_ERROR_STOP=1\" >acknowledged 2>errors";

@@ -184,7 +184,8 @@ async fn attack_nested() -> anyhow::Result<()> {
     let (fleet, project) = deploy_nested().await?;
     let restore = "warren volume restore ./data --yes";
 
-    // Only its mount table shows that this container would go on writing to the displaced directory.
+    // Only its mount table shows that this container would go on writing to the displaced
+    // directory.
     let mount = format!("{}:/data:ro", project.path("data").display());
     docker(
         &fleet,

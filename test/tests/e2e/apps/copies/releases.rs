@@ -68,7 +68,8 @@ async fn deploy_migrates_the_restored_data_of_an_earlier_release() {
     testbed::or_skip(test, Box::pin(run).await);
 }
 
-/// Version 1 adds a note as it starts and as it stops, and shows their number. Version 2 drops them, and crashes.
+/// Version 1 adds a note as it starts and as it stops, and shows their number. Version 2 drops
+/// them, and crashes.
 const NOTES: &str = r"
 name: notes
 services:

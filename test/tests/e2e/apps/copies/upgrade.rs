@@ -16,7 +16,8 @@ async fn guide_upgrades_postgresql() {
     testbed::or_skip(test, Box::pin(upgrade()).await);
 }
 
-/// Both tags have the distribution's version, so this checks the recipe's commands, and not the dump's format.
+/// Both tags have the distribution's version, so this checks the recipe's commands, and not the
+/// dump's format.
 async fn upgrade() -> anyhow::Result<()> {
     let fleet = fleet_with(1, &["postgres:16", "postgres:17", "musl:v1"]).await?;
     let new = example("storage.md", "yaml")?

@@ -1,4 +1,5 @@
-//! Notifications about an app without a health check, as ntfy, a mail server and a web server receive them.
+//! Notifications about an app without a health check, as ntfy, a mail server and a web server
+//! receive them.
 
 use super::project::Project;
 use super::{fleet_with, load_images};
@@ -16,7 +17,8 @@ use warren_test::{http, wait};
 
 /// With short timings, any further message about the same thing would come within this time.
 const QUIET: Duration = Duration::from_secs(20);
-/// With standard timings, a task has to stay up to count as recovered, and its problem must then stay away for a while.
+/// With standard timings, a task has to stay up to count as recovered, and its problem must then
+/// stay away for a while.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(400);
 
 const COMPOSE: &str = "
@@ -69,8 +71,8 @@ impl Receivers {
         Ok(bodies)
     }
 
-    /// Waits until the JSON channel has got exactly these titles after its test, and returns the last text. A final
-    /// `*` matches anything.
+    /// Waits until the JSON channel has got exactly these titles after its test, and returns the
+    /// last text. A final `*` matches anything.
     async fn expect(&self, titles: &[&str]) -> anyhow::Result<String> {
         wait::until(&titles.join(" / "), MESSAGE_TIMEOUT, async || {
             let mut messages = Vec::new();
@@ -231,7 +233,8 @@ async fn dead_nodes() -> anyhow::Result<()> {
     fleet.lose(leader).await?;
     receivers.set_down(false)?;
 
-    // Whether `moves` lacks a task for long enough to join the message depends on the machine's speed.
+    // Whether `moves` lacks a task for long enough to join the message depends on the machine's
+    // speed.
     let attention = format!("[prod] Problems: {dead}, site-web*");
     let titles = ["[prod] Bad release: moves", &attention];
     let text = receivers.expect(&titles).await?;

@@ -1,4 +1,5 @@
-"""An HTTP server and a mail server that append what they accept to a file, as one JSON object per line.
+"""An HTTP server and a mail server that append what they accept to a file, as one JSON object per
+line.
 
     receivers.py ADDRESS DIRECTORY
 

@@ -1,4 +1,5 @@
-//! Good and bad releases of an ordinary compose file: one replica, a plain `ports:` and no health check.
+//! Good and bad releases of an ordinary compose file: one replica, a plain `ports:` and no health
+//! check.
 
 mod dashboard;
 mod data;
@@ -98,7 +99,8 @@ impl Site {
         .await
     }
 
-    /// Visits the site five times a second during `work`, and checks that every visit was one of `allowed`.
+    /// Visits the site five times a second during `work`, and checks that every visit was one of
+    /// `allowed`.
     async fn only_serves(
         &self,
         allowed: &[&str],

@@ -12,7 +12,8 @@ const WATCH: &str = "warren rollout watch site-web";
 const SELDOM: Duration = Duration::from_millis(700);
 const OFTEN: Duration = Duration::from_millis(30);
 
-/// The site's port is neither published nor a usual web port, so only the server in front shows whether it works.
+/// The site's port is neither published nor a usual web port, so only the server in front shows
+/// whether it works.
 const BEHIND_NGINX: &str = "
 name: site
 services:

@@ -1,4 +1,5 @@
-//! Servers that don't speak plain HTTP are released too, and their clients notice nothing of Warren.
+//! Servers that don't speak plain HTTP are released too, and their clients notice nothing of
+//! Warren.
 
 use super::Site;
 use crate::apps::fleet_with;

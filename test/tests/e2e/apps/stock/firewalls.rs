@@ -63,7 +63,8 @@ async fn deploy_and_open(fleet: &Fleet, command: &str) -> anyhow::Result<()> {
     let said = project.expect(1, "warren app restart shop").await?;
     ensure!(said.contains(command) && said.contains("port 5432/tcp"), "{said}");
 
-    // A closed port is known before its next task starts. The node checks it again within this time.
+    // A closed port is known before its next task starts. The node checks it again within this
+    // time.
     project.expect(0, "warren app stop shop").await?;
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     problem(fleet, 0, "port 5432/tcp").await?;

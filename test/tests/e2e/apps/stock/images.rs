@@ -83,7 +83,8 @@ async fn platforms() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Proxies an engine's socket, and changes the architecture that the engine reports for its machine.
+/// Proxies an engine's socket, and changes the architecture that the engine reports for its
+/// machine.
 async fn claim_arm64(listener: UnixListener, engine: PathBuf) {
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {

@@ -1,4 +1,5 @@
-//! An ordinary app on servers as people rent them: behind firewalls and NAT, in networks that filter packets.
+//! An ordinary app on servers as people rent them: behind firewalls and NAT, in networks that
+//! filter packets.
 
 mod clouds;
 mod doctor;

@@ -86,7 +86,8 @@ async fn new_connections_wait_for_a_restarting_database() {
             browse().await
         };
 
-        // PostgreSQL itself refuses logins for a moment after it listens, and ends the queries in flight.
+        // PostgreSQL itself refuses logins for a moment after it listens, and ends the queries in
+        // flight.
         let mut visits = site.visit(&["/"], restart).await?;
         visits.failures.retain(|why| !why.contains("FATAL") && !why.contains("server closed"));
         visits.none_failed()

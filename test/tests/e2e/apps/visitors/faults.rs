@@ -22,7 +22,8 @@ async fn events(site: &Site) -> anyhow::Result<String> {
     anyhow::bail!("no node responds")
 }
 
-/// Kills Warren on the leader and on the volume's machine as soon as there's another event with this text.
+/// Kills Warren on the leader and on the volume's machine as soon as there's another event with
+/// this text.
 async fn crash_at(site: &mut Site, phase: &str) -> anyhow::Result<()> {
     let before = events(site).await?.matches(phase).count();
     let leader = site.fleet.leader(0).await?;
@@ -44,7 +45,8 @@ async fn crash_at(site: &mut Site, phase: &str) -> anyhow::Result<()> {
     site.fleet.resume(&victims).await
 }
 
-/// Waits for the end of the release. If Warren couldn't be sure that a restore is safe, does what it then advises.
+/// Waits for the end of the release. If Warren couldn't be sure that a restore is safe, does what
+/// it then advises.
 async fn recover(site: &Site) -> anyhow::Result<()> {
     let status = wait::until("a verdict", ROLLOUT_TIMEOUT, async || {
         let history = site.project.json("warren app history site").await?;

@@ -1,4 +1,5 @@
-//! What visitors see of releases, with the waits that users get, and compose files without `x-warren` or health checks.
+//! What visitors see of releases, with the waits that users get, and compose files without
+//! `x-warren` or health checks.
 
 mod crowd;
 mod databases;
@@ -123,7 +124,8 @@ impl Visits {
     }
 }
 
-/// Sends a request every second during `work`, without waiting for the previous one. The path `POST` adds a note.
+/// Sends a request every second during `work`, without waiting for the previous one. The path
+/// `POST` adds a note.
 async fn visit(
     entries: &[http::Site],
     paths: &[&str],

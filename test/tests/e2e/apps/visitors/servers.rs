@@ -35,7 +35,8 @@ async fn stateless_tasks_move_before_their_server_shuts_down() {
             home += 1;
         }
 
-        // Stopping only Warren moves nothing. After its restart, systemd says that the machine is shutting down.
+        // Stopping only Warren moves nothing. After its restart, systemd says that the machine is
+        // shutting down.
         let before = site.fleet.runs(home).await?;
         let node = site.fleet.node_mut(home);
         node.stop().await?;

@@ -1,4 +1,5 @@
-//! Follows each section of docs/guides/disaster-recovery.md verbatim, on machines that suffered that failure.
+//! Follows each section of docs/guides/disaster-recovery.md verbatim, on machines that suffered
+//! that failure.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -114,7 +115,8 @@ impl Site {
         })
     }
 
-    /// Waits until three managers vote and are up, without the lost one. The cluster may not have noticed the loss yet.
+    /// Waits until three managers vote and are up, without the lost one. The cluster may not have
+    /// noticed the loss yet.
     async fn replaced(&self, name: &str, lost: &str) -> anyhow::Result<()> {
         let node = self.machine(name)?;
         wait::until(&format!("three managers vote without {lost}"), SOON, async || {

@@ -1,5 +1,5 @@
-//! Permanent loss of managers: a backup is restored, one of three continues alone, and managers that return later with
-//! an old log are harmless. Tasks keep running throughout.
+//! Permanent loss of managers: a backup is restored, one of three continues alone, and managers
+//! that return later with an old log are harmless. Tasks keep running throughout.
 
 mod guide;
 mod recover;
@@ -17,7 +17,8 @@ use super::{SOON, node_named};
 /// How many writes are acknowledged before the failure.
 const WRITES: usize = 12;
 
-/// The PIDs of a node's tasks. The process runtime starts them in directories next to the data directory.
+/// The PIDs of a node's tasks. The process runtime starts them in directories next to the data
+/// directory.
 pub(crate) fn pids(node: &Node) -> anyhow::Result<BTreeSet<u32>> {
     let dir = node.tasks_dir().canonicalize()?;
     let entries = std::fs::read_dir("/proc")?.flatten();

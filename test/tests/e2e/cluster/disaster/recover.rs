@@ -1,4 +1,5 @@
-//! Two of three managers are lost: the third continues alone, and the others do no harm when they come back.
+//! Two of three managers are lost: the third continues alone, and the others do no harm when they
+//! come back.
 
 use anyhow::ensure;
 use warren_test::cluster::{Node, QUICK_DETECTION};

@@ -1,4 +1,5 @@
-//! All managers are lost: a backup brings the cluster back on another machine, and workers adopt what they run.
+//! All managers are lost: a backup brings the cluster back on another machine, and workers adopt
+//! what they run.
 
 use std::os::unix::fs::PermissionsExt as _;
 

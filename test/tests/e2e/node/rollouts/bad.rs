@@ -16,9 +16,9 @@ use warren_wire::v1::{
 use super::Stage;
 use crate::node::{SOON, on_each_runtime};
 
-/// The promised time until all traffic is back on the old version, in milliseconds. Its tasks are still running, so
-/// only a few log entries separate the decision from the switch. A leader that took this long to commit them would have
-/// lost leadership.
+/// The promised time until all traffic is back on the old version, in milliseconds. Its tasks are
+/// still running, so only a few log entries separate the decision from the switch. A leader that
+/// took this long to commit them would have lost leadership.
 const BACK_MS_MAX: u64 = 10_000;
 
 on_each_runtime!(
@@ -195,7 +195,8 @@ async fn crash_after_the_switch_restores_blue(runtime: Runtime) -> anyhow::Resul
     Ok(())
 }
 
-/// Measures at a client, from the command to the bad version's last response. `test/data/scenarios` asserts the deadline.
+/// Measures at a client, from the command to the bad version's last response. `test/data/scenarios`
+/// asserts the deadline.
 // req: B34
 async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Result<()> {
     let stage = Stage::set(runtime, 3, &["web"]).await?;
@@ -230,8 +231,8 @@ async fn rollback_starts_all_old_tasks_at_once(runtime: Runtime) -> anyhow::Resu
     Ok(())
 }
 
-/// Checks that all traffic was back in time after the decision to roll back. Returns the cluster time until the
-/// rollback finished, when the last new task stopped.
+/// Checks that all traffic was back in time after the decision to roll back. Returns the cluster
+/// time until the rollback finished, when the last new task stopped.
 fn back_ms(rollout: &Rollout) -> anyhow::Result<u64> {
     let decided = rollout.timeline.iter().position(|moment| moment.action == "aborted");
     let after = &rollout.timeline[decided.context("no decision to roll back")?..];

@@ -54,7 +54,8 @@ fn cases() -> Vec<Case> {
             Settings { approve: one(), ..Default::default() },
             Cancelled,
         ),
-        // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to update.
+        // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to
+        // update.
         case(
             RolloutPhase::Updating,
             Rolling,
@@ -136,7 +137,8 @@ async fn a_rollout_can_be_rolled_back_while_traffic_moves(runtime: Runtime) -> a
     let stage = Stage::set(runtime, 2, &["shifting"]).await?;
     let [web] = &stage.webs[..] else { unreachable!() };
 
-    // Traffic normally moves within milliseconds. A node that doesn't acknowledge the new weights makes that last.
+    // Traffic normally moves within milliseconds. A node that doesn't acknowledge the new weights
+    // makes that last.
     let silent = joined(&stage.node, "worker", "silent").await?;
     stage.node.ok(&["node", "drain", "silent"]).await?;
     silent.hang(true)?;

@@ -15,7 +15,8 @@ use crate::node::{SOON, on_each_runtime};
 
 on_each_runtime!(nightly: rollout_resumes_after_a_manager_kill_in_any_phase);
 
-/// The phases in which the manager must be killed. Shifting takes milliseconds on one node and is hit only by chance.
+/// The phases in which the manager must be killed. Shifting takes milliseconds on one node and is
+/// hit only by chance.
 const PHASES: [RolloutPhase; 10] = [
     RolloutPhase::Updating,
     RolloutPhase::Scaling,
@@ -32,7 +33,8 @@ const PHASES: [RolloutPhase; 10] = [
 const TIME_MAX: Duration = Duration::from_secs(240);
 /// Much shorter than any of those phases.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How precisely the next leader knows a killed leader's clock: it only has the last committed time.
+/// How precisely the next leader knows a killed leader's clock: it only has the last committed
+/// time.
 const CLOCK_STEP_MS: u64 = 1500;
 
 // req: A27, B33, B43, C31, C32
@@ -40,7 +42,8 @@ async fn rollout_resumes_after_a_manager_kill_in_any_phase(runtime: Runtime) -> 
     let mut stage =
         Stage::set_with(runtime, 2, &["rolling", "canary", "blue", "bad"], &[REAL_WAITS]).await?;
     let mut killed = BTreeSet::new();
-    // A short phase can pass while the manager restarts after the previous kill. The next update then aims at it alone.
+    // A short phase can pass while the manager restarts after the previous kill. The next update
+    // then aims at it alone.
     for (revision, version) in (2..).zip(["v2", "v3", "v4", "v5"]) {
         roll_out(&mut stage, version, &mut killed).await?;
         warren_test::say(&format!("killed while {killed:?}"));

@@ -69,7 +69,8 @@ async fn scaled(
         RolloutPhase::Updating
     };
     if phase == RolloutPhase::Updating {
-        // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to update.
+        // With analysis, the new tasks would serve out `min_ready` in the trial, leaving nothing to
+        // update.
         change.config.analysis = Some("off".into());
         change.config.min_ready_ms = Some(2000);
     }

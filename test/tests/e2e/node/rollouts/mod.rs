@@ -1,7 +1,8 @@
-//! Rollouts on a real node under constant load. No request may fail, whether the new version is good, bad, rolled back
-//! or replaced by a newer one, or the manager is killed.
+//! Rollouts on a real node under constant load. No request may fail, whether the new version is
+//! good, bad, rolled back or replaced by a newer one, or the manager is killed.
 //!
-//! Each test updates its services at the same time, because most of the time is spent waiting for windows and caches.
+//! Each test updates its services at the same time, because most of the time is spent waiting for
+//! windows and caches.
 
 mod bad;
 mod by_hand;
@@ -52,7 +53,8 @@ impl Stage {
         Ok(found.into_iter().collect())
     }
 
-    /// How many of `questions` DNS queries resolve to the first revision, and how many to the second.
+    /// How many of `questions` DNS queries resolve to the first revision, and how many to the
+    /// second.
     async fn split(&self, web: &Web, questions: u32) -> anyhow::Result<(u32, u32)> {
         let split = web.split(&self.node, questions).await?;
         let of = |revision| split.get(&revision).copied().unwrap_or(0);

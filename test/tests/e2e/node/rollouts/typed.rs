@@ -1,4 +1,5 @@
-//! Rollouts driven only by the CLI: a promoted canary with its hooks and metrics, and a global service.
+//! Rollouts driven only by the CLI: a promoted canary with its hooks and metrics, and a global
+//! service.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -76,7 +77,8 @@ async fn promote_a_canary() -> anyhow::Result<()> {
     .await
 }
 
-/// Checks what the sink received: the gates and every event, all signed, and each call exactly once.
+/// Checks what the sink received: the gates and every event, all signed, and each call exactly
+/// once.
 async fn heard(sink: &Sink) -> anyhow::Result<()> {
     let calls = wait::until("the end of the rollout is told", SOON, async || {
         let calls = sink.calls();

@@ -8,13 +8,15 @@ use tokio::time::{Instant, sleep, timeout};
 use warren_core::feature_level::FeatureLevel;
 use warren_wire::v1::{self, NodeProblemKind, NodeRole, NodeStatus, ServiceStatus};
 
-/// How long the cluster may take to recover from a restart, which includes an election and catching up with the log.
+/// How long the cluster may take to recover from a restart, which includes an election and catching
+/// up with the log.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for reading the cluster while a manager restarts.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The problems that show that Warren itself doesn't work on a node, rather than an app, a disk or a peer.
+/// The problems that show that Warren itself doesn't work on a node, rather than an app, a disk or
+/// a peer.
 const OWN_FAULTS: [NodeProblemKind; 8] = [
     NodeProblemKind::RuntimeDown,
     NodeProblemKind::DataPlaneDown,
@@ -34,7 +36,8 @@ pub(super) struct Cluster {
     updating: Option<String>,
 }
 
-/// When a node is upgraded. The leader follows the other managers, so that there's only one election.
+/// When a node is upgraded. The leader follows the other managers, so that there's only one
+/// election.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Turn {
     Follower,
@@ -68,7 +71,8 @@ impl Cluster {
         timeout(READ_TIMEOUT, Box::pin(read)).await.map_err(timed_out)?
     }
 
-    /// The cluster, once it can afford another restart. After an election, nodes need a moment to reconnect.
+    /// The cluster, once it can afford another restart. After an election, nodes need a moment to
+    /// reconnect.
     pub(super) async fn wait_until_ready(client: &Client) -> Result<Self> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {

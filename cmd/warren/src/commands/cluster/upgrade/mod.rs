@@ -19,16 +19,17 @@ use warren_core::feature_level::FeatureLevel;
 
 /// Upgrade Warren on all servers, one at a time
 ///
-/// This uses the SSH logins of `warren node add`. It first checks the cluster, tries the binary on every server, and
-/// backs up the cluster's state on the leader. Then it upgrades the managers, with the leader last, and the workers.
-/// Tasks keep running and serving.
+/// This uses the SSH logins of `warren node add`. It first checks the cluster, tries the binary on
+/// every server, and backs up the cluster's state on the leader. Then it upgrades the managers,
+/// with the leader last, and the workers. Tasks keep running and serving.
 ///
-/// If a server doesn't come back, the command puts its old binary back where that's safe, and stops. If it's
-/// interrupted, run it again.
+/// If a server doesn't come back, the command puts its old binary back where that's safe, and
+/// stops. If it's interrupted, run it again.
 #[derive(Args, Debug)]
 #[command(after_help = examples!("warren cluster upgrade", "warren cluster upgrade --binary ./warren-linux --yes"))]
 pub struct Upgrade {
-    /// Linux binary to install [default: this one on the same platform, or else that of the same release]
+    /// Linux binary to install [default: this one on the same platform, or else that of the same
+    /// release]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// Do not ask for confirmation
@@ -75,7 +76,8 @@ impl Run for Upgrade {
 }
 
 impl Upgrade {
-    /// Logs in to every server and tries the binary there. `targets` gets each one that may have an upload.
+    /// Logs in to every server and tries the binary there. `targets` gets each one that may have an
+    /// upload.
     async fn prepare(
         &self,
         cluster: &Cluster,
@@ -130,7 +132,8 @@ impl Upgrade {
         summary.backup = Some(backup);
 
         while !pending.is_empty() {
-            // Since the last step, a server may have failed or become the leader, or a release may have begun.
+            // Since the last step, a server may have failed or become the leader, or a release may
+            // have begun.
             let cluster = Cluster::wait_until_ready(client)
                 .await
                 .map_err(|error| with_progress(error, &summary))?;

@@ -12,7 +12,8 @@ const INSTALLED: &str = "/usr/local/bin/warren";
 pub(super) const PREVIOUS: &str = "/usr/local/bin/.warren-previous";
 /// Prints the ID of the node's process, or 0.
 const MAIN_PID: &str = "systemctl show --property=MainPID --value warren";
-/// Where the state's backups go. Their passphrase is beside them: root on a manager can read its state anyway.
+/// Where the state's backups go. Their passphrase is beside them: root on a manager can read its
+/// state anyway.
 const BACKUPS: &str = "/var/backups/warren";
 
 /// How to undo an upgrade by hand, for a hint.
@@ -42,7 +43,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Checks that the login is for this node of the cluster `cluster_id`, and uploads the binary if it needs it.
+    /// Checks that the login is for this node of the cluster `cluster_id`, and uploads the binary
+    /// if it needs it.
     pub(super) async fn examine(
         node: &v1::Node,
         cluster_id: &str,
@@ -71,8 +73,8 @@ impl Target {
         let running = target.running_binary().await?;
         let binary = binaries.for_server(&target.server).await?;
         if binary.is_at(&target.server, &running).await? {
-            // A leftover old binary means that an upgrade was interrupted before its health check. But if it's this
-            // same binary, somebody has restored it by hand.
+            // A leftover old binary means that an upgrade was interrupted before its health check.
+            // But if it's this same binary, somebody has restored it by hand.
             let has_previous =
                 target.server.try_run(&format!("test -e {PREVIOUS}"), &[]).await?.is_success;
             if has_previous && !binary.is_at(&target.server, PREVIOUS).await? {
@@ -118,7 +120,8 @@ impl Target {
         Ok(printed.parse().ok().filter(|id| *id != 0))
     }
 
-    /// The path of the binary that the node runs. After an interrupted upgrade, the installed one may be newer.
+    /// The path of the binary that the node runs. After an interrupted upgrade, the installed one
+    /// may be newer.
     async fn running_binary(&self) -> Result<String> {
         let process = self.main_pid().await?.ok_or_else(|| {
             Error::new(
@@ -181,7 +184,8 @@ impl Target {
     }
 
     async fn install(&self, binary: &str) -> Result {
-        // If the unit is stuck in its start, a new start would only wait for that one. So cancel it.
+        // If the unit is stuck in its start, a new start would only wait for that one. So cancel
+        // it.
         let script = format!(
             "systemctl is-active --quiet warren || systemctl stop warren; {binary} install"
         );

@@ -9,10 +9,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_wire::v1;
 
-/// How long a restarted node has to stay healthy. That's longer than the leader takes to notice a silent one.
+/// How long a restarted node has to stay healthy. That's longer than the leader takes to notice a
+/// silent one.
 const WATCH_TIME: Duration = Duration::from_secs(15);
 
-/// Installs the new binary and watches the node. If it fails, the old binary returns where that's safe.
+/// Installs the new binary and watches the node. If it fails, the old binary returns where that's
+/// safe.
 pub(super) async fn upgrade(client: &Client, target: &Target) -> Result {
     let name = &target.node.hostname;
     output::say(format_args!("{name}: installing"));
@@ -59,7 +61,8 @@ pub(super) async fn verify(client: &Client, target: &Target) -> Result {
     Ok(())
 }
 
-/// Puts the old binary back after a `failure`, unless the cluster would refuse it. Returns the command's error.
+/// Puts the old binary back after a `failure`, unless the cluster would refuse it. Returns the
+/// command's error.
 async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
     let name = &target.node.hostname;
     let journal = format!("`ssh {} sudo journalctl -u warren` shows why", target.destination());
@@ -68,7 +71,8 @@ async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
             .hint(&journal)
     };
 
-    // Asking can take an election, during which the node is missed. So only ask if the level can have risen.
+    // Asking can take an election, during which the node is missed. So only ask if the level can
+    // have risen.
     if target.raises_level()
         && let Ok(cluster) = Cluster::read(client).await
         && cluster.info.feature_level > target.node.feature_level
@@ -80,7 +84,8 @@ async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
         );
     }
 
-    // The level may be unknown, or rise just now. An old binary then refuses the state without changing it.
+    // The level may be unknown, or rise just now. An old binary then refuses the state without
+    // changing it.
     output::say(format_args!("{name}: failed; putting its old binary back"));
     let undo = async {
         target.install_old_binary().await?;
@@ -98,7 +103,8 @@ async fn roll_back(client: &Client, target: &Target, failure: &Error) -> Error {
 
     let mut outcome = format!("Its old binary, {PREVIOUS}, failed too: {}", undo_failure.message);
     if target.raises_level() {
-        // The level may have risen meanwhile, and only the new binary can read the state at both levels.
+        // The level may have risen meanwhile, and only the new binary can read the state at both
+        // levels.
         outcome += match target.install_new_binary().await {
             Ok(()) => "\nIt runs the new one again, in case the feature level has risen.",
             Err(_) => {
@@ -119,8 +125,8 @@ fn connection_lost(target: &Target, error: &Error) -> Error {
     Error::new(Exit::Unreachable, why).hint(hint)
 }
 
-/// Waits until a restarted node has been healthy for [`WATCH_TIME`], without another restart. `before` has the problems
-/// that don't count against it.
+/// Waits until a restarted node has been healthy for [`WATCH_TIME`], without another restart.
+/// `before` has the problems that don't count against it.
 ///
 /// # Errors
 /// [`Exit::Unreachable`] if SSH has failed, so that the node's state is unknown.

@@ -74,7 +74,8 @@ impl Container {
         self.name.trim_start_matches('/')
     }
 
-    /// Whether it's a replica of the service at this key of the compose file, rather than a `docker compose run`.
+    /// Whether it's a replica of the service at this key of the compose file, rather than a
+    /// `docker compose run`.
     pub(super) fn belongs_to(&self, key: &str) -> bool {
         key.strip_prefix("services.") == self.label("service")
             && self.label("oneoff") != Some("True")
@@ -122,7 +123,8 @@ pub(super) async fn inspect<T: DeserializeOwned>(kind: &str, name: &str) -> Resu
     Ok(details)
 }
 
-/// Runs `docker`, and returns its output. The terminal's signals don't reach it, so none leaves a change half done.
+/// Runs `docker`, and returns its output. The terminal's signals don't reach it, so none leaves a
+/// change half done.
 pub(super) async fn docker(arguments: &[&str]) -> Result<String> {
     let mut command = tokio::process::Command::new("docker");
     let output = command.args(arguments).stdin(Stdio::null()).process_group(0).output().await;

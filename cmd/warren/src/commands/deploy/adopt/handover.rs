@@ -1,4 +1,5 @@
-//! Stops Compose's containers and starts the app. The two never run at once, because they share their data.
+//! Stops Compose's containers and starts the app. The two never run at once, because they share
+//! their data.
 
 use super::Adoption;
 use super::containers::{Container, docker, list};
@@ -21,7 +22,8 @@ use warren_wire::v1;
 
 /// How long the app's tasks get to stop before the user has to give the project back.
 const DELETION_TIMEOUT: Duration = Duration::from_mins(10);
-/// How long a container's start is retried. A node closes its published ports shortly after their tasks are gone.
+/// How long a container's start is retried. A node closes its published ports shortly after their
+/// tasks are gone.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const START_RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -52,7 +54,8 @@ impl Adoption {
             &format!("Stop {}, and start {app} with their data?", self.stages.concat().join(", ")),
         )?;
 
-        // The prompt may have been open for long. From here on, an app of this name is ours to delete.
+        // The prompt may have been open for long. From here on, an app of this name is ours to
+        // delete.
         let lock = File::create(data_dir.join(format!("adopt-{app}.lock")))?;
         lock.try_lock()
             .map_err(|_| Error::new(Exit::Failed, format!("another command is adopting {app}")))?;
@@ -60,7 +63,8 @@ impl Adoption {
         self.check_running(&running_ids(&self.containers)).await?;
         output::say(format_args!("If this command is killed, {}", self.way_back(&app)));
 
-        // While these are registered, the signals don't end the process. So a lost SSH connection changes nothing.
+        // While these are registered, the signals don't end the process. So a lost SSH connection
+        // changes nothing.
         let _hangup = signal(SignalKind::hangup())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -145,7 +149,8 @@ impl Adoption {
     async fn give_back(&self, client: &Client, app: &str, services: &[String]) -> Result {
         remove_app(client, app, services).await?;
 
-        // These go stale from now on, so no later deploy may find them. Both calls fail if there is nothing to do.
+        // These go stale from now on, so no later deploy may find them. Both calls fail if there is
+        // nothing to do.
         for volume in self.imports.keys() {
             let name = volume.to_string();
             let _ = client

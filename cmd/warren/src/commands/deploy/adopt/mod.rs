@@ -1,6 +1,7 @@
 //! `warren deploy --adopt` takes over a project that Compose runs on this machine.
 //!
-//! This module makes the release match the containers, and changes none of them. [`handover`] does that.
+//! This module makes the release match the containers, and changes none of them. [`handover`] does
+//! that.
 
 mod containers;
 mod handover;
@@ -68,8 +69,8 @@ impl Adoption {
         })
     }
 
-    /// Finds the images that the containers run, whatever their tags or Dockerfiles have become, and pushes the built
-    /// ones. Returns the configs of all images.
+    /// Finds the images that the containers run, whatever their tags or Dockerfiles have become,
+    /// and pushes the built ones. Returns the configs of all images.
     pub(super) async fn provide_images(
         &mut self,
         client: &Client,

@@ -1,4 +1,5 @@
-//! Compares what Compose's containers mount with what their tasks would. No task may start without its data.
+//! Compares what Compose's containers mount with what their tasks would. No task may start without
+//! its data.
 
 use super::containers::{Container, Mount};
 use std::collections::BTreeMap;
@@ -9,7 +10,8 @@ use warren_core::spec::{Mode, MountKind, ServiceSpec, VolumeName};
 /// The new volumes that get a copy of an anonymous volume or a directory.
 pub(super) type Imports = BTreeMap<VolumeName, Mount>;
 
-/// Adds what has to be copied for the task in `slot`. An error says how the container differs from its file.
+/// Adds what has to be copied for the task in `slot`. An error says how the container differs from
+/// its file.
 pub(super) fn compare(
     container: &Container,
     spec: &ServiceSpec,

@@ -1,4 +1,5 @@
-//! `warren node add`. Every step first checks whether it's still needed, so the command can be repeated.
+//! `warren node add`. Every step first checks whether it's still needed, so the command can be
+//! repeated.
 
 mod firewall;
 mod packages;
@@ -29,14 +30,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Set up a server over SSH, and add it to the cluster
 ///
-/// The first server creates a cluster, and you're logged in to it. Your commands then tunnel through SSH, so Warren's
-/// port needn't be public. Further servers join the current context's cluster; to create another cluster, name a new
-/// context with --context.
+/// The first server creates a cluster, and you're logged in to it. Your commands then tunnel
+/// through SSH, so Warren's port needn't be public. Further servers join the current context's
+/// cluster; to create another cluster, name a new context with --context.
 ///
-/// The server needs Linux with systemd, and you need root or sudo there. Warren asks before it installs Docker or
-/// changes a firewall. If the command is interrupted, run it again.
+/// The server needs Linux with systemd, and you need root or sudo there. Warren asks before it
+/// installs Docker or changes a firewall. If the command is interrupted, run it again.
 ///
-/// If all servers are lost, --restore brings the cluster back from its bucket, with every app and its data.
+/// If all servers are lost, --restore brings the cluster back from its bucket, with every app and
+/// its data.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren node add root@one.example",
@@ -50,7 +52,8 @@ pub struct Add {
     /// Role of a server that joins [default: manager until there are three, then worker]
     #[arg(long)]
     role: Option<JoinAs>,
-    /// Linux binary to install [default: this one on the same platform, or else that of the same release]
+    /// Linux binary to install [default: this one on the same platform, or else that of the same
+    /// release]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// Install packages, open ports and restore without asking
@@ -251,7 +254,8 @@ impl Cluster {
     }
 
     async fn check_member(&self, host: &str, member: &Member) -> Result {
-        // List them again, because an interrupted attempt may have finished joining since this command began.
+        // List them again, because an interrupted attempt may have finished joining since this
+        // command began.
         let nodes = list_nodes(&self.client).await?;
 
         let why = if member.cluster != self.info.id {
@@ -281,7 +285,8 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.role() == NodeRole::Manager && node.id != id).count()
     }
 
-    /// A node that's down still counts, since it may return. But the new server may well be its replacement.
+    /// A node that's down still counts, since it may return. But the new server may well be its
+    /// replacement.
     fn suggest_replacement(&self, new: &str) {
         let lost = self.nodes.iter().find(|node| node.status() == NodeStatus::Down);
         if let Some(v1::Node { hostname, .. }) = lost {
@@ -329,7 +334,8 @@ async fn list_nodes(client: &Client) -> Result<Vec<v1::Node>> {
     Ok(list.into_inner().nodes)
 }
 
-/// Refuses to pass a cluster that the user already has off as a new one: they'd deploy their staging app to production.
+/// Refuses to pass a cluster that the user already has off as a new one: they'd deploy their
+/// staging app to production.
 fn refuse_known_cluster(host: &str, member: &Member) -> Result {
     for (name, context) in Contexts::load()?.contexts {
         if context.is_of(&member.managers) {
@@ -351,7 +357,8 @@ struct Check {
     message: String,
 }
 
-/// Runs `warren doctor`, and then `warren install`. Both read the join token, if there is one, from standard input.
+/// Runs `warren doctor`, and then `warren install`. Both read the join token, if there is one, from
+/// standard input.
 async fn install(server: &Server, binary: &str, settings: &[&str], token: &str) -> Result {
     let host = server.destination();
     let doctor = ssh::quote(&[&[binary, "doctor", "--output=json"], settings].concat())?;

@@ -79,7 +79,8 @@ impl System {
     }
 }
 
-/// Offers to install what's missing, and starts Docker. A node chooses its runtime once, so this has to come first.
+/// Offers to install what's missing, and starts Docker. A node chooses its runtime once, so this
+/// has to come first.
 pub(super) async fn install_missing(server: &Server, system: &System, yes: bool) -> Result {
     let host = server.destination();
     let missing: Vec<_> = NEEDS.iter().filter(|need| !system.has(need.program)).collect();

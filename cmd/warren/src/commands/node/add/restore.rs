@@ -1,4 +1,5 @@
-//! `warren node add --restore`: brings a cluster back on one new server, after all of its servers were lost.
+//! `warren node add --restore`: brings a cluster back on one new server, after all of its servers
+//! were lost.
 
 use super::{Add, firewall, install, list_nodes, packages};
 use crate::client::contexts::{Context, Contexts, DEFAULT_NAME};
@@ -32,7 +33,8 @@ pub(super) struct RestoreArgs {
     bucket: Option<Bucket>,
     #[command(flatten)]
     access: BucketArgs,
-    /// Only practice, in the context `drill`: the cluster never writes to the bucket, and sends no notifications
+    /// Only practice, in the context `drill`: the cluster never writes to the bucket, and sends no
+    /// notifications
     #[arg(long, requires = "bucket")]
     drill: bool,
     #[command(flatten)]
@@ -138,7 +140,8 @@ impl Add {
             words.push("--drill");
         }
 
-        // The secrets only ever are in memory, and never on a command line: printf is built into the shell.
+        // The secrets only ever are in memory, and never on a command line: printf is built into
+        // the shell.
         let script = format!(
             "secrets=$(mktemp -d -p /run) && trap 'rm -rf \"$secrets\"' EXIT && IFS= read -r key && \
              printf %s \"$key\" >$secrets/key && cat >$secrets/env && {} --key-file $secrets/key --env-file $secrets/env",

@@ -21,26 +21,27 @@ use warren_wire::v1::{self, NodeStatus};
 
 /// Simulate a rollout, optionally with injected faults, without changing anything
 ///
-/// The simulation uses the same rollout logic as a cluster, but runs in simulated time. It starts from a service of the
-/// cluster, or with --file from a manifest, which needs no cluster. The flags of `warren service update` describe the
-/// update. If they do not change what tasks run, the simulation rolls out another version of the same image. Placement,
-/// other services and freezes are not simulated. Hooks succeed, and approvals are granted immediately (see
-/// --nobody-approves).
+/// The simulation uses the same rollout logic as a cluster, but runs in simulated time. It starts
+/// from a service of the cluster, or with --file from a manifest, which needs no cluster. The flags
+/// of `warren service update` describe the update. If they do not change what tasks run, the
+/// simulation rolls out another version of the same image. Placement, other services and freezes
+/// are not simulated. Hooks succeed, and approvals are granted immediately (see --nobody-approves).
 ///
-/// --fault is one of: crash:v2 (after its start), crash:v2@50% (half of its tasks), crash:v2@90s (after 90 seconds),
-/// never-ready:v2, slow:v2@40s, flap:v2, no-image:v2 (v2 is any version), errors:v2=50% (half of its requests fail),
-/// errors:v2:/checkout=100% (3% of its requests go there), 404:v2=50% (half get a 404), jit:v2=x10/60s (it starts ten
-/// times slower, and speeds up for a minute), cache:v2=x10/60s (it stays that slow for a minute), latency:v2=x3 (its
-/// responses take three times as long), metric:v2:memory=95% (its tasks report this value, or none), node-loss@3m
-/// (permanently), node-loss:node-2@3m+1m (for a minute), partition:node-2@1m+30s, docker-outage:node-2@1m+30s,
-/// leader-change@2m, quorum-loss@2m+5m, clock-jump@1m+10m, hook-fails:URL (part of the URL). Times are relative to the
-/// update.
+/// --fault is one of: crash:v2 (after its start), crash:v2@50% (half of its tasks), crash:v2@90s
+/// (after 90 seconds), never-ready:v2, slow:v2@40s, flap:v2, no-image:v2 (v2 is any version),
+/// errors:v2=50% (half of its requests fail), errors:v2:/checkout=100% (3% of its requests go
+/// there), 404:v2=50% (half get a 404), jit:v2=x10/60s (it starts ten times slower, and speeds up
+/// for a minute), cache:v2=x10/60s (it stays that slow for a minute), latency:v2=x3 (its responses
+/// take three times as long), metric:v2:memory=95% (its tasks report this value, or none),
+/// node-loss@3m (permanently), node-loss:node-2@3m+1m (for a minute), partition:node-2@1m+30s,
+/// docker-outage:node-2@1m+30s, leader-change@2m, quorum-loss@2m+5m, clock-jump@1m+10m,
+/// hook-fails:URL (part of the URL). Times are relative to the update.
 ///
-/// If the service has a published port, a route or a virtual address, 100 requests a second arrive there. Otherwise,
-/// errors and latency have no effect.
+/// If the service has a published port, a route or a virtual address, 100 requests a second arrive
+/// there. Otherwise, errors and latency have no effect.
 ///
-/// The exit code is that of the rollout: 0 if it completes, 6 if it is rolled back, 1 if it fails, and 4 if it waits
-/// for a person or is not finished after --for.
+/// The exit code is that of the rollout: 0 if it completes, 6 if it is rolled back, 1 if it fails,
+/// and 4 if it waits for a person or is not finished after --for.
 #[derive(Args, Debug)]
 #[command(after_help = examples!(
     "warren rollout simulate web --image web:v2 --fault crash:v2@50% --fault node-loss@3m",

@@ -15,8 +15,8 @@ pub struct SimulationReport {
     to_version: u32,
     replicas: u32,
     nodes: u32,
-    /// `completed`, `rolled-back`, `cancelled`, `superseded` or `failed`. If the rollout did not end: `waits`,
-    /// `time-up`, `too-much` or `broken`.
+    /// `completed`, `rolled-back`, `cancelled`, `superseded` or `failed`. If the rollout did not
+    /// end: `waits`, `time-up`, `too-much` or `broken`.
     outcome: String,
     reason: String,
     lasted_ms: u64,

@@ -54,15 +54,16 @@ impl Crashes {
             self.streak = None;
         }
 
-        // Fail the new revision only if the old one worked. If the old one has no smoke report, it had no ready task
-        // when the rollout began.
+        // Fail the new revision only if the old one worked. If the old one has no smoke report, it
+        // had no ready task when the rollout began.
         let old_worked = !rollout.old_tasks_crash
             && rollout.from.is_some_and(|from| service.has_report(from, rollout.id));
 
         if let Some(task) = last_of_dead_service(view, service, rollout) {
             let message = task.end.as_ref().map_or("", |end| &end.message);
             let why = format!("its task has exited for good: {message}");
-            // Wait before blaming the task, because a dependency's failure may be reported after the exit it caused.
+            // Wait before blaming the task, because a dependency's failure may be reported after
+            // the exit it caused.
             let is_own_fault =
                 task.changed >= counts_from && view.now.since(task.changed) >= timings.recovery();
             let trigger = failure_cause::of_task(task, view.observed.tasks.get(&task.id));
@@ -73,8 +74,9 @@ impl Crashes {
             return Standing::Good;
         };
 
-        // Blame the revision only if its crashes span more than a tolerated outage would explain. That span is less
-        // than `outage()`: a crash loop backs off, so its last exit comes well before the outage ends.
+        // Blame the revision only if its crashes span more than a tolerated outage would explain.
+        // That span is less than `outage()`: a crash loop backs off, so its last exit comes well
+        // before the outage ends.
         let length = streak.last.since(streak.first);
         let tolerated_length = timings.smoke + CELL * 2;
         let is_lasting = length > tolerated_length;

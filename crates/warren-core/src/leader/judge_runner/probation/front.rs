@@ -1,4 +1,5 @@
-//! Judges the pages and requests of a *front*: a service with clients, which is on probation or depends on one that is.
+//! Judges the pages and requests of a *front*: a service with clients, which is on probation or
+//! depends on one that is.
 
 use crate::analysis::checks::Track;
 use crate::analysis::judge::Metric;
@@ -64,7 +65,8 @@ impl Front {
         rollout: &Rollout,
     ) -> Standing {
         let timings = view.state.timings();
-        // A release without a failure counts as proof, because it only ends once its pages have worked.
+        // A release without a failure counts as proof, because it only ends once its pages have
+        // worked.
         let release = view.state.last_release_of(front);
         self.has_worked |= release.is_some_and(|release| {
             release.failure.is_none()
@@ -82,14 +84,16 @@ impl Front {
             Recheck::Failing(why) | Recheck::Unavailable(why) if self.has_worked => {
                 (why, timings.outage())
             }
-            // Don't fail a page that has been fast before, because a busy machine is the likelier cause.
+            // Don't fail a page that has been fast before, because a busy machine is the likelier
+            // cause.
             Recheck::Slow(why) if self.has_worked || has_passed_gate => {
                 self.failing_since = None;
                 return Standing::Doubtful(why);
             }
             Recheck::Failing(why) | Recheck::Slow(why) => (why, timings.smoke),
             Recheck::Unavailable(why) => {
-                // Discard the errors so far: its backend may still be starting, and requests fail until it has.
+                // Discard the errors so far: its backend may still be starting, and requests fail
+                // until it has.
                 self.series = ErrorSeries::default();
                 if rollout.data.exists() {
                     return Standing::Doubtful(why);
@@ -112,7 +116,8 @@ impl Front {
             return Standing::Failed(Trigger::ErrorRate, why);
         }
 
-        // The old version's requests during the rollout add to its history, unless a migration may have broken them.
+        // The old version's requests during the rollout add to its history, unless a migration may
+        // have broken them.
         let unaffected = front
             .judged_after_acceptance()
             .filter(|rollout| !rollout.data.is_elsewhere && rollout.old_pages != OldPages::Failing);
@@ -134,8 +139,8 @@ impl Front {
         }
     }
 
-    /// Describes the pages that worked before and keep returning a 4xx, if they're several and matter. Outside of a
-    /// rollout, proxies only report such a status for those pages.
+    /// Describes the pages that worked before and keep returning a 4xx, if they're several and
+    /// matter. Outside of a rollout, proxies only report such a status for those pages.
     fn lost_pages(&self, outage: Duration) -> Option<String> {
         let lost = self.endpoints.rejected();
         let [first, second, ..] = lost[..] else { return None };

@@ -1,7 +1,9 @@
-//! Judges a revision on probation by its crashes and its readiness, and by the pages and requests of its app.
+//! Judges a revision on probation by its crashes and its readiness, and by the pages and requests
+//! of its app.
 //!
-//! No old task is left to compare with, so two rules keep other causes from being blamed on it. Nothing counts during a
-//! disturbance. And since Warren doesn't see every dependency, trouble has to outlast a short outage.
+//! No old task is left to compare with, so two rules keep other causes from being blamed on it.
+//! Nothing counts during a disturbance. And since Warren doesn't see every dependency, trouble has
+//! to outlast a short outage.
 
 mod crashes;
 mod front;
@@ -41,7 +43,8 @@ impl Probation {
         reports: &BTreeMap<ServiceName, Vec<Report>>,
     ) -> Standing {
         let recovery = view.state.timings().recovery();
-        // Treat an election as a disturbance too: the new leader is about to hear of every earlier crash.
+        // Treat an election as a disturbance too: the new leader is about to hear of every earlier
+        // crash.
         let mut counts_from = view.observed.since.after(recovery);
         if let Some(disturbance) = &rollout.disturbance {
             let until = disturbance.until.unwrap_or_else(|| view.now.after(recovery));

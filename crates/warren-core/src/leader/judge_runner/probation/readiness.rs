@@ -1,5 +1,5 @@
-//! Notices that a revision on probation keeps running, but has no ready task. It then gets no requests and doesn't
-//! crash, so the other judges see nothing.
+//! Notices that a revision on probation keeps running, but has no ready task. It then gets no
+//! requests and doesn't crash, so the other judges see nothing.
 
 use crate::leader_view::LeaderView;
 use crate::objects::service::Service;

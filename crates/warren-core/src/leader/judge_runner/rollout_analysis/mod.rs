@@ -26,9 +26,11 @@ use std::time::Duration;
 use strum::EnumCount as _;
 use strum::IntoEnumIterator as _;
 
-/// How long a version has had traffic before a lack of successful responses counts. Its first ones may fail.
+/// How long a version has had traffic before a lack of successful responses counts. Its first ones
+/// may fail.
 const SUCCEEDS_AFTER: Duration = Duration::from_secs(10);
-/// How many requests the control group must have had, so that the new version has passed a fair comparison.
+/// How many requests the control group must have had, so that the new version has passed a fair
+/// comparison.
 const CONTROL_MIN: u64 = 100;
 /// A version that serves this much more of the requests successfully is the fix for an outage.
 const FIX_GAIN_MIN: f64 = 0.25;
@@ -54,7 +56,8 @@ pub(super) struct RolloutAnalysis {
     requests: Sides,
     /// All requests that this leader has seen, including those to the stable version before then.
     all: Pair,
-    /// The same as each judge has seen them, without the endpoints that say nothing about its metric.
+    /// The same as each judge has seen them, without the endpoints that say nothing about its
+    /// metric.
     compared: [Pair; Metric::COUNT],
     /// The stable version's figures as the previous leader saw them.
     stored_stable: Figures,
@@ -64,14 +67,16 @@ pub(super) struct RolloutAnalysis {
     /// The new version's recent requests, with which its probation begins.
     pub(super) errors: ErrorSeries,
     warm_up: WarmUp,
-    /// These replace the judges of errors and stalls once the new version [has passed](Self::has_passed).
+    /// These replace the judges of errors and stalls once the new version
+    /// [has passed](Self::has_passed).
     outages: BTreeMap<Metric, Outage>,
     /// The reason to roll back, and the endpoint to blame.
     finding: Option<(Trigger, String)>,
     culprit: Option<(String, Comparison)>,
     /// When there first was such a reason.
     found_at: Option<ClusterTime>,
-    /// The judges while certain users get the new revision. They only warn, and each leader starts them again.
+    /// The judges while certain users get the new revision. They only warn, and each leader starts
+    /// them again.
     advisory_judges: BTreeMap<Metric, Judge>,
     /// The advisory judges' first finding.
     warning: Option<String>,
@@ -91,7 +96,8 @@ impl RolloutAnalysis {
         };
         let was_slow = stored.is_some_and(|stored| stored.pending == Some(Pending::WarmUp));
 
-        // Backdate the new tasks by one cold start. They may have had requests for longer, but only that is certain.
+        // Backdate the new tasks by one cold start. They may have had requests for longer, but only
+        // that is certain.
         let assumed_start =
             ClusterTime::from_ms(context.now.as_ms().saturating_sub(millis(context.cold_start())));
         let mut in_traffic_since = BTreeMap::new();
@@ -119,8 +125,9 @@ impl RolloutAnalysis {
         self.began.is_some()
     }
 
-    /// Tells the judges what was normal before the rollout. Unless the tasks were warm all the time, their latency
-    /// wasn't. The history has no endpoints, so with a broken one, any error rate would seem normal.
+    /// Tells the judges what was normal before the rollout. Unless the tasks were warm all the
+    /// time, their latency wasn't. The history has no endpoints, so with a broken one, any error
+    /// rate would seem normal.
     pub(super) fn add_history(&mut self, history: &History, is_warm: bool) {
         for (metric, judge) in &mut self.judges {
             if !self.endpoints.distorts(*metric) && (is_warm || *metric != Metric::Latency) {
@@ -137,8 +144,8 @@ impl RolloutAnalysis {
         }
         self.waivers.clone_from(&context.rollout.waivers);
 
-        // Only a fault of the infrastructure stops the analysis. A dependency that's down affects both versions alike,
-        // and if the new one has caused that, it must not escape.
+        // Only a fault of the infrastructure stops the analysis. A dependency that's down affects
+        // both versions alike, and if the new one has caused that, it must not escape.
         let disturbance = context.rollout.infrastructure_disturbance();
         if disturbance.is_some_and(|disturbance| disturbance.excuses(context.now)) {
             return self.discard_evidence(context);
@@ -148,7 +155,8 @@ impl RolloutAnalysis {
         let success_gain = self.success_gain();
         self.add_requests(context.tasks, reports);
 
-        // While the versions have different users, copies of the judges get the requests, and can only warn.
+        // While the versions have different users, copies of the judges get the requests, and can
+        // only warn.
         if !context.has_selection_bias() {
             self.advisory_judges.clear();
             self.warning = None;
@@ -181,8 +189,9 @@ impl RolloutAnalysis {
         }
     }
 
-    /// Forgets how the new version has done so far, because the requests failed before their cause was reported. What's
-    /// known about the stable one stays, since it may have no task left to compare with.
+    /// Forgets how the new version has done so far, because the requests failed before their cause
+    /// was reported. What's known about the stable one stays, since it may have no task left to
+    /// compare with.
     fn discard_evidence(&mut self, context: &Context<'_>) {
         if self.awaits_explanation(context) {
             self.forget_finding();
@@ -197,7 +206,8 @@ impl RolloutAnalysis {
         self.shared_fault = SharedFault::default();
         self.errors = ErrorSeries::default();
 
-        // The verdict has to wait for new requests. Those to the stable version stay if it gets no more.
+        // The verdict has to wait for new requests. Those to the stable version stay if it gets no
+        // more.
         self.watched = Duration::ZERO;
         self.requests.new = Requests::default();
         if context.rollout.is_beside() && context.rollout.weight < Weight::FULL {
@@ -218,8 +228,8 @@ impl RolloutAnalysis {
         self.found_at = None;
     }
 
-    /// Finds an error rate that's clearly above the one that a user has accepted. The judges can't, because they only
-    /// know whether the new version is worse than the stable one.
+    /// Finds an error rate that's clearly above the one that a user has accepted. The judges can't,
+    /// because they only know whether the new version is worse than the stable one.
     fn compare_with_waived(&mut self, context: &Context<'_>, waived: ErrorCount) {
         let recent = self.errors.recent(context.timings.outage());
         if !exceeds(recent, tolerated_rate(waived)) {
@@ -238,8 +248,9 @@ impl RolloutAnalysis {
         }
     }
 
-    /// Whether the finding is too recent to act on. If most errors are failed connections, the runtime may be shutting
-    /// down, which its node only notices afterwards. Proxies retry those requests elsewhere, so waiting costs little.
+    /// Whether the finding is too recent to act on. If most errors are failed connections, the
+    /// runtime may be shutting down, which its node only notices afterwards. Proxies retry those
+    /// requests elsewhere, so waiting costs little.
     fn awaits_explanation(&self, context: &Context<'_>) -> bool {
         let is_unreachable = 2 * self.all.new.of(RequestOutcome::Connect) > self.all.new.errors();
         let is_recent = |at| context.now.since(at) < context.timings.recovery();
@@ -286,8 +297,8 @@ impl RolloutAnalysis {
         }
     }
 
-    /// Applies the probation's rule for errors to a version that had all traffic from the start. With a short history
-    /// and no control group, no number of requests would make the judges sure.
+    /// Applies the probation's rule for errors to a version that had all traffic from the start.
+    /// With a short history and no control group, no number of requests would make the judges sure.
     fn lasting_errors(&self, context: &Context<'_>) -> Option<String> {
         if context.has_control() || self.has_passed(context) || !self.looks_worse(Metric::Errors) {
             return None;
@@ -309,7 +320,8 @@ impl RolloutAnalysis {
         Some(reason + WITHOUT_CONTROL)
     }
 
-    /// Looks for a fault that both versions share, by comparing them with the time before the rollout.
+    /// Looks for a fault that both versions share, by comparing them with the time before the
+    /// rollout.
     fn compare_with_baseline(&mut self, context: &Context<'_>, reports: &[Report]) {
         let before = context.service.baseline.as_ref().and_then(|baseline| baseline.requests);
         let Some(before) = before.filter(|before| before.requests >= REQUESTS_MIN) else { return };
@@ -399,8 +411,8 @@ impl RolloutAnalysis {
         self.errors.push(&cell.new);
     }
 
-    /// The tasks whose latency is judged: the stable ones, and the new ones that have warmed up. Until one has, it's
-    /// all those that are past their first seconds.
+    /// The tasks whose latency is judged: the stable ones, and the new ones that have warmed up.
+    /// Until one has, it's all those that are past their first seconds.
     fn warm_tasks(&mut self, context: &Context<'_>) -> BTreeMap<TaskId, JudgedTask> {
         let cold_start = context.cold_start();
         let warm_up = context.timings.warm_up.max(cold_start);
@@ -427,15 +439,16 @@ impl RolloutAnalysis {
         warm.map(|(task, judged)| (*task, *judged)).collect()
     }
 
-    /// Whether the new version has passed a comparison with a control group, and now has all traffic.
+    /// Whether the new version has passed a comparison with a control group, and now has all
+    /// traffic.
     fn has_passed(&self, context: &Context<'_>) -> bool {
         let had_control =
             !context.rollout.steps.is_empty() && self.requests.stable.all >= CONTROL_MIN;
         had_control && !context.has_control()
     }
 
-    /// How much higher the new revision's success rate is. Errors and 404s are fast, so the new revision may take any
-    /// time for these, or it would be rolled back for fixing them.
+    /// How much higher the new revision's success rate is. Errors and 404s are fast, so the new
+    /// revision may take any time for these, or it would be rolled back for fixing them.
     fn success_gain(&self) -> f64 {
         let Sides { new, stable } = self.requests;
         let stable = if stable.all < REQUESTS_MIN { tally(&self.all.stable) } else { stable };
@@ -444,7 +457,8 @@ impl RolloutAnalysis {
 
     /// Records the reason to roll back, or the warning if the versions have different users.
     fn record_finding(&mut self, context: &Context<'_>, finding: &Finding) {
-        // Look for a stalling endpoint after a latency finding too: stalls raise p99, which may be found first.
+        // Look for a stalling endpoint after a latency finding too: stalls raise p99, which may be
+        // found first.
         let metric =
             if finding.metric == Metric::Latency { Metric::Stalls } else { finding.metric };
         let compared = &self.compared[metric as usize];
@@ -547,7 +561,8 @@ impl RolloutAnalysis {
     }
 }
 
-/// How many of the new version's requests were bad in `metric`. Errors include those that still hang.
+/// How many of the new version's requests were bad in `metric`. Errors include those that still
+/// hang.
 fn bad_requests(metric: Metric, new: &Counts, finding: &Finding) -> u64 {
     let bad = metric.read(new, &finding.slow).new.bad[0];
     let hanging = u64::try_from(new.hanging).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Why it's too early to accept a version that has no finding against it, and what's worth a remark.
+//! Why it's too early to accept a version that has no finding against it, and what's worth a
+//! remark.
 
 use super::{FIX_GAIN_MIN, RolloutAnalysis, UNSUCCESSFUL};
 use crate::analysis::judge::{CELL, Judge, Metric, Signs, WAYS};
@@ -7,27 +8,29 @@ use crate::leader::judge_runner::context::Context;
 use crate::rollout::{Pending, REQUESTS_MIN};
 use crate::units::percent;
 
-/// How many requests to the new version are enough to accept it. If 2% of them fail, 99.9% of rollouts have seen three
-/// errors by then, and go on until the judge is sure.
+/// How many requests to the new version are enough to accept it. If 2% of them fail, 99.9% of
+/// rollouts have seen three errors by then, and go on until the judge is sure.
 const REQUESTS_TO_ACCEPT: u64 = 600;
-/// A version looks worse if its bad requests exceed twice what the stable version's rate explains by at least this
-/// count, and by at least this fraction of all requests.
+/// A version looks worse if its bad requests exceed twice what the stable version's rate explains
+/// by at least this count, and by at least this fraction of all requests.
 const SUSPICIOUS_COUNT: f64 = 2.5;
 const SUSPICIOUS_FRACTION: f64 = 0.004;
-/// How many times `Timings::compare` a rollout waits while the new version looks worse, and for a silent node.
+/// How many times `Timings::compare` a rollout waits while the new version looks worse, and for a
+/// silent node.
 const WAIT_FACTOR_IF_WORSE: u32 = 9;
 const WAIT_FACTOR_IF_SILENT: u32 = 15;
 
 impl RolloutAnalysis {
-    /// Whether the verdict is left to the probation. That has to wait for the report with the last requests before the
-    /// rollout, which the history lacks.
+    /// Whether the verdict is left to the probation. That has to wait for the report with the last
+    /// requests before the rollout, which the history lacks.
     pub(super) fn is_quiet(&self, context: &Context<'_>) -> bool {
         context.is_quiet
             && self.watched >= CELL
             && context.now > context.rollout.started.after(CELL)
     }
 
-    /// Whether the new version has clearly more bad requests than the stable one, which may still be chance.
+    /// Whether the new version has clearly more bad requests than the stable one, which may still
+    /// be chance.
     pub(super) fn looks_worse(&self, metric: Metric) -> bool {
         let compared = &self.compared[metric as usize];
         let new = metric.read(&compared.new, &[0; WAYS]).new;
@@ -40,11 +43,13 @@ impl RolloutAnalysis {
         let now = context.now;
         let limit = context.timings.compare;
 
-        // Count at most twice the successful requests, so that a flood of failing ones can't make up the number.
+        // Count at most twice the successful requests, so that a flood of failing ones can't make
+        // up the number.
         let new = self.requests.new;
         let requests = new.all.min(2 * (new.all - new.bad[UNSUCCESSFUL]));
 
-        // Bound the wait by the clock: `watched` stands still while a node is silent or no new task has traffic.
+        // Bound the wait by the clock: `watched` stands still while a node is silent or no new task
+        // has traffic.
         let waited = now.since(self.began.unwrap_or(now));
         let may_wait = waited < limit * WAIT_FACTOR_IF_SILENT && context.service.spec.is_analysed();
         if may_wait

@@ -1,6 +1,6 @@
-//! Reads and changes the WireGuard device. It's either a kernel device, configured through netlink, or belongs to a
-//! userspace implementation with a control socket. If one of those is already running under the device's name, Warren
-//! uses it.
+//! Reads and changes the WireGuard device. It's either a kernel device, configured through netlink,
+//! or belongs to a userspace implementation with a control socket. If one of those is already
+//! running under the device's name, Warren uses it.
 
 mod generic;
 mod program;
@@ -51,8 +51,8 @@ impl WireGuardAccess {
         self.sockets.join(format!("{}.sock", owner.wireguard()))
     }
 
-    /// Whether WireGuard is available, either from a userspace implementation that has created the device or in the
-    /// kernel.
+    /// Whether WireGuard is available, either from a userspace implementation that has created the
+    /// device or in the kernel.
     pub(super) async fn is_possible(&self, owner: &Owner) -> Result<bool, NetworkError> {
         let device = netlink::device_named(&owner.wireguard()).await?;
         let kind = device.map(|(_, device)| device.kind);
@@ -62,7 +62,8 @@ impl WireGuardAccess {
         generic::is_supported().await
     }
 
-    /// Adds the state of WireGuard to `actual`. `device` is the one with the name of Warren's WireGuard device.
+    /// Adds the state of WireGuard to `actual`. `device` is the one with the name of Warren's
+    /// WireGuard device.
     pub(super) async fn read(
         &self,
         owner: &Owner,
@@ -107,7 +108,8 @@ impl WireGuardAccess {
                 netlink::bring_up(&name, wireguard.mtu).await
             }
             Change::RemoveWireGuard if is_userspace => {
-                // Only clear the device: it belongs to the userspace process, and disappears when that exits.
+                // Only clear the device: it belongs to the userspace process, and disappears when
+                // that exits.
                 self.set(owner, is_userspace, Setting::Clear).await?;
                 netlink::bring_down(&name).await
             }

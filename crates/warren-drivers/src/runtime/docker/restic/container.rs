@@ -1,4 +1,5 @@
-//! Runs one restic command in a container, which only gets the data and the capabilities that the command needs.
+//! Runs one restic command in a container, which only gets the data and the capabilities that the
+//! command needs.
 
 use super::output::{Exit, Output};
 use crate::runtime::docker::client::{CHANGE_TIMEOUT, Client};
@@ -21,14 +22,16 @@ use warren_core::objects::transfer::DataSource;
 
 /// The only path in every snapshot.
 pub(super) const DATA: &str = "/data";
-/// How long a backup may read nothing, as when it has opened a FIFO. restic retries the bucket for half as long.
+/// How long a backup may read nothing, as when it has opened a FIFO. restic retries the bucket for
+/// half as long.
 const STALL_TIMEOUT: Duration = Duration::from_mins(30);
 /// Where a bucket that's a directory is mounted.
 const BUCKET: &str = "/bucket";
 
-/// Reads the secrets from standard input, so that `docker inspect` doesn't show them. When that closes, because the
-/// order was cancelled or this process has died, it stops restic, which then removes its lock. The engine deletes the
-/// container as soon as it exits, so the exit code is the last line of the output.
+/// Reads the secrets from standard input, so that `docker inspect` doesn't show them. When that
+/// closes, because the order was cancelled or this process has died, it stops restic, which then
+/// removes its lock. The engine deletes the container as soon as it exits, so the exit code is the
+/// last line of the output.
 const SCRIPT: &str = r#"
 while IFS= read -r line && [ -n "$line" ]; do export "$line"; done
 exec 3<&0

@@ -18,8 +18,8 @@ use warren_core::objects::restic::{ResticAction, ResticOrder, ResticReport};
 use warren_core::objects::transfer::DataSource;
 use warren_core::units::Bytes;
 
-/// The timeout for a command that reads a few small files. On its own, restic retries even a wrong password for the
-/// bucket for 15 minutes.
+/// The timeout for a command that reads a few small files. On its own, restic retries even a wrong
+/// password for the bucket for 15 minutes.
 const SHORT: Duration = Duration::from_secs(60);
 /// The timeout for one that moves data: 100 GB at 10 Mbit/s.
 const LONG: Duration = Duration::from_hours(24);
@@ -106,7 +106,8 @@ impl Restic<'_> {
     }
 
     async fn claim(&self, cluster: &str) -> Result<ResticId, RuntimeError> {
-        // This comes first because it creates a missing bucket, and is the only command that doesn't retry.
+        // This comes first because it creates a missing bucket, and is the only command that
+        // doesn't retry.
         let init = self.command(&["init"], Access::None, SHORT).await?;
         if !init.problem().contains("already") {
             self.check(init)?;
@@ -173,8 +174,9 @@ impl Restic<'_> {
             arguments.push("--ignore-ctime");
         }
         if is_live {
-            // restic opens files by path, so a task can swap a directory for a link to /proc/self under it (TOCTOU). It
-            // doesn't follow a link in the last component, and only this file there has the bucket's secrets.
+            // restic opens files by path, so a task can swap a directory for a link to /proc/self
+            // under it (TOCTOU). It doesn't follow a link in the last component, and only this file
+            // there has the bucket's secrets.
             arguments.push("--exclude=environ");
         }
         let output = self.command(&arguments, Access::Read(source), LONG).await?;
@@ -256,8 +258,9 @@ impl Restic<'_> {
         // Without a lock, neither a stale one nor read-only credentials prevent a restore.
         let snapshot = snapshot.map_or("latest", ResticId::as_str);
         let mut arguments = vec!["restore", snapshot, "--no-lock"];
-        // The target is the mount's parent, because restic doesn't set the owner of its target. With any other parent,
-        // paths would be longer than in the backup, and could exceed `PATH_MAX`.
+        // The target is the mount's parent, because restic doesn't set the owner of its target.
+        // With any other parent, paths would be longer than in the backup, and could exceed
+        // `PATH_MAX`.
         arguments.extend(["--target=/", "--include", DATA]);
         arguments.extend(["--sparse", "--verify", "--exclude-xattr=security.selinux"]);
         let output = self.command(&arguments, Access::Write(target), LONG).await?;

@@ -140,7 +140,8 @@ impl Output {
     }
 }
 
-/// Drops the repeated addresses before the cause of an error, and the list of blobs after that of a check.
+/// Drops the repeated addresses before the cause of an error, and the list of blobs after that of a
+/// check.
 fn shorten(error: &str) -> String {
     let located = error.rsplit_once("repository at ").and_then(|(_, rest)| rest.split_once(": "));
     let cause = located.map_or(error, |(_, cause)| cause);

@@ -29,8 +29,8 @@ static HOP_BY_HOP: [HeaderName; 5] = [
 static FRAMING: [HeaderName; 3] =
     [header::CONTENT_LENGTH, header::TRAILER, header::TRANSFER_ENCODING];
 
-/// Headers that a server needs before it reads the request body: routing, authentication, conditionals and content
-/// format. RFC 9110, section 6.5.1, forbids them in trailers.
+/// Headers that a server needs before it reads the request body: routing, authentication,
+/// conditionals and content format. RFC 9110, section 6.5.1, forbids them in trailers.
 static BEFORE_BODY: [HeaderName; 17] = [
     header::AUTHORIZATION,
     header::CACHE_CONTROL,
@@ -56,16 +56,17 @@ const USER_SECONDS: u32 = 30 * 24 * 3600;
 /// Maximum length of an incoming request ID.
 const ID_MAX: usize = 128;
 
-/// Whether a request is unambiguous, so that every hop parses it the same way. Otherwise a client could hide a second
-/// request in it (request smuggling). hyper has already rejected invalid lengths, and removed any `Content-Length` sent
-/// alongside `Transfer-Encoding`.
+/// Whether a request is unambiguous, so that every hop parses it the same way. Otherwise a client
+/// could hide a second request in it (request smuggling). hyper has already rejected invalid
+/// lengths, and removed any `Content-Length` sent alongside `Transfer-Encoding`.
 pub(super) fn is_unambiguous<B>(request: &Request<B>) -> bool {
     let mut hosts = request.headers().get_all(header::HOST).iter();
     let host = hosts.next();
     let has_host = host.is_some() || request.uri().authority().is_some();
     let mut encodings = request.headers().get_all(header::TRANSFER_ENCODING).iter();
     let is_chunked = |encoding: &HeaderValue| encoding.as_bytes().eq_ignore_ascii_case(b"chunked");
-    // Only HTTP/2 can carry a value with leading or trailing whitespace, and it forbids that (RFC 9113, section 8.2.1).
+    // Only HTTP/2 can carry a value with leading or trailing whitespace, and it forbids that (RFC
+    // 9113, section 8.2.1).
     let is_trimmed = |value: &HeaderValue| value.as_bytes().trim_ascii().len() == value.len();
 
     *request.method() != Method::CONNECT
@@ -78,8 +79,9 @@ pub(super) fn is_unambiguous<B>(request: &Request<B>) -> bool {
         && encodings.next().is_none()
 }
 
-/// Whether `text` is `host[:port]` (RFC 9110, section 7.2). Routing ignores the port, so anything else after the colon
-/// would reach the upstream unchecked: it takes `shop.example:80@evil.example` for a link to `evil.example`.
+/// Whether `text` is `host[:port]` (RFC 9110, section 7.2). Routing ignores the port, so anything
+/// else after the colon would reach the upstream unchecked: it takes `shop.example:80@evil.example`
+/// for a link to `evil.example`.
 fn is_host_and_port(text: &[u8]) -> bool {
     let (host, port) = match text {
         [b'[', rest @ ..] => match rest.iter().position(|byte| *byte == b']') {
@@ -141,14 +143,15 @@ pub(super) fn to_http1_form<B: Body>(request: &mut Request<B>) {
         // Without this, some servers respond with 411.
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
     } else if length.is_none() {
-        // HTTP/2 needs no length. Without this header, hyper would send a GET request without its body.
+        // HTTP/2 needs no length. Without this header, hyper would send a GET request without its
+        // body.
         headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     join_cookies(headers);
 }
 
-/// The requested hostname, lowercased and without its port. Empty if it's invalid: `evil/.shop` would turn a redirect
-/// into an open redirect.
+/// The requested hostname, lowercased and without its port. Empty if it's invalid: `evil/.shop`
+/// would turn a redirect into an open redirect.
 pub(super) fn host<B>(request: &Request<B>) -> String {
     let named = || request.headers().get(header::HOST)?.to_str().ok()?.split(':').next();
     let host = request.uri().host().or_else(named).unwrap_or_default();
@@ -171,7 +174,8 @@ fn join_cookies(headers: &mut HeaderMap) {
 /// Removes hop-by-hop headers. If `may_upgrade` is set, a valid protocol upgrade is preserved.
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, may_upgrade: bool) {
     let mut protocol = None;
-    // Most messages have at most one of these headers, so one pass over all names is faster than a lookup for each.
+    // Most messages have at most one of these headers, so one pass over all names is faster than a
+    // lookup for each.
     let mut named: Vec<HeaderName> =
         headers.keys().filter(|name| HOP_BY_HOP.contains(name)).cloned().collect();
     if named.contains(&header::CONNECTION) {
@@ -194,12 +198,13 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap, may_upgrade: bool) {
     }
 }
 
-/// Leaves one header that says where the body ends. A framework and its server sometimes both add theirs.
+/// Leaves one header that says where the body ends. A framework and its server sometimes both add
+/// theirs.
 fn normalize_framing(headers: &mut HeaderMap) {
     let mut name = header::CONTENT_LENGTH;
     if headers.contains_key(header::TRANSFER_ENCODING) {
-        // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, section 6.3), and hyper won't send a response with
-        // both.
+        // `Transfer-Encoding` overrides `Content-Length` (RFC 9112, section 6.3), and hyper won't
+        // send a response with both.
         headers.remove(header::CONTENT_LENGTH);
         name = header::TRANSFER_ENCODING;
     }
@@ -220,8 +225,8 @@ fn list_items<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<It
     lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
-/// The protocols requested in `Upgrade`. A list that includes HTTP/2 is ignored, because requests on the upgraded
-/// connection would bypass Warren (h2c smuggling).
+/// The protocols requested in `Upgrade`. A list that includes HTTP/2 is ignored, because requests
+/// on the upgraded connection would bypass Warren (h2c smuggling).
 fn upgrade_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocols = headers.get(header::UPGRADE)?;
     let mut names = protocols.to_str().ok()?.split(',').map(str::trim);
@@ -236,8 +241,9 @@ fn options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     values.flat_map(|value| value.split(',')).map(str::trim)
 }
 
-/// Sets the `X-Forwarded-*` headers. Existing values are only kept if they come from a trusted proxy. `client` is the
-/// peer address, `scheme` is how the client connected, and `host` is the host it requested.
+/// Sets the `X-Forwarded-*` headers. Existing values are only kept if they come from a trusted
+/// proxy. `client` is the peer address, `scheme` is how the client connected, and `host` is the
+/// host it requested.
 pub(super) fn forward(
     headers: &mut HeaderMap,
     client: &HeaderValue,
@@ -245,7 +251,8 @@ pub(super) fn forward(
     host: Option<HeaderValue>,
     is_trusted: bool,
 ) {
-    // Distrust names with underscores even from a trusted proxy, because no load balancer spells them that way.
+    // Distrust names with underscores even from a trusted proxy, because no load balancer spells
+    // them that way.
     let may_be_spoofed = |name: &HeaderName| !is_trusted || name.as_str().contains('_');
     remove(headers, |name| may_be_spoofed(name) && is_about_client(name));
 
@@ -265,8 +272,8 @@ pub(super) fn forward(
     }
 }
 
-/// Sets `X-Forwarded-Port` after [`forward`], unless a trusted proxy has. It's the port in the client's URL, which
-/// behind NAT or a load balancer isn't the one that Warren listens on.
+/// Sets `X-Forwarded-Port` after [`forward`], unless a trusted proxy has. It's the port in the
+/// client's URL, which behind NAT or a load balancer isn't the one that Warren listens on.
 pub(super) fn forward_port(headers: &mut HeaderMap) {
     let host = headers.get(&FORWARDED_HOST).map_or(&[][..], HeaderValue::as_bytes);
     let digits = host.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
@@ -280,8 +287,9 @@ pub(super) fn forward_port(headers: &mut HeaderMap) {
     headers.entry(&FORWARDED_PORT).or_insert(port);
 }
 
-/// Strips request trailers that only Warren may set or that must precede the body, because some servers treat trailers
-/// like headers. Load balancers don't add trailers, so this applies to trusted proxies too.
+/// Strips request trailers that only Warren may set or that must precede the body, because some
+/// servers treat trailers like headers. Load balancers don't add trailers, so this applies to
+/// trusted proxies too.
 pub(super) fn clean_request_trailers(trailers: &mut HeaderMap) {
     clean_response_trailers(trailers);
     remove(trailers, |name| {
@@ -289,14 +297,14 @@ pub(super) fn clean_request_trailers(trailers: &mut HeaderMap) {
     });
 }
 
-/// Strips hop-by-hop and framing fields from response trailers. Everything else stays: the task could just as well have
-/// sent it as a header, and gRPC allows it in trailers.
+/// Strips hop-by-hop and framing fields from response trailers. Everything else stays: the task
+/// could just as well have sent it as a header, and gRPC allows it in trailers.
 pub(super) fn clean_response_trailers(trailers: &mut HeaderMap) {
     remove(trailers, |name| HOP_BY_HOP.contains(name) || FRAMING.contains(name));
 }
 
-/// Whether this is one of the headers in which Warren describes the client or the request to a task. Many servers treat
-/// underscores as hyphens.
+/// Whether this is one of the headers in which Warren describes the client or the request to a
+/// task. Many servers treat underscores as hyphens.
 fn is_about_client(name: &HeaderName) -> bool {
     let normalized = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
     normalized().take(12).eq(*b"x-forwarded-")
@@ -313,8 +321,8 @@ fn remove(headers: &mut HeaderMap, should_remove: impl Fn(&HeaderName) -> bool) 
     }
 }
 
-/// Sets the sticky user cookie, unless the response is publicly cacheable: a cache in front of Warren would hand the
-/// same ID to everyone.
+/// Sets the sticky user cookie, unless the response is publicly cacheable: a cache in front of
+/// Warren would hand the same ID to everyone.
 pub(super) fn set_user(headers: &mut HeaderMap, id: &str) {
     if is_publicly_cacheable(headers) {
         return;
@@ -338,8 +346,8 @@ pub(super) fn is_publicly_cacheable(headers: &HeaderMap) -> bool {
     directives.iter().any(has_lifetime) && !directives.iter().any(is_private)
 }
 
-/// Sets the session cookie that keeps a browser on one version. On a cacheable response, it would either be handed to
-/// everyone or prevent caching.
+/// Sets the session cookie that keeps a browser on one version. On a cacheable response, it would
+/// either be handed to everyone or prevent caching.
 pub(super) fn set_version(headers: &mut HeaderMap, cookie: &str) {
     if !is_publicly_cacheable(headers)
         && let Ok(cookie) =
@@ -354,7 +362,8 @@ pub(super) fn make_private(headers: &mut HeaderMap) {
     headers.append(header::CACHE_CONTROL, HeaderValue::from_static("private"));
 }
 
-/// Whether a request logs in with NTLM or Negotiate (Kerberos), which authenticate the whole connection.
+/// Whether a request logs in with NTLM or Negotiate (Kerberos), which authenticate the whole
+/// connection.
 pub(super) fn has_connection_login(headers: &HeaderMap) -> bool {
     let is_login = |value: &HeaderValue| {
         let scheme = value.as_bytes().split(u8::is_ascii_whitespace).next().unwrap_or_default();
@@ -371,8 +380,8 @@ pub(super) fn is_forwarded_https(headers: &HeaderMap) -> bool {
     headers.get(&FORWARDED_PROTO).is_some_and(|scheme| scheme == "https")
 }
 
-/// The real client address: the rightmost forwarded address that isn't a trusted proxy. Anything further left can be
-/// spoofed.
+/// The real client address: the rightmost forwarded address that isn't a trusted proxy. Anything
+/// further left can be spoofed.
 pub(super) fn client_behind(
     is_trusted: impl Fn(IpAddr) -> bool,
     peer: IpAddr,
@@ -397,13 +406,15 @@ pub(super) fn list<'h>(
     headers: &'h HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'h str> + use<'h> {
-    // Each element is decoded on its own. Otherwise one stray byte from a client would hide what a proxy has appended.
+    // Each element is decoded on its own. Otherwise one stray byte from a client would hide what a
+    // proxy has appended.
     let elements =
         headers.get_all(name).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     elements.map(|element| str::from_utf8(element).unwrap_or_default().trim())
 }
 
-/// The client in one element of a `Forwarded` header, such as `for="[2001:db8::1]:4711";proto=https`.
+/// The client in one element of a `Forwarded` header, such as
+/// `for="[2001:db8::1]:4711";proto=https`.
 fn forwarded_for(part: &str) -> Option<&str> {
     let mut pairs = part.split(';').filter_map(|pair| pair.trim().split_once('='));
     let (_, client) = pairs.find(|(key, _)| key.eq_ignore_ascii_case("for"))?;

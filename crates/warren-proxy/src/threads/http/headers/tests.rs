@@ -234,7 +234,8 @@ fn malformed_request_ids_are_ignored() {
     assert!(known_id(&HeaderMap::new()).is_none());
 }
 
-/// A request from a target on the first line and `name:value` on the others, unless `http` rejects one of them.
+/// A request from a target on the first line and `name:value` on the others, unless `http` rejects
+/// one of them.
 fn fuzzed_request(input: &[u8]) -> Option<Request<()>> {
     let mut lines = input.split(|byte| *byte == b'\n');
     let mut request = Request::builder().uri(lines.next()?);

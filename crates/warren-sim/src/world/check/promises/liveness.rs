@@ -17,10 +17,12 @@ use warren_core::units::Weight;
 const TRAFFIC_GRACE: Duration = Duration::from_secs(5);
 /// The grace period for anything that needs a task to stop or start.
 const TASK_GRACE: Duration = Duration::from_secs(60);
-/// How long a version may fail every request before Warren reacts: during a gradual rollback, and otherwise.
+/// How long a version may fail every request before Warren reacts: during a gradual rollback, and
+/// otherwise.
 const FAILS_IN_ROLLBACK: Duration = Duration::from_secs(20);
 const FAILS_IN_UPDATE: Duration = Duration::from_secs(150);
-/// The requests per second that make those limits fair at any weight of at least [`WEIGHT_MIN`] thousandths.
+/// The requests per second that make those limits fair at any weight of at least [`WEIGHT_MIN`]
+/// thousandths.
 const REQUESTS_PER_SECOND_MIN: f64 = 10.0;
 const WEIGHT_MIN: u16 = 100;
 /// How many sticky users are followed through a gradual rollback.
@@ -110,7 +112,8 @@ impl World {
         })
     }
 
-    /// A version with traffic lacks a task that would fit on a node, if idle tasks of any service left it.
+    /// A version with traffic lacks a task that would fit on a node, if idle tasks of any service
+    /// left it.
     fn crowded_out(&self, service: &Service, ledger: &Ledger) -> Option<UnmetPromise> {
         let mut waits = ledger.report.waits.iter();
         if !waits.any(|wait| matches!(wait.reason, WaitReason::NoNode { .. })) {
@@ -169,8 +172,8 @@ impl World {
         template.map_or(0, |template| template.resources.cpu_reserved().0)
     }
 
-    /// `warren why` says that the rollout waits for a version that was accepted before, which has all of its tasks but
-    /// one that's sick.
+    /// `warren why` says that the rollout waits for a version that was accepted before, which has
+    /// all of its tasks but one that's sick.
     fn blocked_by_sick_task(
         &self,
         service: &Service,
@@ -236,8 +239,8 @@ impl World {
             });
         }
 
-        // Sticky users aren't comparable, which makes any finding a warning. And failures are normal if they were
-        // before.
+        // Sticky users aren't comparable, which makes any finding a warning. And failures are
+        // normal if they were before.
         let is_ignored = must_act_on_failure(rollout)
             && rollout.suspicion.is_none()
             && service.spec.update.sticky == Sticky::Off
@@ -250,7 +253,8 @@ impl World {
         })
     }
 
-    /// The new version's tasks run without being ready, beside a ready old version, and the update doesn't fail.
+    /// The new version's tasks run without being ready, beside a ready old version, and the update
+    /// doesn't fail.
     fn readiness_unjudged(
         &self,
         service: &Service,
@@ -270,7 +274,8 @@ impl World {
         })
     }
 
-    /// The tasks of a version on probation run without being ready, and `warren why` says that all is well.
+    /// The tasks of a version on probation run without being ready, and `warren why` says that all
+    /// is well.
     fn probation_unjudged(
         &self,
         service: &Service,
@@ -308,7 +313,8 @@ impl World {
         })
     }
 
-    /// A sticky user gets the new version again, after a gradual rollback has moved them to the old one.
+    /// A sticky user gets the new version again, after a gradual rollback has moved them to the old
+    /// one.
     fn user_flips(
         &self,
         service: &Service,
@@ -341,7 +347,8 @@ impl World {
         })
     }
 
-    /// The new version has more traffic than `advance` allows, although the old one lacks at most one task.
+    /// The new version has more traffic than `advance` allows, although the old one lacks at most
+    /// one task.
     fn above_advance(&self, service: &Service, rollout: &Rollout) -> Option<UnmetPromise> {
         let ceiling = service.spec.advance.ceiling()?;
         let weight = service.split.weight_of(rollout.to)?;

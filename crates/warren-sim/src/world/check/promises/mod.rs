@@ -1,8 +1,8 @@
 //! Checks the seven promises that open the guide to deployment strategies.
 //!
-//! They're stated from outside: by what a visitor gets, what really runs on the nodes, and what an operator has typed
-//! and reads. They read a rollout's phase, pauses and data risk from the state, but decide for themselves which version
-//! may serve and which task is idle.
+//! They're stated from outside: by what a visitor gets, what really runs on the nodes, and what an
+//! operator has typed and reads. They read a rollout's phase, pauses and data risk from the state,
+//! but decide for themselves which version may serve and which task is idle.
 //!
 //! | file | content |
 //! |---|---|
@@ -43,7 +43,8 @@ impl World {
         }
     }
 
-    /// Checks that no promise stays unmet for longer than its grace period. Nothing has changed for the last `passed`.
+    /// Checks that no promise stays unmet for longer than its grace period. Nothing has changed for
+    /// the last `passed`.
     pub(super) fn check_promises_over_time(&mut self, passed: Duration) -> Checked {
         let since_check = Duration::from_millis(self.now - self.checker.promises_checked_at);
         if since_check < CHECK_EVERY {
@@ -83,7 +84,8 @@ impl World {
         checked
     }
 
-    /// Whether a leader and the agents can act, and it knows which nodes are up. Only then does a grace period run.
+    /// Whether a leader and the agents can act, and it knows which nodes are up. Only then does a
+    /// grace period run.
     fn is_calm(&self) -> bool {
         let leader = &self.leader;
         if !leader.leads || leader.is_slowed || self.now < leader.since.at + TAKEOVER_MS {

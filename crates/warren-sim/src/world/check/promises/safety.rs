@@ -55,7 +55,8 @@ impl World {
         self.check_judging(change, rollout, &ledger.rollout)
     }
 
-    /// A version only passes a step if it runs, and Warren doesn't undo a rollback that has taken over.
+    /// A version only passes a step if it runs, and Warren doesn't undo a rollback that has taken
+    /// over.
     fn check_judging(
         &self,
         change: &Change<'_>,
@@ -122,7 +123,8 @@ fn check_paused(change: &Change<'_>, rollout: &Rollout, seen: &ObservedRollout) 
         ensure(!moves_on, "promise 7, a pause takes effect", about)?;
     }
 
-    // A version that has started beside a database, and has never been ready, may have left a migration half done.
+    // A version that has started beside a database, and has never been ready, may have left a
+    // migration half done.
     let may_have_migrated =
         rollout.data.is_elsewhere && rollout.has_placed_task && !seen.has_been_ready;
     let protects_data = rollout.data.mounts == Mounts::Changed
@@ -137,8 +139,8 @@ fn check_paused(change: &Change<'_>, rollout: &Rollout, seen: &ObservedRollout) 
     let has_failed = rollout.is_paused_by_failure();
     ensure(!(gains_weight && has_failed), "promise 4, a failed version gains no traffic", about)?;
 
-    // Without weights, every task has its share of the traffic. The new version keeps the slots that it has taken over,
-    // and in `recreate` that's all of them at once.
+    // Without weights, every task has its share of the traffic. The new version keeps the slots
+    // that it has taken over, and in `recreate` that's all of them at once.
     let Command::PlaceTasks { service, placements, .. } = command else { return Ok(()) };
     let has_all_slots = rollout.phase > Phase::Updating
         || (rollout.strategy == Strategy::Recreate && !seen.taken_slots.is_empty());

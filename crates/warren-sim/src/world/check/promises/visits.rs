@@ -12,7 +12,8 @@ use warren_core::traffic::route::{Backend, Caller, Draw};
 use warren_core::traffic::{TrafficView, forwarded};
 
 impl World {
-    /// The revisions with a ready task in the answers of a node, if possible of one that the leader keeps informed.
+    /// The revisions with a ready task in the answers of a node, if possible of one that the leader
+    /// keeps informed.
     pub(crate) fn serving_revisions(&self, service: ServiceId) -> BTreeSet<RevisionNumber> {
         let connected = self.connected_nodes().map(|(_, node)| node);
         let Some(node) = connected.chain(self.nodes.values().filter(|node| node.up)).next() else {
@@ -33,7 +34,8 @@ impl World {
         connected.map(|(id, node)| (*id, node))
     }
 
-    /// Describes a DNS answer or a proxy route of the service that has no ready task, if there is one.
+    /// Describes a DNS answer or a proxy route of the service that has no ready task, if there is
+    /// one.
     pub(super) fn failed_visit(&self, service: &Service) -> Option<String> {
         // Most nodes share one `Arc` of answers, so visit each only once.
         let mut visited = Vec::new();
@@ -89,7 +91,8 @@ impl World {
     }
 }
 
-/// Where a connection to `address` ends up. With `address: virtual`, the node's kernel forwards it to a task.
+/// Where a connection to `address` ends up. With `address: virtual`, the node's kernel forwards it
+/// to a task.
 fn translate(view: &TrafficView, service: &Service, address: Ipv4Addr) -> Option<Ipv4Addr> {
     let traffic = view.services.get(&service.spec.name)?;
     if traffic.virtual_address != Some(address) {

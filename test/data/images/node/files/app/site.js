@@ -1,4 +1,5 @@
-// A site for tests/e2e/apps/releases. FAULT lists what it does wrong or unusually, separated by spaces.
+// A site for tests/e2e/apps/releases. FAULT lists what it does wrong or unusually, separated by
+// spaces.
 const fs = require("fs");
 const http = require("http");
 

@@ -1,6 +1,7 @@
 //! Configures kernel WireGuard devices through generic netlink.
 //!
-//! The messages contain keys, so they go through a plain socket. The library's own connections would log them.
+//! The messages contain keys, so they go through a plain socket. The library's own connections
+//! would log them.
 
 use super::super::super::error::NetworkError;
 use super::super::request::request;
@@ -26,7 +27,8 @@ use zeroize::Zeroize as _;
 /// The all-zero key, which means that none is set.
 const NO_KEY: [u8; 32] = [0; 32];
 
-/// Whether the kernel supports WireGuard. This request makes the kernel load the module, if it exists.
+/// Whether the kernel supports WireGuard. This request makes the kernel load the module, if it
+/// exists.
 pub(super) async fn is_supported() -> Result<bool, NetworkError> {
     Ok(family().await?.is_some())
 }
@@ -120,7 +122,8 @@ fn allowed(subnet: &Ipv4Net) -> WireguardAllowedIp {
     ])
 }
 
-/// Parses the settings from the kernel's messages. A peer's attributes may continue in the next message.
+/// Parses the settings from the kernel's messages. A peer's attributes may continue in the next
+/// message.
 fn settings(replies: Vec<WireguardMessage>) -> Settings {
     let mut settings = Settings::default();
     for attribute in replies.into_iter().flat_map(|reply| reply.attributes) {
@@ -159,8 +162,8 @@ fn add_peer(settings: &mut Settings, peer_attributes: &[WireguardPeerAttribute])
     }
 }
 
-/// Parses one of a peer's allowed IPs. IPv6 subnets are ignored: they aren't Warren's, and containers don't use such
-/// addresses.
+/// Parses one of a peer's allowed IPs. IPv6 subnets are ignored: they aren't Warren's, and
+/// containers don't use such addresses.
 fn subnet(allowed: &WireguardAllowedIp) -> Option<Ipv4Net> {
     let mut address = None;
     let mut length = None;

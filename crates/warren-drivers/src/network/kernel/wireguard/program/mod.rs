@@ -1,5 +1,5 @@
-//! Configures userspace WireGuard implementations such as `wireguard-go`, through the text protocol (UAPI) that they
-//! all serve on a Unix socket (<https://www.wireguard.com/xplatform/>).
+//! Configures userspace WireGuard implementations such as `wireguard-go`, through the text protocol
+//! (UAPI) that they all serve on a Unix socket (<https://www.wireguard.com/xplatform/>).
 
 use super::super::super::error::NetworkError;
 use super::super::super::state::WireGuardPeer;
@@ -37,8 +37,8 @@ pub(super) async fn set(socket: &Path, setting: &Setting<'_>) -> Result<(), Netw
     exchange(stream, &request(setting), &what).await.map(drop)
 }
 
-/// Connects to the control socket. The process behind it must run as root or as our own user, because it gets the
-/// node's private key.
+/// Connects to the control socket. The process behind it must run as root or as our own user,
+/// because it gets the node's private key.
 async fn connect(socket: &Path) -> Result<Option<UnixStream>, NetworkError> {
     use io::ErrorKind::{ConnectionRefused, NotFound};
     let refused = |why: String| NetworkError::Refused {
@@ -61,7 +61,8 @@ async fn connect(socket: &Path) -> Result<Option<UnixStream>, NetworkError> {
 
 /// The request that changes a setting.
 fn request(setting: &Setting<'_>) -> Zeroizing<String> {
-    // Preallocate enough for the whole request, because reallocating would leave a copy of the key in memory.
+    // Preallocate enough for the whole request, because reallocating would leave a copy of the key
+    // in memory.
     let mut text = Zeroizing::new(String::with_capacity(CHUNK_BYTES));
     text.push_str("set=1\n");
 

@@ -33,7 +33,8 @@ def checkout(request):
     return respond(order=order.id)
 
 
-# Like most health checks, this one doesn't touch the database, so it passes on a release that can't serve a page.
+# Like most health checks, this one doesn't touch the database, so it passes on a release that can't
+# serve a page.
 def health(request):
     return respond()
 
