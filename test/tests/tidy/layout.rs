@@ -8,8 +8,8 @@ use super::refuse;
 const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 const COLUMNS_MAX: usize = 100;
-/// Prose in comments may run a little past the code, as the formatter leaves comments alone.
-const COMMENT_COLUMNS_MAX: usize = 120;
+/// rustfmt doesn't format tables in comments, or the code inside the property test macros.
+const UNFORMATTED_COLUMNS_MAX: usize = 120;
 
 #[test]
 fn every_file_has_a_module_comment() {
@@ -52,16 +52,23 @@ fn lines_fit_the_width_limit() {
         let (code, before_tests) = (tree::code_only(&file.text), file.lines_before_tests());
         for (index, (line, code)) in file.text.lines().zip(code.lines()).enumerate() {
             let (columns, code_columns) = (line.chars().count(), code.trim_end().chars().count());
-            // rustfmt doesn't format inside the property test macros.
-            let test = file.is_test() || index >= before_tests;
-            let wide = columns > COMMENT_COLUMNS_MAX || (code_columns > COLUMNS_MAX && !test);
-            // Long strings may stay on one line so that they can be grepped.
-            if wide && !line.contains('"') {
+            let is_test = file.is_test() || index >= before_tests;
+            let is_comment = line.trim_start().starts_with("//");
+            let is_table = is_comment && (line.contains(" | ") || line.trim().contains("  "));
+
+            let is_wide = if is_comment && !is_table {
+                columns > COLUMNS_MAX
+            } else {
+                let is_code_wide = code_columns > COLUMNS_MAX && !is_test;
+                // Long strings may stay on one line so that they can be grepped.
+                (columns > UNFORMATTED_COLUMNS_MAX || is_code_wide) && !line.contains('"')
+            };
+            if is_wide {
                 offences.push(file.at(index, &format!("{columns} columns")));
             }
         }
     }
-    refuse("a line is too wide", "code ends at 100 columns, a comment at 120", &offences);
+    refuse("a line is too wide", "code and comments end at column 100", &offences);
 }
 
 /// (first line, name, lines of code) of every function with a body.
