@@ -46,11 +46,11 @@ impl Batch {
         }
     }
 
-    /// Blocks until a packet arrives, then reads up to [`PACKETS_MAX`] packets.
+    /// Blocks until a packet arrives, then reads up to [`PACKETS_MAX`] packets. Returns how many.
     ///
     /// # Errors
     /// The socket returned an error.
-    pub(crate) fn receive(&mut self, socket: RawFd) -> io::Result<()> {
+    pub(crate) fn receive(&mut self, socket: RawFd) -> io::Result<usize> {
         self.received.clear();
         let mut slices: Vec<_> =
             self.queries.iter_mut().map(|query| [IoSliceMut::new(query)]).collect();
@@ -60,7 +60,7 @@ impl Batch {
         for message in messages {
             self.received.push(Datagram { length: message.bytes, sender: message.address });
         }
-        Ok(())
+        Ok(self.received.len())
     }
 
     /// Calls `answer` with each packet and its sender, and then sends the answers. `answer` returns

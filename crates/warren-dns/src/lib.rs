@@ -11,6 +11,7 @@
 //! Raft, sessions, containers, where views come from and who waits for an acknowledgement.
 
 mod batch;
+mod coalesce;
 mod dispatch;
 mod error;
 mod fast;

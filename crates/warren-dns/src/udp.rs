@@ -2,6 +2,7 @@
 //! arrived, at half the cost of waiting for readiness and then reading.
 
 use crate::batch::Batch;
+use crate::coalesce::Coalescer;
 use crate::dispatch;
 use crate::fast;
 use crate::limit::{Limiter, RateLimitAction};
@@ -76,13 +77,18 @@ impl Worker {
 
     fn run(mut self, stop: &CancellationToken) {
         let mut batch = Batch::new();
+        let mut coalescer = Coalescer::new(Instant::now());
         loop {
             match batch.receive(self.socket.as_raw_fd()) {
-                Ok(()) => {
+                Ok(queries) => {
                     let now = Instant::now();
                     let lost = self.answer(&mut batch, now);
                     self.tally.record_drops(Dropped::Unsendable, lost);
                     self.tally.flush(now.elapsed());
+
+                    if let Some(pause) = coalescer.record_batch(queries, now) {
+                        std::thread::park_timeout(pause);
+                    }
                 }
                 Err(error) if is_transient(&error) => {}
                 Err(error) => {
