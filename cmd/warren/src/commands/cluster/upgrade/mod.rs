@@ -21,7 +21,8 @@ use warren_core::feature_level::FeatureLevel;
 ///
 /// This uses the SSH logins of `warren node add`. It first checks the cluster, tries the binary on
 /// every server, and backs up the cluster's state on the leader. Then it upgrades the managers,
-/// with the leader last, and the workers. Tasks keep running and serving.
+/// with the leader last, and the workers. Tasks keep running and serving, unless their server is
+/// away for so long that it counts as down, usually 9s. They then move to the others.
 ///
 /// If a server doesn't come back, the command puts its old binary back where that's safe, and
 /// stops. If it's interrupted, run it again.
