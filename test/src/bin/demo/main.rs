@@ -1,17 +1,19 @@
-//! `make demo`: one node, one service, one crash and five rollouts. It explains each step and
-//! removes everything at the end, even after Ctrl-C. With `--stay`, the node and its dashboard run
-//! until then.
+//! `make demo`: one node, a crash, good and bad rollouts, and with Docker a bad release of an app
+//! with data. It explains each step and removes everything at the end, even after Ctrl-C. With
+//! `--stay`, the node and its dashboard run until then.
 //!
 //! A line that starts with `$` is a command that you could type yourself. The demo runs it with the
 //! same binary.
 
+mod data;
 mod rollouts;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use warren_test::cluster::{Node, PORT, Runtime};
 use warren_test::rollout::Web;
 use warren_test::{dns, http, image, wait};
@@ -21,6 +23,8 @@ use warren_wire::v1::RolloutOutcome;
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long people can look at the dashboard at the end.
 const LOOK_TIME: Duration = Duration::from_secs(60);
+/// The exit code of a command whose rollout was rolled back.
+const ROLLED_BACK: i32 = 6;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -30,14 +34,17 @@ async fn main() -> anyhow::Result<()> {
         Some(other) => bail!("`{other}` is unknown: there is only --stay"),
     };
     let start = Instant::now();
-    tokio::select! {
-        done = show(stays) => done?,
+    let shown = tokio::select! {
+        shown = show(stays) => shown,
         _ = tokio::signal::ctrl_c() => {
             say("\nInterrupted: the node, its tasks and its directory are being removed.");
-            return image::forget().await;
+            Ok(())
         }
-    }
+    };
+
+    data::remove_volumes().await?;
     image::forget().await?;
+    shown?;
     say(&format!("\nThat took {:.0}s. Everything it made is gone.", start.elapsed().as_secs_f64()));
     Ok(())
 }
@@ -48,80 +55,69 @@ fn say(text: &str) {
     let _ = writeln!(out, "{text}");
 }
 
-fn step(number: u8, text: &str) {
+/// Prints the heading of the next step.
+fn step(text: &str) {
+    static NEXT: AtomicU8 = AtomicU8::new(1);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
     say(&format!("\n\x1b[1m{number}. {text}\x1b[0m"));
 }
 
-/// Runs a command on the node. Prints the command as typed, and then its output.
-async fn run(node: &Node, arguments: &[&str]) -> anyhow::Result<()> {
+/// Runs a command that must exit with `code`. Prints the command as typed, and then its output and
+/// its messages.
+async fn run(node: &Node, arguments: &[&str], code: i32) -> anyhow::Result<()> {
     say(&format!("   $ warren {}", arguments.join(" ")));
-    for line in node.ok(arguments).await?.lines() {
+    let said = node.command(arguments).await?;
+    for line in said.out.lines().chain(said.talk.lines()) {
         say(&format!("     {line}"));
     }
+    ensure!(said.code == Some(code), "it exited with {:?}\n{}", said.code, node.log_end());
     Ok(())
 }
 
 async fn show(stays: bool) -> anyhow::Result<()> {
     let runtime = if image::docker().await.is_some() { Runtime::Docker } else { Runtime::Process };
-    step(1, "A node. It is manager, agent and DNS server in one process.");
+    step("A node. It is manager, agent and DNS server in one process.");
     let node = Node::start(runtime).await?;
     say(&format!(
         "   It runs tasks with the {} runtime, in a directory of its own.",
         runtime.name()
     ));
-    run(&node, &["status"]).await?;
+    run(&node, &["status"], 0).await?;
 
-    step(2, "A service: three tasks of a small web server, probed over HTTP.");
+    step("A service: three tasks of a small web server, probed over HTTP.");
     let image = runtime.web_image("v1").await?;
     let health = format!("{PORT}/health");
     let port = format!("http={PORT}");
     let create =
         ["service", "create", "web", "--image", &image, "--replicas", "3", "--port", &port];
     let fast = ["--health-http", &health, "--health-interval", "500ms", "--min-ready", "1s"];
-    run(&node, &[&create[..], &fast[..]].concat()).await?;
-    run(&node, &["service", "ps", "web"]).await?;
+    run(&node, &[&create[..], &fast[..]].concat(), 0).await?;
+    run(&node, &["service", "ps", "web"], 0).await?;
     let first = Web::of(&node, "web", image.clone()).end().await?;
     ensure!(first.outcome() == RolloutOutcome::Completed, "{first:#?}");
     say("   It was ready for long enough: v1 is stable, and a later rollback returns to it.");
 
-    step(3, "Its name resolves, and every address answers.");
+    step("Its name resolves, and every task responds.");
     let before = addresses(&node, 3).await?;
     greet(&before).await?;
 
-    step(4, "An accident: one task is told to crash.");
+    step("An accident: one task is told to crash.");
     let (status, _) = http::post(before[0], "/admin/faults", "crash_after_s=0").await?;
     say(&format!("   {} was told so (HTTP {status}).", before[0]));
     heal(&node, before[0]).await?;
-    run(&node, &["service", "ps", "web"]).await?;
-
-    step(5, "More of it.");
-    run(&node, &["service", "scale", "web", "5"]).await?;
-    greet(&addresses(&node, 5).await?).await?;
-
-    step(
-        6,
-        "The node is to be drained. There is no other, so its tasks stay, and Warren says why.",
-    );
-    let name = node_name(&node).await?;
-    run(&node, &["node", "drain", &name]).await?;
-    run(&node, &["why", "web"]).await?;
-    run(&node, &["node", "activate", &name]).await?;
-    addresses(&node, 5).await?;
-    say("   Active again; nothing was lost.");
+    run(&node, &["service", "ps", "web"], 0).await?;
 
     let mut dashboard = node.dashboard()?;
     say("\n   You can watch the rollouts in your browser. This link works once:");
     say(&format!("   {}", dashboard.link().await?));
     rollouts::show(&node, runtime).await?;
 
-    step(12, "What happened, in order.");
-    run(&node, &["events"]).await?;
+    if runtime == Runtime::Docker {
+        data::show(&node).await?;
+    }
 
-    step(13, "Your turn: the dashboard has the history of all rollouts.");
-    look_around(&node, stays).await?;
-
-    step(14, "The end: out of traffic first, then stopped, then gone.");
-    run(&node, &["service", "rm", "web", "--yes"]).await
+    step("Your turn: the dashboard has the history of all rollouts.");
+    look_around(&node, stays).await
 }
 
 /// Opens the dashboard, and gives people some time for it.
@@ -175,10 +171,4 @@ async fn heal(node: &Node, crashed: SocketAddr) -> anyhow::Result<()> {
     addresses(node, 3).await?;
     say(&format!("   Three again after {:.1}s.", start.elapsed().as_secs_f64()));
     Ok(())
-}
-
-async fn node_name(node: &Node) -> anyhow::Result<String> {
-    let nodes = node.json(&["node", "ls"]).await?;
-    let name = nodes.pointer("/0/hostname").or_else(|| nodes.pointer("/nodes/0/hostname"));
-    Ok(name.and_then(|name| name.as_str()).context("the node has a name")?.to_owned())
 }

@@ -11,7 +11,7 @@ use warren_test::rollout::Web;
 use warren_test::wait;
 use warren_wire::v1::RolloutOutcome;
 
-use crate::{STEP_TIME_MAX, say, step};
+use crate::{ROLLED_BACK, STEP_TIME_MAX, run, say, step};
 
 /// The number of DNS queries per measurement of the split, enough that a weight of 10% shows as
 /// about 10%.
@@ -26,7 +26,7 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     let web = Web::of(node, "web", images[0].clone());
     let load = Load::start(node, &["web"]).await?;
 
-    step(7, "A canary: v2 gets 10, 50 and 100 % of the traffic. Clients ask all the time.");
+    step("A canary: v2 gets 10, 50 and 100 % of the traffic. Clients ask all the time.");
     let canary = ["--strategy", "canary", "--canary-steps", "10,50,100"];
     let short =
         ["--canary-window", "4s", "--min-ready", "1s", "--set", "update.scale_down_delay=1s"];
@@ -34,16 +34,16 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     follow(node, &web).await?;
     count(&load)?;
 
-    step(8, "A bad one: v3 crashes as soon as it starts. Nobody does anything.");
+    step("A bad one: v3 crashes as soon as it starts. Nobody does anything.");
     let crash = ["--env", "FAULT_CRASH_AFTER_S=0", "--strategy", "rolling"];
     update(node, &images[1], "v3", &crash, ROLLED_BACK).await?;
     count(&load)?;
 
-    step(9, "A subtle one: v4 passes its health check, but fails half of its requests.");
+    step("A subtle one: v4 passes its health check, but fails half of its requests.");
     fail_requests(node, &web, &images[1]).await?;
     say(&format!("   Clients meanwhile: {}.", load.begin_anew("web")?));
 
-    step(10, "Blue-green: v5 comes up beside v2 without traffic, then all of it moves at once.");
+    step("Blue-green: v5 comes up beside v2 without traffic, then all of it moves at once.");
     let stable = web.service().await?.stable_version;
     let watch = web.watch(node, stable).await?;
     let well = ["--env", "FAULT_CRASH_AFTER_S=off", "--strategy", "blue-green"];
@@ -56,10 +56,10 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
     load.served_by("web", "v5").await?;
     count(&load)?;
 
-    step(11, "Second thoughts: back at once. Every task of v2 is still there.");
+    step("Second thoughts: back at once. Every task of v2 is still there.");
     let watch = web.watch(node, web.service().await?.version).await?;
     let asked = Instant::now();
-    type_in(node, &["service", "rollback", "web", "--detach"], 0).await?;
+    run(node, &["service", "rollback", "web", "--detach"], 0).await?;
     let last = watch.over().await?.last_old.context("v5")?;
     let took = last.saturating_duration_since(asked);
     say(&format!("   From the command to the last answer with v5: {}ms.", took.as_millis()));
@@ -71,7 +71,7 @@ pub(crate) async fn show(node: &Node, runtime: Runtime) -> anyhow::Result<()> {
 /// version's.
 async fn fail_requests(node: &Node, web: &Web, image: &str) -> anyhow::Result<()> {
     let publish = format!("{PORT}:http");
-    type_in(node, &["service", "update", "web", "--publish", &publish], 0).await?;
+    run(node, &["service", "update", "web", "--publish", &publish], 0).await?;
     let (site, mut clients) = (node.published(PORT), Vec::new());
     // The more clients there are, the sooner the fault shows.
     for _ in 0..2 {
@@ -86,9 +86,6 @@ async fn fail_requests(node: &Node, web: &Web, image: &str) -> anyhow::Result<()
     Ok(())
 }
 
-/// The exit code of a command whose rollout was rolled back.
-const ROLLED_BACK: i32 = 6;
-
 async fn update(
     node: &Node,
     image: &str,
@@ -98,18 +95,7 @@ async fn update(
 ) -> anyhow::Result<()> {
     let env = format!("VERSION={version}");
     let update = ["service", "update", "web", "--image", image, "--env", &env];
-    type_in(node, &[&update, how].concat(), code).await
-}
-
-/// Runs a command. Prints its output and its messages.
-async fn type_in(node: &Node, arguments: &[&str], code: i32) -> anyhow::Result<()> {
-    say(&format!("   $ warren {}", arguments.join(" ")));
-    let said = node.command(arguments).await?;
-    for line in said.talk.lines().chain(said.out.lines()) {
-        say(&format!("     {line}"));
-    }
-    ensure!(said.code == Some(code), "it ended with {:?}\n{}", said.code, node.log_end());
-    Ok(())
+    run(node, &[&update, how].concat(), code).await
 }
 
 /// Prints the split seen in DNS answers, whenever the rollout progresses and periodically in

@@ -29,11 +29,13 @@ pub(crate) struct Faults {
     pub(crate) token_ms: u64,
     /// The share of the model's KV cache, 0 to 1, that is used although no answer needs it.
     pub(crate) cache_used: f64,
+    /// At the start, a migration empties the notes, and then fails.
+    pub(crate) bad_migration: bool,
 }
 
 /// The names of the faults, as in the admin form; in the environment they are upper case after
 /// `FAULT_`.
-pub(crate) const NAMES: [&str; 12] = [
+pub(crate) const NAMES: [&str; 13] = [
     "error_rate",
     "latency_ms",
     "crash_after_s",
@@ -46,6 +48,7 @@ pub(crate) const NAMES: [&str; 12] = [
     "first_token_ms",
     "token_ms",
     "cache_used",
+    "bad_migration",
 ];
 
 impl Faults {
@@ -97,6 +100,7 @@ impl Faults {
             "first_token_ms" => self.first_token_ms = number()?,
             "token_ms" => self.token_ms = number()?,
             "cache_used" => self.cache_used = share(name, value)?,
+            "bad_migration" => self.bad_migration = flag()?,
             _ => return Err(format!("`{name}` is no fault; there are: {}", NAMES.join(", "))),
         }
         Ok(())
@@ -108,7 +112,8 @@ impl Faults {
         format!(
             "{{\"error_rate\":{},\"latency_ms\":{},\"crash_after_s\":{crash},\"slow_start_s\":{},\
              \"never_ready\":{},\"unhealthy\":{},\"hang_on_stop\":{},\"memory_mib\":{},\
-             \"queue_stall\":{},\"first_token_ms\":{},\"token_ms\":{},\"cache_used\":{}}}\n",
+             \"queue_stall\":{},\"first_token_ms\":{},\"token_ms\":{},\"cache_used\":{},\
+             \"bad_migration\":{}}}\n",
             self.error_rate,
             self.latency_ms,
             self.slow_start_s,
@@ -120,6 +125,7 @@ impl Faults {
             self.first_token_ms,
             self.token_ms,
             self.cache_used,
+            self.bad_migration,
         )
     }
 }

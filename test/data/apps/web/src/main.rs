@@ -21,6 +21,7 @@ mod faults;
 mod http;
 mod items;
 mod metrics;
+mod notes;
 mod resolve;
 mod routes;
 mod serve;

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::http::{Request, Response};
+use crate::notes;
 use crate::serve::Server;
 
 /// Answers one request and counts it where it is a user's.
@@ -79,11 +80,13 @@ fn respond_to_user(server: &Server, request: &Request) -> Response {
         ("/items", "GET" | "HEAD") => {
             Response::json(200, format!("{{\"queued\":{}}}\n", server.items.depth()))
         }
-        ("/" | "/echo" | "/items", _) => not_allowed(),
+        ("/notes", "POST") => notes::add(&request.body),
+        ("/notes", "GET" | "HEAD") => notes::list(),
+        ("/" | "/echo" | "/items" | "/notes", _) => not_allowed(),
         _ => Response::text(
             404,
-            "there are /, /echo, /upload, /items, /events, /socket, /v1/chat/completions, /health, \
-             /ready, /work and /metrics\n",
+            "there are /, /echo, /upload, /items, /notes, /events, /socket, /v1/chat/completions, \
+             /health, /ready, /work and /metrics\n",
         ),
     }
 }

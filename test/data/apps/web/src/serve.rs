@@ -16,7 +16,7 @@ use crate::items::Items;
 use crate::metrics::Metrics;
 use crate::streams::Stream;
 use crate::tokens::Model;
-use crate::{calls, routes, signals, upload};
+use crate::{calls, notes, routes, signals, upload};
 
 /// One thread each; more are told to come back, so that a flood cannot take the memory of the task.
 const CONNECTIONS_MAX: usize = 512;
@@ -111,6 +111,10 @@ struct Load {
 
 /// Serves until SIGTERM, or until a fault ends it.
 pub(crate) fn run(options: Options) -> Result<ExitCode> {
+    if options.faults.bad_migration {
+        return Err(notes::migrate_badly());
+    }
+
     let stop = signals::receive();
     let (faults, start) = (options.faults, Instant::now());
     let server = Arc::new(Server::new(options));
