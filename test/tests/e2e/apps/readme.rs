@@ -46,7 +46,8 @@ async fn follow_the_readme() -> anyhow::Result<()> {
     let acme = Acme::start(HUB).await?.context("pebble is installed")?;
     acme.names.lead_to(&[servers.bed.machine(0).address]);
 
-    for line in readme.lines().filter_map(|line| line.strip_prefix("$ ")) {
+    let (_, steps) = readme.split_once("## From a compose file").context("the steps")?;
+    for line in steps.lines().filter_map(|line| line.strip_prefix("$ ")) {
         laptop.expect(0, &localize(line, &acme, &inbox)).await?;
     }
 

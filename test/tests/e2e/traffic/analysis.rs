@@ -1,13 +1,15 @@
 //! A new version is judged by its responses to real requests, with no configuration. Prometheus
 //! sees that too.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::ensure;
-use warren_test::cluster::{Node, REAL_WAITS, Runtime};
+use anyhow::{Context as _, ensure};
+use warren_test::cluster::{self, Node, REAL_WAITS, Runtime};
 use warren_test::load::PortLoad;
 use warren_test::prometheus::Prometheus;
 use warren_test::rollout::{Change, Web};
+use warren_test::tree;
 use warren_wire::v1::{RollbackCause, RolloutOutcome};
 
 use super::{PORT, dashboards};
@@ -43,5 +45,45 @@ async fn errors() -> anyhow::Result<()> {
         None => warren_test::skip("traffic::dashboards::have_data", "there is no prometheus"),
     }
     drop(load);
+    Ok(())
+}
+
+#[tokio::test]
+async fn canary_is_rolled_back_as_in_the_readme() -> anyhow::Result<()> {
+    let readme = std::fs::read_to_string(tree::root().join("README.md"))?;
+    let (_, example) = readme.split_once("```console\n$ warren ").context("an example")?;
+    let (example, _) = example.split_once("```").context("its end")?;
+    let (command, shown) = example.split_once('\n').context("its output")?;
+
+    let node = Node::start_with(Runtime::Process, &[REAL_WAITS]).await?;
+    let image = Runtime::Process.web_image("v1").await?;
+    let port = format!("--port=http={}", cluster::PORT);
+    let publish = format!("--publish={PORT}:http");
+    let health = format!("--health-http={}/health", cluster::PORT);
+    node.ok(&[
+        "service",
+        "create",
+        "web",
+        "--image",
+        &image,
+        "--replicas=3",
+        &port,
+        &publish,
+        &health,
+    ])
+    .await?;
+    let _load = PortLoad::start("web", &[node.published(PORT)], 0, Duration::ZERO).await?;
+
+    let command = command.replace("web:v2", &image) + " --env FAULT_ERROR_RATE=0.2";
+    let said = node.command(&command.split(' ').collect::<Vec<_>>()).await?;
+    ensure!(said.code == Some(6), "{said:#?}");
+
+    // The figures differ from run to run.
+    let words = |text: &str| -> BTreeSet<String> {
+        let words = text.split_whitespace().filter(|word| word.chars().all(char::is_alphabetic));
+        words.map(str::to_owned).collect()
+    };
+    let missing: Vec<_> = words(shown).difference(&words(&said.talk)).cloned().collect();
+    ensure!(missing.is_empty(), "the README also says {missing:?}: {}", said.talk);
     Ok(())
 }
