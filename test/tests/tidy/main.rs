@@ -8,6 +8,7 @@ mod alerts;
 mod crates;
 mod dashboards;
 mod dense;
+mod guides;
 mod imports;
 mod layers;
 mod layout;

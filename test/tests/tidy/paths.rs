@@ -66,7 +66,9 @@ fn contributor_docs_name_existing_files() {
     };
     let mut offences = Vec::new();
     for file in tree::files() {
-        if !["docs/ARCHITECTURE.md", "docs/STYLE.md"].contains(&file.path.as_str()) {
+        if !["CONTRIBUTING.md", "docs/ARCHITECTURE.md", "docs/STYLE.md"]
+            .contains(&file.path.as_str())
+        {
             continue;
         }
         for (index, line) in file.text.lines().enumerate() {

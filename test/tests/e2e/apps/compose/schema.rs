@@ -9,7 +9,7 @@ use serde_json::Value;
 use warren_compose::{Support, key_support};
 use warren_test::testbed;
 
-use super::{compose_binary, fixture, guide_section};
+use super::{compose_binary, fixture};
 
 /// Compose itself refuses these, so there's nothing to compare with.
 const ONLY_IN_SWARM: [&str; 2] = ["configs.*.external", "secrets.*.external"];
@@ -36,22 +36,6 @@ fn every_key_is_compared_noted_or_refused() {
         Ok(())
     };
     testbed::or_skip(concat!(module_path!(), "::every_key_is_compared_noted_or_refused"), run());
-}
-
-#[test]
-fn guide_lists_the_noted_and_refused_keys() {
-    let noted = keys_with(|support| matches!(support, Support::Noted(_)));
-    let refused = keys_with(|support| matches!(support, Support::Refused(_)));
-
-    for (heading, keys) in
-        [("Keys that only get a note", noted), ("Keys that are refused", refused)]
-    {
-        let section = guide_section(heading).unwrap();
-        let listed: BTreeSet<_> = section.split('`').skip(1).step_by(2).collect();
-        let expected: BTreeSet<_> =
-            keys.iter().map(|key| key.trim_start_matches("services.*.")).collect();
-        assert_eq!(listed, expected, "{heading}");
-    }
 }
 
 fn keys_with(is_match: fn(Support) -> bool) -> Vec<String> {
