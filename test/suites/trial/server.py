@@ -75,6 +75,14 @@ class Server:
             run("cp", "-a", template / "docker/image", directory / "docker")
 
     def __enter__(self):
+        try:
+            self.boot()
+        except RuntimeError:
+            self.__exit__()
+            raise
+        return self
+
+    def boot(self):
         with open(self.directory / "dockerd.log", "w") as log:
             self.process = subprocess.Popen(
                 [
@@ -100,11 +108,10 @@ class Server:
         self.pid = run("pgrep", "--parent", str(self.process.pid)).strip()
         self.run("sh", "-c", f"rm -f /etc/resolv.conf; echo nameserver {GATEWAY} >/etc/resolv.conf")
         wait_until("Docker answers", 120, lambda: self.attempt("docker", "version").returncode == 0)
-        return self
 
     def __exit__(self, *_):
         # The end of the first process ends all others in its namespace.
-        os.kill(int(self.pid), 9)
+        subprocess.run(["pkill", "-KILL", "--parent", str(self.process.pid)])
         self.process.wait()
         remove_cgroups(self.group)
 
