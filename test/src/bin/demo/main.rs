@@ -42,9 +42,9 @@ async fn main() -> anyhow::Result<()> {
         }
     };
 
-    data::remove_volumes().await?;
-    image::forget().await?;
-    shown?;
+    let volumes_removed = data::remove_volumes().await;
+    let images_removed = image::forget().await;
+    shown.and(volumes_removed).and(images_removed)?;
     say(&format!("\nThat took {:.0}s. Everything it made is gone.", start.elapsed().as_secs_f64()));
     Ok(())
 }
