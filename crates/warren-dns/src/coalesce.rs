@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 /// A thread is under load once it has read this many queries within [`WINDOW`].
 const QUERIES_MIN: usize = 10;
 const WINDOW: Duration = Duration::from_millis(1);
-/// How long it then lets queries gather. A longer pause gained no throughput.
+/// How long it then lets queries gather, plus the kernel's timer slack of 50µs. A longer pause
+/// gained no throughput.
 const PAUSE: Duration = Duration::from_micros(30);
 
 /// Counts a thread's recent queries.

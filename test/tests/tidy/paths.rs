@@ -71,7 +71,9 @@ fn contributor_docs_name_existing_files() {
         {
             continue;
         }
-        for (index, line) in file.text.lines().enumerate() {
+        // The steps of a release name the files that they create.
+        let lines = file.text.lines().take_while(|line| *line != "## Cut a release");
+        for (index, line) in lines.enumerate() {
             let paths = line.split('`').skip(1).step_by(2).filter(is_path);
             for path in paths.filter(|path| !root.join(path).exists()) {
                 offences.push(file.at(index, &format!("there is no {path}")));
