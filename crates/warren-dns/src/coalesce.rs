@@ -1,8 +1,8 @@
 //! Coalesces the wake-ups of a UDP thread under load, as a network card coalesces interrupts.
 //!
-//! The node runs at a higher priority than its tasks, so a query that wakes the thread also
-//! preempts its sender, even while another CPU is idle. That's the quickest way to answer one
-//! query, but it cost a third of the throughput.
+//! A query that wakes the thread can preempt its sender, even while another CPU is idle. That's the
+//! quickest way to answer one query, but it cost a third of the throughput. `SCHED_BATCH`, which
+//! never preempts, restored the throughput too, but at ten times the latency on a busy machine.
 
 use crate::batch::PACKETS_MAX;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ impl Coalescer {
 mod tests {
     use super::*;
 
-    /// How often 1,000 batches of this size and interval lead to a pause.
+    /// Counts the pauses during 1,000 batches of this size and interval.
     fn pauses(queries: usize, interval: Duration) -> usize {
         let start = Instant::now();
         let mut coalescer = Coalescer::new(start);
