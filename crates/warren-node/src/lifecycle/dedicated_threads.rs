@@ -2,8 +2,10 @@
 //!
 //! Raft has its own threads because a leader's heartbeats pass through the task queue several
 //! times; queued behind thousands of connections, they would arrive after its lease had expired.
-//! TLS handshakes have their own because every node reconnects at once when a leader is lost, and
-//! each handshake takes a millisecond or two of CPU.
+//! The leader's loops have their own for the same reason: they write one batch at a time, and each
+//! would wait in that queue while nodes keep reporting. TLS handshakes have their own because every
+//! node reconnects at once when a leader is lost, and each handshake takes a millisecond or two of
+//! CPU.
 
 use std::io;
 use std::thread::available_parallelism;
@@ -12,6 +14,8 @@ use tokio::task::JoinSet;
 
 /// The threads for Raft: one for decisions, and one for the messages and the disk.
 const RAFT_THREADS: usize = 2;
+/// The threads for the leader's loops. With two, their watchdog runs even while one loop is stuck.
+const LEADER_THREADS: usize = 2;
 
 /// How many tasks these threads poll between checks for I/O (tokio's `event_interval`). A
 /// connection stays on the runtime that did its handshake, and its data mustn't wait behind many
@@ -28,6 +32,14 @@ impl DedicatedThreads {
     /// The runtime's I/O driver can't be created.
     pub(crate) fn for_raft() -> io::Result<Self> {
         Self::new("raft", RAFT_THREADS)
+    }
+
+    /// Starts the threads for the leader's loops.
+    ///
+    /// # Errors
+    /// The runtime's I/O driver can't be created.
+    pub(crate) fn for_leader() -> io::Result<Self> {
+        Self::new("leader", LEADER_THREADS)
     }
 
     /// Starts the threads for the port, one for every two CPUs.

@@ -185,7 +185,10 @@ impl ManagerPart {
         });
 
         node_ca.unlock(&handle, identity.key());
-        tasks.spawn_simple(BackgroundTask::Manager, |stop| manager.run(stop));
+        let leader_threads = DedicatedThreads::for_leader()?;
+        tasks.spawn_simple(BackgroundTask::Manager, |stop| async move {
+            leader_threads.run(manager.run(stop)).await;
+        });
 
         let sessions = UnixListenerStream::new(sessions);
         let service = Sessions::server(handle.clone());
