@@ -34,13 +34,15 @@ pub(crate) fn cpu_seconds(pid: &str) -> anyhow::Result<f64> {
     Ok(ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
 }
 
-/// Lowers the priority of all threads of this process, and of the threads that they start.
-/// Processes that already run keep their priority.
-pub(crate) fn give_way(by: u32) -> anyhow::Result<()> {
+/// Gives all threads of this process, and those that they start, the priority of another process.
+pub(crate) fn match_priority(pid: &str) -> anyhow::Result<()> {
+    let other = rustix::process::Pid::from_raw(pid.parse()?).context("a process ID")?;
+    let nice = rustix::process::getpriority_process(Some(other))?;
+
     let threads = std::fs::read_dir("/proc/self/task")?;
     let threads = threads.map(|thread| Ok(thread?.file_name())).collect::<anyhow::Result<Vec<_>>>();
     let mut renice = Command::new("renice");
-    renice.args(["--priority", &by.to_string(), "--pid"]).args(threads?);
+    renice.args(["--priority", &nice.to_string(), "--pid"]).args(threads?);
     let done = renice.output().context("renice (package util-linux or bsdutils)")?;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     Ok(())

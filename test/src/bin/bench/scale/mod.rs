@@ -16,7 +16,7 @@ use warren_test::wait;
 use warren_wire::v1::{CreateServiceRequest, Placement, ServiceSpec, UpdateSettings};
 
 use crate::managers::{Managers, metric};
-use crate::process::{conditions, cpu_seconds, give_way, peak_mib, pid, resident_mib};
+use crate::process::{conditions, cpu_seconds, match_priority, peak_mib, pid, resident_mib};
 use crate::writer::Writer;
 use crate::{Figure, Unit, row, say};
 use fleet::{Fleet, LABEL};
@@ -33,10 +33,6 @@ const WATCHED: Duration = Duration::from_secs(20);
 /// The timeout of each step. A step that takes longer has failed.
 const STEP_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// The `nice` value of this process. The managers get the CPU first, and the rest is enough for the
-/// agents.
-const GIVE_WAY: u32 = 10;
-
 /// Published results of other tools. They come from other machines, and from real nodes in Nomad's
 /// case, so they aren't comparable.
 const RECORDS: &str = "records of others, on their own machines: Kubernetes scheduler_perf, thresholds of 680 to 810 \
@@ -50,9 +46,8 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     say(&format!("| ({name}, 3 real managers: {}) | | | | |", conditions()));
     say(&format!("| ({RECORDS}) | | | | |"));
     let mut managers = Managers::start(Some(POOL)).await?;
-    // On machines of their own, managers would not have to wait for the CPU behind thousands of
-    // agents.
-    give_way(GIVE_WAY)?;
+    // Match the managers' raised priority, or they'd starve the simulated agents.
+    match_priority(&pid(&managers.nodes[0])?)?;
     let fleet = attach(&managers, &name, count).await?;
     let empty = sizes(&managers)?;
     usage(&managers, &name, "at rest", "≤ 0.2/s").await?;
