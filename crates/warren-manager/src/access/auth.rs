@@ -351,6 +351,11 @@ fn refusal(principal: &Principal, need: Permission, raft: &Raft) -> Status {
                 "this manager is out of date, and doesn't know {node}: if that lasts, run `warren doctor` on the manager"
             ),
         ),
+        // The first node's agent tries the port too, if its socket has turned it away.
+        Principal::Removed { node, .. } if raft.state().borrow().nodes().len() == 0 => api_status(
+            Code::PermissionDenied,
+            format!("the cluster is still being created, and doesn't know {node} yet"),
+        ),
         Principal::Removed { node, .. } => api_status(
             Code::PermissionDenied,
             format!(

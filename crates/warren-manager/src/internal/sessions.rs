@@ -31,6 +31,8 @@ use warren_wire::status::{ApiError, LEADER};
 /// How long an agent may take to send the first message of a stream. Then the manager closes the
 /// stream.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an agent waits for a manager that has just been elected to start the leader's loops.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a registration may take: a little longer than the timeout of a Raft proposal.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The burst of secret and config fetches allowed per node, enough to start 1,000 tasks.
@@ -68,6 +70,15 @@ impl Sessions {
         self.buckets.take(node, cost)
     }
 
+    /// Waits until a manager that has just been elected accepts sessions. Otherwise the agent would
+    /// try all other managers, and back off before it returns.
+    async fn wait_for_takeover(&self) {
+        if let Leadership::Leader { .. } = self.manager.raft.status().leadership {
+            let mut term = self.manager.term.clone();
+            let _ = timeout(TAKEOVER_TIMEOUT, term.wait_for(Option::is_some)).await;
+        }
+    }
+
     /// The error returned by a manager that isn't the leader. Its metadata carries the leader's
     /// address, if known.
     fn not_leading(&self) -> Status {
@@ -96,6 +107,7 @@ impl internal::sessions_server::Sessions for Sessions {
         &self,
         request: Request<Streaming<AgentMessage>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
+        self.wait_for_takeover().await;
         let dispatcher = self.manager.term.borrow().as_ref().map(|term| term.dispatcher.clone());
         let Some(dispatcher) = dispatcher else { return Err(self.not_leading()) };
         let principal = request.extensions().get::<Principal>().cloned();

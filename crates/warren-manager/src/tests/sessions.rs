@@ -36,6 +36,16 @@ async fn incompatible_node_is_rejected_with_a_reason() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_arrives_right_after_the_election_gets_a_session() {
+    let mut home = Home::new();
+    home.takeover_delay = Some(Duration::from_millis(900));
+    let site = home.start(OPTIONS).await;
+    assert!(site.handle.term.borrow().is_none(), "the leader's loops haven't started");
+    Agent::new("a").attach_silently(&site).await.expect("it isn't turned away");
+    site.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn there_are_no_sessions_before_there_is_a_cluster() {
     let home = Home::new();
     let site = home.start_bare(OPTIONS).await;

@@ -43,6 +43,8 @@ pub(super) struct Home {
     pub(super) acme: Option<Acme>,
     /// Their metrics servers.
     pub(super) metric_servers: FakeMetricServers,
+    /// How long the leader's loops take to start. With a delay, `start` doesn't wait for them.
+    pub(super) takeover_delay: Option<Duration>,
 }
 
 /// A running manager.
@@ -79,6 +81,7 @@ impl Home {
             windows: Vec::new(),
             acme: None,
             metric_servers,
+            takeover_delay: None,
         }
     }
 
@@ -126,7 +129,13 @@ impl Home {
         let mut tasks = JoinSet::new();
         let runner_stop = stop.clone();
         tasks.spawn(async move { runner.run(runner_stop).await.unwrap() });
-        tasks.spawn(manager.run(manager_stop.clone()));
+        let (delay, loops) = (self.takeover_delay, manager.run(manager_stop.clone()));
+        tasks.spawn(async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
+            loops.await;
+        });
         if !raft.is_initialised().await.unwrap() {
             raft.init_single("").await.unwrap();
         }
@@ -142,7 +151,13 @@ impl Home {
             }
         });
         let site = Site { raft, handle, socket, manager_stop, stop, tasks };
-        site.leads().await;
+        if self.takeover_delay.is_none() {
+            site.leads().await;
+        } else {
+            let mut leadership = site.raft.leadership();
+            let is_elected = |now: &Leadership| matches!(now, Leadership::Leader { .. });
+            soon("the manager is elected", leadership.wait_for(is_elected)).await.unwrap();
+        }
         site
     }
 }
