@@ -8,7 +8,9 @@ use crate::reply::Reply;
 use crate::resolver::{Resolver, udp_limit};
 use crate::shared::Shared;
 use futures::StreamExt as _;
-use hickory_proto::op::{Header, Message, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::op::{
+    Header, HeaderCounts, Message, MessageType, Metadata, OpCode, ResponseCode,
+};
 use hickory_proto::serialize::binary::BinDecodable as _;
 use hickory_server::net::BufDnsStreamHandle;
 use hickory_server::net::runtime::TokioTime;
@@ -17,6 +19,10 @@ use hickory_server::server::{Request, RequestHandler as _, ResponseHandle};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
+
+/// The most records that a request may carry beside its question. A real one has up to three: SOA
+/// for a zone transfer, EDNS and a signature.
+const RECORDS_MAX: usize = 4;
 
 /// Returns the response to a packet, or `None` if it gets none.
 pub(crate) async fn respond(
@@ -35,9 +41,15 @@ pub(crate) async fn respond(
         // Answering it could set off an endless loop between two servers.
         return None;
     }
-    let request = match Request::from_bytes(packet, client, protocol) {
-        Ok(request) if request.queries.len() == 1 => request,
-        _ => return reject_malformed(&header, protocol),
+    // Check the counts first, because a small packet can hold many compressed names that are slow
+    // to parse.
+    let HeaderCounts { queries, answers, authorities, additionals } = header.counts;
+    let records = usize::from(answers) + usize::from(authorities) + usize::from(additionals);
+    if queries != 1 || records > RECORDS_MAX {
+        return reject_malformed(&header, protocol);
+    }
+    let Ok(request) = Request::from_bytes(packet, client, protocol) else {
+        return reject_malformed(&header, protocol);
     };
 
     // Encoded as for TCP, which means in full. For UDP, hickory would cut the response off in the
@@ -78,6 +90,31 @@ mod tests {
 
     /// An A query for `example.`, with recursion desired.
     const QUESTION: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\0\0\x01\0\x01";
+
+    #[tokio::test]
+    async fn query_with_many_records_is_rejected() {
+        /// An A record whose name points to the question's.
+        const RECORD: &[u8] = b"\xc0\x0c\0\x01\0\x01\0\0\0\0\0\x04\x7f\0\0\x01";
+        const ADDITIONAL_COUNT_OFFSET: usize = 11;
+
+        let options = Options {
+            upstreams: Vec::new(),
+            workers: NonZeroUsize::MIN,
+            local: Vec::new(),
+            foreign_answers_per_second: 1000,
+            fast_path: true,
+        };
+        let view = TrafficView { zone: "warren".to_owned(), ..TrafficView::default() };
+        let shared = Arc::new(Shared::new(options, &view, &BTreeMap::new()));
+        let client = SocketAddr::from(([192, 0, 2, 1], 53));
+
+        for (records, code) in [(4, ResponseCode::Refused), (5, ResponseCode::FormErr)] {
+            let mut packet = [QUESTION, &RECORD.repeat(records.into())].concat();
+            packet[ADDITIONAL_COUNT_OFFSET] = records;
+            let response = respond(&shared, packet, client, Protocol::Udp).await.unwrap();
+            assert_eq!(Message::from_vec(&response).unwrap().metadata.response_code, code);
+        }
+    }
 
     /// An open resolver could be abused for amplification attacks, and DNS tunnelling would open an
     /// internal network.
