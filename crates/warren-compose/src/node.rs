@@ -113,8 +113,13 @@ impl Node {
 
     /// The value of a key, unless it's null.
     pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+        self.entry(key).filter(|node| node.value != Value::Null)
+    }
+
+    /// The value of a key, even if it's null.
+    pub(crate) fn entry(&self, key: &str) -> Option<&Self> {
         let Value::Map(map) = &self.value else { return None };
-        map.get(key).filter(|node| node.value != Value::Null)
+        map.get(key)
     }
 
     /// The value at a dotted path.

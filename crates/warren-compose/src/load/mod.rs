@@ -592,7 +592,7 @@ impl Loader<'_> {
         let document = other_document.as_ref().unwrap_or(document);
 
         let base_name = extends.str_at("service").unwrap_or_default();
-        let Some((_, base)) = document.entries("services").find(|(name, _)| *name == base_name)
+        let Some(base) = document.get("services").and_then(|services| services.entry(base_name))
         else {
             let message = format!("there is no service {base_name:?} to extend");
             self.problems.push(extends.at.problem(key, message));
