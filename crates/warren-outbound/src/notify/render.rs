@@ -1,6 +1,8 @@
 //! The text of a notification, and the requests that carry it.
 
 use crate::hook;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use warren_core::objects::notification::{Message, MessageKind, Problem};
 
@@ -97,11 +99,19 @@ pub(super) fn ntfy(message: &Message) -> hook::Message {
         MessageKind::Test => ("default", "wave"),
     };
     let headers = vec![
-        ("title", title(message)),
+        ("title", encode_header(title(message))),
         ("priority", priority.to_owned()),
         ("tags", emoji.to_owned()),
     ];
     hook::Message { headers, body: body(message).into_bytes() }
+}
+
+/// Encodes text that isn't printable ASCII as in RFC 2047, which ntfy reads since 2.4.
+fn encode_header(text: String) -> String {
+    if text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
+        return text;
+    }
+    format!("=?UTF-8?B?{}?=", STANDARD.encode(text))
 }
 
 pub(super) fn json(message: &Message) -> hook::Message {
@@ -151,6 +161,22 @@ mod tests {
         assert_eq!(title(&message), "[production] Problems: s0, s1, s2 and 17 more");
         assert!(body(&message).contains("And 18 more (s2, s3, "));
         assert!(slack(&message).body.len() < 2_000);
+    }
+
+    /// A message that can't be sent would hold up all later ones.
+    #[test]
+    fn any_title_fits_in_a_header() {
+        for cluster in ["production", "v1 → v2", "two\nlines"] {
+            let message = Message { cluster: cluster.to_owned(), ..message(Vec::new()) };
+            let (_, header) = ntfy(&message).headers.remove(0);
+            assert!(hyper::header::HeaderValue::try_from(&header).is_ok(), "{header}");
+
+            let decoded = match header.strip_prefix("=?UTF-8?B?") {
+                Some(encoded) => STANDARD.decode(encoded.strip_suffix("?=").unwrap()).unwrap(),
+                None => header.into_bytes(),
+            };
+            assert_eq!(decoded, title(&message).into_bytes());
+        }
     }
 
     #[test]
