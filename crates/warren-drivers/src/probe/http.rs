@@ -26,7 +26,7 @@ pub(super) async fn check(
         .map_err(|error| format!("{path:?} is not a valid path: {error}"))?;
     for (name, value) in headers {
         let invalid = |error: &dyn std::fmt::Display| format!("header {name:?}: {error}");
-        let value = HeaderValue::from_str(value).map_err(|error| invalid(&error))?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|error| invalid(&error))?;
         let name = HeaderName::try_from(name).map_err(|error| invalid(&error))?;
         request.headers_mut().insert(name, value);
     }

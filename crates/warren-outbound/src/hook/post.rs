@@ -166,7 +166,8 @@ impl Endpoint {
             .header(HOST, &self.authority)
             .header(CONNECTION, "close");
         for (name, value) in message.headers {
-            request = request.header(name, value);
+            // As bytes, because a string would have to be ASCII, and a user's secret needn't be.
+            request = request.header(name, value.into_bytes());
         }
         let request = request.body(Full::new(Bytes::from(message.body)));
         request.map_err(|error| self.unusable(error.to_string()))

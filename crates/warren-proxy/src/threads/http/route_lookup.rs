@@ -74,7 +74,9 @@ pub(super) fn find_route<B>(
     // Redirect `OPTIONS *`, which has no path, to `/`.
     let rest = request.uri().path_and_query().map(PathAndQuery::as_str);
     let rest = rest.filter(|rest| rest.starts_with(['/', '?'])).unwrap_or("/");
-    let Ok(location) = HeaderValue::try_from(format!("{scheme}://{target}{rest}")) else {
+    // As bytes, because a string would have to be ASCII, and some clients don't encode their paths.
+    let location = format!("{scheme}://{target}{rest}").into_bytes();
+    let Ok(location) = HeaderValue::try_from(location) else {
         return Some(exchange.refuse(Reason::BadUrl));
     };
 

@@ -40,6 +40,7 @@ async fn redirects_strip_and_the_catch_all() {
         ["www.a.test,redirect=a.test", "a.test/api/v1,strip", "*.b.test,redirect=www.b.test", "*"];
     let cases = [
         ("www.a.test", "/x?y=%20", "", "location: http://a.test/x?y=%20\r\n"),
+        ("www.a.test", "/café", "", "location: http://a.test/café\r\n"),
         ("a.test", "/api/v1/x/?y", "", "GET /x/?y HTTP"),
         ("a.test", "/%61pi/v1", "", "GET / HTTP"),
         ("a.test", "/api/v1//evil.test", "", "GET /evil.test HTTP"),
