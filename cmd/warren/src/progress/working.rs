@@ -188,7 +188,9 @@ fn announcement(problem: &v1::Problem) -> String {
         ProblemKind::CrashLooping => {
             format!("{name} has crashed recently; waiting to see whether it stays up")
         }
-        ProblemKind::FailingPages => format!("{name}: checking the pages that have worked before"),
+        ProblemKind::FailingPages if problem.urgency() == ProblemUrgency::Resolved => {
+            format!("{name}: checking the pages that have worked before")
+        }
         ProblemKind::Incomplete => "waiting until the leader has heard from all nodes".to_owned(),
         _ => format!("{} Waiting to see whether it recovers.", problems::line(problem)),
     }

@@ -39,7 +39,7 @@ pub enum ProblemKind {
     /// A proxy sees a service fail. Any visitor can cause that.
     FailingRequests,
     /// The pages of a service's app haven't been seen to work since the service was restarted,
-    /// restored or moved.
+    /// restored or moved, or all tasks that get its traffic fail their smoke test.
     FailingPages,
     /// A rollout only continues once a person has done something.
     RolloutWaits,

@@ -6,6 +6,7 @@ use crate::objects::run::RunOutcome;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
 use crate::report::{ServiceReport, ServiceStatus};
+use crate::smoke::Verdict;
 use crate::spec::{Mode, ServiceName};
 use crate::units::counted;
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ impl Facts<'_> {
                 continue;
             }
 
-            problems.extend(self.of_restart(service));
+            problems.extend(self.of_restart(service).or_else(|| self.of_smoke_test(service)));
 
             let sighting = sightings.get(&service.spec.name);
             let of_requests = sighting.map(|sighting| self.of_requests(service, sighting));
@@ -50,8 +51,7 @@ impl Facts<'_> {
         let is_down = desired > 0 && ready == 0;
 
         let rollout = service.active_rollout().filter(|rollout| !rollout.phase.is_accepted());
-        let is_frozen = self.state.freeze_of(service.id).is_some();
-        let is_parked = rollout.is_some() && (is_frozen || self.awaited_action(service).is_some());
+        let is_parked = rollout.is_some() && self.awaits_person(service);
         let is_moving = rollout.is_some() && !is_parked;
         let is_first_deploy = rollout.is_some_and(|rollout| rollout.from.is_none());
         let is_explained = (rollout.is_some() && !is_down) || (is_moving && is_first_deploy);
@@ -95,6 +95,39 @@ impl Facts<'_> {
             Urgency::High
         };
         Some(Problem { urgency, impact, ..Problem::of_service(kind, &service.spec.name, text) })
+    }
+
+    /// Whether a service's rollout, if it has one, only continues once a person has acted.
+    fn awaits_person(&self, service: &Service) -> bool {
+        self.state.freeze_of(service.id).is_some() || self.awaited_action(service).is_some()
+    }
+
+    /// Flags a service whose tasks haven't passed their smoke test, and only get traffic because no
+    /// others could. A rollout that's still moving has its own verdict.
+    fn of_smoke_test(&self, service: &Service) -> Option<Problem> {
+        if service.active_rollout().is_some() && !self.awaits_person(service) {
+            return None;
+        }
+
+        let routable = self.state.tasks_of(service.id).filter(|task| task.is_routable());
+        let observed = routable.filter_map(|task| self.observed.tasks.get(&task.id));
+        let serving: Vec<_> = observed.filter(|seen| seen.ready_since.is_some()).collect();
+        if serving.iter().any(|seen| seen.smoke.is_clear()) {
+            return None;
+        }
+
+        let mut text = "Its visitors reach a version that hasn't passed its checks.".to_owned();
+        let detail = serving.first()?.detail.trim_end_matches('.');
+        if !detail.is_empty() {
+            text += &format!(" Its task reports: {detail}.");
+        }
+
+        let may_recover = serving.iter().any(|seen| seen.smoke.verdict == Verdict::Pending);
+        Some(Problem {
+            urgency: Urgency::Announced,
+            impact: if may_recover { Impact::Unsettled } else { Impact::Broken },
+            ..Problem::of_service(ProblemKind::FailingPages, &service.spec.name, text)
+        })
     }
 
     /// Flags a service after whose restart the app's pages fail, or have yet to be checked.

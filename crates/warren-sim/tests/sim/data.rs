@@ -16,6 +16,7 @@ use warren_core::objects::transfer::{
     CopyReport, TransferChange, TransferPhase, TransferRequest, TransferStep,
 };
 use warren_core::objects::volume_copy::CopyCause;
+use warren_core::problems::{Facts, Impact, ProblemKind};
 use warren_core::split_mix::SplitMix;
 use warren_core::units::Bytes;
 use warren_sim::{Behaviour, Cluster};
@@ -103,6 +104,52 @@ fn changed_data_only_goes_back_on_request() {
         cluster.request(accepting("older-image:web", rollback())).unwrap();
         assert_eq!(finish(&mut cluster), Outcome::Succeeded, "{moment}");
     }
+}
+
+#[test]
+fn broken_version_that_serves_for_lack_of_another_does_not_count_as_working() {
+    let mut cluster = Cluster::with_managers(3, 4, 1);
+    cluster.request(release(1, &[web("start")])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert_eq!(impact_of_pages(&cluster), None);
+
+    let mut broken = web("start");
+    broken["env"]["FRONT_PAGE_STATUS"] = json!("500");
+    cluster.request(release(2, &[broken])).unwrap();
+    cluster.advance(secs(300));
+    let id = service(&cluster).id;
+    assert!(is_held(&cluster) && !cluster.serving(id).is_empty());
+    assert_eq!(impact_of_pages(&cluster), Some(Impact::Broken));
+
+    // When it starts again, there must be no moment in which it seems to work.
+    let task = cluster.state().tasks_of(id).find(|task| task.is_live()).unwrap().id;
+    cluster.kill(task);
+    for _ in 0..240 {
+        cluster.advance(secs(1) / 2);
+        let is_ready = cluster.report_now().services[&id].ready > 0;
+        assert!(!is_ready || impact_of_pages(&cluster).is_some(), "{:?}", cluster.elapsed());
+    }
+    assert_eq!(impact_of_pages(&cluster), Some(Impact::Broken));
+
+    cluster.request(accepting("older-image:web", rollback())).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    assert_eq!(impact_of_pages(&cluster), None);
+}
+
+/// What the cluster says about the pages of `web` to a command that waits for it.
+fn impact_of_pages(cluster: &Cluster) -> Option<Impact> {
+    let facts = Facts {
+        state: cluster.state(),
+        observed: cluster.observed(),
+        report: &cluster.report_now(),
+        is_leader: true,
+        now: cluster.now(),
+        wall: cluster.wall(),
+        certificates: &[],
+    };
+    let problems = facts.problems_of(&[service(cluster)]);
+    let about_pages = problems.iter().find(|problem| problem.kind == ProblemKind::FailingPages);
+    about_pages.map(|problem| problem.impact)
 }
 
 #[test]

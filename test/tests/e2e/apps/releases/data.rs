@@ -81,6 +81,11 @@ async fn only_task_serves_until_the_user_rolls_back() {
 
         site.deploy("v2", "converts no-script", FAILED, "paused to protect its data").await?;
         site.serves("200 v2").await?;
+
+        // A restore starts the broken version again, which is no success.
+        let restore = "warren volume restore site_data --yes";
+        site.project.says(FAILED, restore, "hasn't passed its checks").await?;
+
         site.project.says(NEEDS_CONFIRMATION, "warren app rollback site", "older image").await?;
         site.project.expect(0, "warren app rollback site --accept older-image").await?;
         site.serves("200 v1").await
