@@ -20,8 +20,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The most records that a request may carry beside its question. A real one has up to three: SOA
-/// for a zone transfer, EDNS and a signature.
+/// The most records that a request may carry outside the question section. A real one has up to
+/// three: SOA for a zone transfer, EDNS and a signature.
 const RECORDS_MAX: usize = 4;
 
 /// Returns the response to a packet, or `None` if it gets none.

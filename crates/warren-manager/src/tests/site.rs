@@ -129,9 +129,10 @@ impl Home {
         let mut tasks = JoinSet::new();
         let runner_stop = stop.clone();
         tasks.spawn(async move { runner.run(runner_stop).await.unwrap() });
-        let (delay, loops) = (self.takeover_delay, manager.run(manager_stop.clone()));
+        let takeover_delay = self.takeover_delay;
+        let loops = manager.run(manager_stop.clone());
         tasks.spawn(async move {
-            if let Some(delay) = delay {
+            if let Some(delay) = takeover_delay {
                 tokio::time::sleep(delay).await;
             }
             loops.await;
