@@ -16,6 +16,7 @@ use crate::types::{
     Batch, CommandResults, LogId, Metrics, MetricsReceiver, NOBODY, TypeConfig, Vote,
 };
 use crate::watchdog;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -101,7 +102,12 @@ impl Proposer {
     ///
     /// # Errors
     /// The storage fault that stopped it. The node cannot continue: exit and show the error.
-    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), StorageFault> {
+    pub fn run(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<(), StorageFault>> {
+        // Boxed for the same reason as `start`.
+        Box::pin(self.run_until(shutdown))
+    }
+
+    async fn run_until(mut self, shutdown: CancellationToken) -> Result<(), StorageFault> {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let raft = self.shared.core.metrics();

@@ -19,6 +19,7 @@ use crate::snapshot::SnapshotStore;
 use crate::state_machine::StateMachine;
 use crate::types::Vote;
 use crate::watermark::WatermarkFile;
+use futures::future::BoxFuture;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -62,7 +63,13 @@ pub(crate) struct Opened {
 ///
 /// # Errors
 /// See [`StartError`]: each says what to do.
-pub async fn start(options: Options) -> Result<(Raft, Proposer), StartError> {
+pub fn start(options: Options) -> BoxFuture<'static, Result<(Raft, Proposer), StartError>> {
+    // The body of an `async fn` is compiled in the crate that awaits it. Boxing keeps openraft in
+    // this crate, which is optimised for speed.
+    Box::pin(start_core(options))
+}
+
+async fn start_core(options: Options) -> Result<(Raft, Proposer), StartError> {
     let config = config(&options.timers, &options.snapshots)?;
     let faults = FaultCell::default();
     let opened = open(&options, faults.clone()).await?;
