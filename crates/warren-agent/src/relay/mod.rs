@@ -9,6 +9,7 @@ mod copy;
 mod exec;
 mod forward;
 mod history;
+mod images;
 mod logs;
 mod paths;
 mod restic;
@@ -19,14 +20,12 @@ use crate::history::History;
 use crate::log_archive::LogArchive;
 use crate::metrics;
 use crate::pauses::Pauses;
-use crate::runtime::{TaskContainer, logged_in, login};
+use crate::runtime::{TaskContainer, login};
 use crate::task_meter::scrape;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -36,7 +35,7 @@ use warren_core::id::TaskId;
 use warren_core::leader::transfers::TRANSFERS_PER_NODE;
 use warren_core::objects::transfer::DataSource;
 use warren_core::objects::volume_copy::EngineVolume;
-use warren_core::spec::{Image, PinnedImage, VolumeName};
+use warren_core::spec::VolumeName;
 use warren_drivers::runtime::{ContainerRuntime, RuntimeError};
 use warren_wire::channel::{Dialer, Target};
 use warren_wire::convert::agent_report::ERROR_BYTES_MAX;
@@ -59,8 +58,6 @@ const LOOKUPS_MAX: usize = 64;
 const COPIES_MAX: usize = 2 * (TRANSFERS_PER_NODE + 1);
 /// Capacity of a request's reply queue. Each reply is at most 64 KiB, or one batch of a copy.
 const REPLIES_QUEUED: usize = 4;
-/// The timeout for resolving an image: a registry may be slow, but a caller is waiting.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// All containers of this node, by task.
 pub(crate) type TaskContainers = watch::Receiver<Arc<BTreeMap<TaskId, TaskContainer>>>;
@@ -304,13 +301,15 @@ impl Accepted {
             Request::ReadUsage(_) | Request::Requests(_) => {
                 Err(Status::internal("`run` handles the history"))
             }
-            Request::Resolve(request) => resolve(request, &runtime, replies).await,
+            Request::Resolve(request) => images::resolve(request, &runtime, replies).await,
             Request::CheckLogin(request) => {
                 runtime.check_login(&login(request)).await.map_err(to_status)
             }
-            Request::InspectImage(request) => inspect(request, &runtime, replies).await,
-            Request::FindPlatforms(request) => find_platforms(request, &runtime, replies).await,
-            Request::FindRebuilt(request) => find_rebuilt(request, &runtime, replies).await,
+            Request::InspectImage(request) => images::inspect(request, &runtime, replies).await,
+            Request::FindPlatforms(request) => {
+                images::find_platforms(request, &runtime, replies).await
+            }
+            Request::FindRebuilt(request) => images::find_rebuilt(request, &runtime, replies).await,
             Request::FindVolumes(request) => {
                 let volumes: Result<Vec<_>, _> =
                     request.volumes.iter().map(|name| volume(name)).collect();
@@ -398,86 +397,11 @@ async fn read_metrics(
     replies.send(Reply::TaskMetrics(task_metrics::render(&metrics))).await
 }
 
-async fn resolve(
-    request: internal::ResolveImage,
-    runtime: &Arc<dyn ContainerRuntime>,
-    replies: &Replies,
-) -> Result<(), Status> {
-    let runtime = logged_in(runtime, request.login).await.map_err(to_status)?;
-    let pull = request.pull.parse().unwrap_or_default();
-    let image = Image::parse(&request.image)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
-
-    let pinned = timeout(RESOLVE_TIMEOUT, runtime.resolve(&image, pull)).await;
-    let pinned = pinned.map_err(|_| {
-        let why = format!("{image} was not resolved within {RESOLVE_TIMEOUT:?}");
-        Status::deadline_exceeded(why)
-    })?;
-    replies.send(Reply::Pinned(pinned.map_err(to_status)?.0)).await
-}
-
-/// The leader limits the time: the pull ends when its caller is gone.
-async fn inspect(
-    request: internal::InspectImage,
-    runtime: &Arc<dyn ContainerRuntime>,
-    replies: &Replies,
-) -> Result<(), Status> {
-    let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-    runtime.pull(&pinned, &image, &watch::Sender::default()).await.map_err(to_status)?;
-    let config = runtime.image_config(&pinned, &image).await.map_err(to_status)?;
-    replies.send(Reply::Text(config)).await
-}
-
-async fn find_platforms(
-    request: internal::InspectImage,
-    runtime: &Arc<dyn ContainerRuntime>,
-    replies: &Replies,
-) -> Result<(), Status> {
-    let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-    send_texts(runtime.platforms(&pinned, &image).await.map_err(to_status)?, replies).await
-}
-
 async fn send_texts(texts: Vec<String>, replies: &Replies) -> Result<(), Status> {
     for text in texts {
         replies.send(Reply::Text(text)).await?;
     }
     Ok(())
-}
-
-async fn find_rebuilt(
-    request: internal::InspectImage,
-    runtime: &Arc<dyn ContainerRuntime>,
-    replies: &Replies,
-) -> Result<(), Status> {
-    let pull = request.image.as_ref().and_then(|image| image.pull.parse().ok()).unwrap_or_default();
-    let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-
-    match runtime.find_rebuilt(&image, &pinned, pull).await.map_err(to_status)? {
-        Some(rebuilt) => replies.send(Reply::Pinned(rebuilt.0)).await,
-        None => Ok(()),
-    }
-}
-
-/// An image that the leader asks about, and a runtime that's logged in to its registry.
-struct ImageLookup {
-    runtime: Arc<dyn ContainerRuntime>,
-    image: Image,
-    pinned: PinnedImage,
-}
-
-impl ImageLookup {
-    async fn new(
-        request: internal::InspectImage,
-        runtime: &Arc<dyn ContainerRuntime>,
-    ) -> Result<Self, Status> {
-        let internal::ResolveImage { image, login, .. } = request.image.unwrap_or_default();
-        let invalid = || Status::invalid_argument("that's not an image");
-        Ok(Self {
-            runtime: logged_in(runtime, login).await.map_err(to_status)?,
-            image: Image::parse(&image).map_err(|_| invalid())?,
-            pinned: PinnedImage::parse(&request.pinned).ok_or_else(invalid)?,
-        })
-    }
 }
 
 /// Converts a runtime error to the status that the API caller gets.
