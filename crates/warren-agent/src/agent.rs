@@ -195,7 +195,7 @@ pub(crate) fn task_files(options: &Options, link: watch::Receiver<Option<Channel
         store,
         link,
         containers,
-        managers: Managers { dialer: options.dialer.clone(), preferred: options.managers.clone() },
+        managers: Managers::new(options),
         gate: ScopeGate { traffic: watch::channel(Arc::default()).1, acked: None },
         started: crate::started::Started(options.data_dir.join("runs")),
         logs: LogArchive::new(&options.data_dir),

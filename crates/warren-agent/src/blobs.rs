@@ -1,10 +1,12 @@
-//! Fetches the blobs of a task's pushed image from any manager that has them.
+//! Fetches the blobs of a pushed image from any manager that has them.
 
+use crate::Options;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::time::Duration;
 use tokio::time::timeout;
 use warren_core::id::TaskId;
 use warren_core::prefetch::WhichImage;
+use warren_core::spec::PinnedImage;
 use warren_drivers::runtime::{BlobSource, BlobStream};
 use warren_wire::channel::{Dialer, Target};
 use warren_wire::internal::FetchBlobRequest;
@@ -23,21 +25,37 @@ pub(crate) struct Managers {
     pub(crate) preferred: Vec<Target>,
 }
 
-/// The image of one task.
-pub(crate) struct TaskImage {
-    pub(crate) managers: Managers,
-    pub(crate) task: TaskId,
-    pub(crate) which: WhichImage,
+impl Managers {
+    pub(crate) fn new(options: &Options) -> Self {
+        Self { dialer: options.dialer.clone(), preferred: options.managers.clone() }
+    }
 }
 
-impl BlobSource for TaskImage {
+/// The blobs of one image.
+pub(crate) struct ImageBlobs {
+    pub(crate) managers: Managers,
+    pub(crate) purpose: Purpose,
+}
+
+/// What the node needs an image for. The managers check that it's true.
+pub(crate) enum Purpose {
+    /// One of its tasks, or the successor of that task.
+    Task(TaskId, WhichImage),
+    /// The tasks that will follow a volume which is moving here.
+    Move(PinnedImage),
+}
+
+impl BlobSource for ImageBlobs {
     fn open(&self, digest: &str) -> BlobStream {
         let Managers { dialer, preferred } = self.managers.clone();
-        let request = FetchBlobRequest {
-            task_id: self.task.to_string(),
-            digest: digest.to_owned(),
-            is_next: self.which == WhichImage::Next,
-        };
+        let mut request = FetchBlobRequest { digest: digest.to_owned(), ..Default::default() };
+        match &self.purpose {
+            Purpose::Task(task, which) => {
+                request.task_id = task.to_string();
+                request.is_next = *which == WhichImage::Next;
+            }
+            Purpose::Move(image) => request.moving_image.clone_from(&image.0),
+        }
 
         let opened = async move {
             let mut last_error = "no manager is known".to_owned();

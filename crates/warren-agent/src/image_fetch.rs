@@ -1,6 +1,6 @@
 //! Pulls the image of a task, or of its successor.
 
-use crate::blobs::TaskImage;
+use crate::blobs::{ImageBlobs, Purpose};
 use crate::runtime::logged_in;
 use crate::task_files::TaskFiles;
 use std::sync::Arc;
@@ -51,7 +51,8 @@ impl ImageFetch<'_> {
 
         if self.image.is_pushed() {
             let managers = self.task_files.managers.clone();
-            let source = Arc::new(TaskImage { managers, task: self.task, which: self.which });
+            let purpose = Purpose::Task(self.task, self.which);
+            let source = Arc::new(ImageBlobs { managers, purpose });
             runtime.pull_from(source, &pinned, self.image, progress).await?;
         } else if self.pull != PullPolicy::Never {
             runtime.pull(&pinned, self.image, progress).await?;

@@ -1,6 +1,7 @@
 //! Answers the leader's questions about images.
 
 use super::{Replies, send_texts, to_status};
+use crate::blobs::{ImageBlobs, Managers, Purpose};
 use crate::runtime::logged_in;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,10 +38,20 @@ pub(super) async fn resolve(
 pub(super) async fn inspect(
     request: internal::InspectImage,
     runtime: &Arc<dyn ContainerRuntime>,
+    managers: Managers,
     replies: &Replies,
 ) -> Result<(), Status> {
     let ImageLookup { runtime, image, pinned } = ImageLookup::new(request, runtime).await?;
-    runtime.pull(&pinned, &image, &watch::Sender::default()).await.map_err(to_status)?;
+
+    let progress = watch::Sender::default();
+    if image.is_pushed() {
+        // The leader can read a pushed image itself, so it only asks for one ahead of a move.
+        let source = Arc::new(ImageBlobs { managers, purpose: Purpose::Move(pinned.clone()) });
+        runtime.pull_from(source, &pinned, &image, &progress).await.map_err(to_status)?;
+    } else {
+        runtime.pull(&pinned, &image, &progress).await.map_err(to_status)?;
+    }
+
     let config = runtime.image_config(&pinned, &image).await.map_err(to_status)?;
     replies.send(Reply::Text(config)).await
 }

@@ -16,6 +16,7 @@ mod restic;
 
 pub use paths::find_room;
 
+use crate::blobs::Managers;
 use crate::history::History;
 use crate::log_archive::LogArchive;
 use crate::metrics;
@@ -72,6 +73,7 @@ pub(crate) struct Relays {
     containers: TaskContainers,
     archive: LogArchive,
     history: History,
+    managers: Managers,
     /// The channel to the leader, while there is a session.
     link: watch::Receiver<Option<Channel>>,
     /// The leader of the latest session.
@@ -96,6 +98,7 @@ struct Accepted {
     containers: TaskContainers,
     archive: LogArchive,
     history: History,
+    managers: Managers,
     assignments: Arc<Assignments>,
     pauses: Pauses,
     permit: OwnedSemaphorePermit,
@@ -106,6 +109,7 @@ impl Relays {
         containers: TaskContainers,
         archive: LogArchive,
         history: History,
+        managers: Managers,
         link: watch::Receiver<Option<Channel>>,
     ) -> Self {
         Self {
@@ -117,6 +121,7 @@ impl Relays {
             containers,
             archive,
             history,
+            managers,
             link,
             leader: None,
         }
@@ -203,6 +208,7 @@ impl Relays {
             containers: self.containers.clone(),
             archive: self.archive.clone(),
             history: self.history.clone(),
+            managers: self.managers.clone(),
             assignments: Arc::clone(assignments),
             pauses: pauses.clone(),
             permit,
@@ -305,17 +311,14 @@ impl Accepted {
             Request::CheckLogin(request) => {
                 runtime.check_login(&login(request)).await.map_err(to_status)
             }
-            Request::InspectImage(request) => images::inspect(request, &runtime, replies).await,
+            Request::InspectImage(request) => {
+                images::inspect(request, &runtime, self.managers, replies).await
+            }
             Request::FindPlatforms(request) => {
                 images::find_platforms(request, &runtime, replies).await
             }
             Request::FindRebuilt(request) => images::find_rebuilt(request, &runtime, replies).await,
-            Request::FindVolumes(request) => {
-                let volumes: Result<Vec<_>, _> =
-                    request.volumes.iter().map(|name| volume(name)).collect();
-                let found = runtime.find_volumes(&volumes?).await.map_err(to_status)?;
-                send_texts(found, replies).await
-            }
+            Request::FindVolumes(request) => find_volumes(&request, &*runtime, replies).await,
             Request::FindProject(project) => {
                 send_texts(runtime.find_project(&project).await.map_err(to_status)?, replies).await
             }
@@ -365,6 +368,16 @@ fn volume(name: &str) -> Result<VolumeName, Status> {
 
 fn engine_volume(encoded: &[u8]) -> Result<EngineVolume, Status> {
     convert::volume::parse(encoded).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+async fn find_volumes(
+    request: &internal::FindVolumes,
+    runtime: &dyn ContainerRuntime,
+    replies: &Replies,
+) -> Result<(), Status> {
+    let volumes: Result<Vec<_>, _> = request.volumes.iter().map(|name| volume(name)).collect();
+    let found = runtime.find_volumes(&volumes?).await.map_err(to_status)?;
+    send_texts(found, replies).await
 }
 
 async fn measure_volume(

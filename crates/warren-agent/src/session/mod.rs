@@ -3,6 +3,7 @@
 mod outbound;
 
 use crate::assignments::{AssignmentSet, Refusal};
+use crate::blobs::Managers;
 use crate::cache::{Cached, Membership};
 use crate::connection::ConnectionEvent;
 use crate::heartbeat::{OpenSession, beat_every};
@@ -98,6 +99,7 @@ impl LeaderSession {
         publish.membership.send_replace(cached.membership.clone());
 
         let archive = LogArchive::new(&options.data_dir);
+        let managers = Managers::new(&options);
         let session = Self {
             indirect_probe: IndirectProbe::new(options.dialer.clone()),
             options,
@@ -116,7 +118,7 @@ impl LeaderSession {
             link: None,
             last_contact: Tick::default(),
             traffic_lease: TrafficLease::default(),
-            relays: Relays::new(containers_rx, archive, history.clone(), leader_channel),
+            relays: Relays::new(containers_rx, archive, history.clone(), managers, leader_channel),
             history,
             task_meter: TaskMeter::default(),
             load: LoadMeter::default(),

@@ -1,13 +1,17 @@
-//! Decides which blobs a node gets: a manager all, and a worker those of its live tasks.
+//! Decides which blobs a node gets: a manager all, and a worker those of its live tasks and of
+//! the services that are moving to it.
 
 use crate::access::Principal;
 use crate::secrets::node_of;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::io::Read as _;
 use warren_core::State;
 use warren_core::id::NodeId;
 use warren_core::objects::image::{Blob, Digest, PushedImage};
+use warren_core::objects::transfer::TransferKind;
 use warren_core::prefetch::WhichImage;
+use warren_core::spec::Template;
 use warren_wire::convert::text;
 use warren_wire::internal::FetchBlobRequest;
 use warren_wire::status::{ApiError, Code};
@@ -32,13 +36,16 @@ pub(super) fn permitted(
         return Ok(Permitted::Blob(text("digest", &request.digest)?));
     }
 
-    let node = node_of(state, principal, own);
-    let task = text("task_id", &request.task_id)?;
-    let denied =
-        || ApiError::new(Code::PermissionDenied, "no live task of this node has that blob");
-    let task = state.task(task).filter(|task| Some(task.node) == node && task.is_live());
-    let which = WhichImage::from_is_next(request.is_next);
-    let template = task.and_then(|task| state.template_to_fetch(task, which));
+    let denied = || ApiError::new(Code::PermissionDenied, "no task of this node needs that blob");
+    let node = node_of(state, principal, own).ok_or_else(denied)?;
+    let template = if request.moving_image.is_empty() {
+        let task = state.task(text("task_id", &request.task_id)?);
+        let task = task.filter(|task| task.node == node && task.is_live());
+        let which = WhichImage::from_is_next(request.is_next);
+        task.and_then(|task| state.template_to_fetch(task, which))
+    } else {
+        template_moving_to(state, node, &request.moving_image).map(Cow::Owned)
+    };
     let template = template.ok_or_else(denied)?;
     let image = state.image_of(&template).ok_or_else(|| {
         ApiError::new(Code::NotFound, format!("{} is missing: push it again", template.image))
@@ -62,6 +69,23 @@ pub(super) fn permitted(
     Ok(Permitted::Blob(digest))
 }
 
+/// The template of a service that has this pinned image, and whose volume is moving to `node`.
+fn template_moving_to(state: &State, node: NodeId, image: &str) -> Option<Template> {
+    for transfer in state.active_transfers() {
+        if transfer.kind != TransferKind::Move || transfer.to != node {
+            continue;
+        }
+
+        for service in state.services_mounting(transfer) {
+            let template = &service.spec.template;
+            if template.pinned.as_ref().is_some_and(|pinned| pinned.0 == image) {
+                return Some(template.clone());
+            }
+        }
+    }
+    None
+}
+
 /// An image manifest as in the OCI Image Format Specification, with uncompressed layers.
 fn manifest(image: &PushedImage) -> Value {
     let descriptor = |kind: &str, blob: &Blob| {
@@ -82,54 +106,121 @@ fn manifest(image: &PushedImage) -> Value {
 mod tests {
     use super::*;
     use crate::tests::{cluster_of, hello};
-    use warren_core::command::{Command, Entry, Placing};
+    use std::time::Duration;
+    use warren_core::command::{Applied, Command, Entry, Placing};
     use warren_core::id::{Generation, RevisionNumber, Slot};
     use warren_core::objects::service::Actor;
-    use warren_core::spec::ServiceSpec;
+    use warren_core::objects::transfer::{TransferChange, TransferRequest};
+    use warren_core::objects::volume::VolumeChange;
+    use warren_core::spec::{Mount, MountKind, PinnedImage, ServiceSpec, VolumeName};
     use warren_core::time::WallTime;
+    use warren_wire::internal::Hello;
     use warren_wire::pki::Fingerprint;
+
+    /// The blobs of the two images. The number of a config is one less than that of its layer.
+    const WEB_LAYER: u8 = 2;
+    const OTHER_LAYER: u8 = 4;
+
+    /// The workers n1 and n2, and the pushed images `web` and `other`.
+    struct Cluster {
+        state: State,
+    }
+
+    impl Cluster {
+        fn new() -> Self {
+            let workers = [1, 2].map(|number| Hello {
+                runtime: "docker".to_owned(),
+                ..hello(&format!("w{number}"), Fingerprint([number; 32]).to_string())
+            });
+            let mut cluster = Self { state: cluster_of(workers) };
+
+            for (name, layer) in [("web", WEB_LAYER), ("other", OTHER_LAYER)] {
+                cluster.apply(Command::PushImage(Box::new(PushedImage {
+                    name: format!("warren.internal/{name}").parse().unwrap(),
+                    config: blob(layer - 1),
+                    layers: vec![blob(layer)],
+                    platform: String::new(),
+                    by: Actor::warren(),
+                    at: WallTime(0),
+                })));
+            }
+            cluster
+        }
+
+        fn apply(&mut self, command: Command) -> Applied {
+            let (index, at) = (self.state.applied(), self.state.time());
+            self.state.apply(Entry { index, at, wall: WallTime(0), command }).unwrap()
+        }
+
+        /// Creates a service with the pushed image of the same name.
+        fn create(&mut self, name: &str, layer: u8, mounts: Vec<Mount>) -> Applied {
+            let image = format!("warren.internal/{name}").parse().unwrap();
+            let mut spec = Box::new(ServiceSpec::new(name.parse().unwrap(), image));
+            spec.template.pinned = Some(PinnedImage(pinned(layer)));
+            spec.template.mounts = mounts;
+            self.apply(Command::CreateService { spec, by: Actor::warren() })
+        }
+
+        fn gets(&self, worker: u8, layer: u8, purpose: &FetchBlobRequest) -> bool {
+            let key = Fingerprint([worker; 32]);
+            let worker = Principal::Node { node: String::new(), manager: false, key };
+            let digest = blob(layer).digest.to_string();
+            let request = FetchBlobRequest { digest, ..purpose.clone() };
+            permitted(&self.state, Some(&worker), NodeId(99), &request).is_ok()
+        }
+    }
+
+    fn blob(number: u8) -> Blob {
+        Blob { digest: Digest::of([number; 32]), bytes: 1 }
+    }
+
+    /// The ID of the image with this layer.
+    fn pinned(layer: u8) -> String {
+        blob(layer - 1).digest.to_string()
+    }
 
     #[test]
     fn worker_only_gets_the_blobs_of_its_own_tasks() {
-        let keys = [Fingerprint([1; 32]), Fingerprint([2; 32])];
-        let mut state =
-            cluster_of([hello("w1", keys[0].to_string()), hello("w2", keys[1].to_string())]);
-        let node = state.nodes().next().unwrap().id;
-        let mut apply = |command| {
-            let (index, at) = (state.applied(), state.time());
-            state.apply(Entry { index, at, wall: WallTime(0), command }).unwrap()
-        };
-        let blob = |byte| Blob { digest: Digest::of([byte; 32]), bytes: 1 };
-        for (name, byte) in [("warren.internal/web", 1), ("warren.internal/other", 3)] {
-            let (name, by, at) = (name.parse().unwrap(), Actor::warren(), WallTime(0));
-            let (config, layers) = (blob(byte), vec![blob(byte + 1)]);
-            apply(Command::PushImage(Box::new(PushedImage {
-                name,
-                config,
-                layers,
-                platform: String::new(),
-                by,
-                at,
-            })));
-        }
-        let spec = Box::new(ServiceSpec::new(
-            "web".parse().unwrap(),
-            "warren.internal/web".parse().unwrap(),
-        ));
-        let (service, _) =
-            apply(Command::CreateService { spec, by: Actor::warren() }).service().unwrap();
-        let placements = vec![Placing { slot: Slot(1), revision: RevisionNumber(1), node }];
-        apply(Command::PlaceTasks { service, expect: Generation(1), placements });
-        let task_id = state.tasks().next().unwrap().id.to_string();
-        let gets = |key, byte| {
-            let worker = Principal::Node { node: String::new(), manager: false, key };
-            let request = FetchBlobRequest {
-                is_next: false,
-                task_id: task_id.clone(),
-                digest: blob(byte).digest.to_string(),
-            };
-            permitted(&state, Some(&worker), NodeId(99), &request).is_ok()
-        };
-        assert_eq!([gets(keys[0], 2), gets(keys[0], 4), gets(keys[1], 2)], [true, false, false]);
+        let mut cluster = Cluster::new();
+        let (service, _) = cluster.create("web", WEB_LAYER, Vec::new()).service().unwrap();
+        let placing = Placing { slot: Slot(1), revision: RevisionNumber(1), node: NodeId(1) };
+        let placements = vec![placing];
+        cluster.apply(Command::PlaceTasks { service, expect: Generation(1), placements });
+
+        let task_id = cluster.state.tasks().next().unwrap().id.to_string();
+        let for_task = FetchBlobRequest { task_id, ..Default::default() };
+        assert!(cluster.gets(1, WEB_LAYER, &for_task));
+        assert!(!cluster.gets(1, OTHER_LAYER, &for_task));
+        assert!(!cluster.gets(2, WEB_LAYER, &for_task));
+    }
+
+    #[test]
+    fn move_only_opens_the_images_of_its_services_to_its_target_while_it_lasts() {
+        let mut cluster = Cluster::new();
+        let volume: VolumeName = "data".parse().unwrap();
+        let change = VolumeChange::Created(Some(NodeId(1)));
+        cluster.apply(Command::ChangeVolume { name: volume.clone(), change, by: Actor::warren() });
+
+        // The services come later, because their first rollout would prevent the move.
+        let change = TransferChange::Start(TransferRequest::Move {
+            volume: volume.clone(),
+            to: NodeId(2),
+            max_downtime: Duration::from_secs(60),
+        });
+        cluster.apply(Command::ChangeTransfer { change, by: Actor::warren() });
+        let mount = Mount::new(MountKind::Volume(volume.clone()), "/data");
+        cluster.create("web", WEB_LAYER, vec![mount]);
+        cluster.create("other", OTHER_LAYER, Vec::new());
+
+        let for_move =
+            |layer| FetchBlobRequest { moving_image: pinned(layer), ..Default::default() };
+        assert!(cluster.gets(2, WEB_LAYER, &for_move(WEB_LAYER)));
+        assert!(!cluster.gets(1, WEB_LAYER, &for_move(WEB_LAYER)));
+        assert!(!cluster.gets(2, OTHER_LAYER, &for_move(WEB_LAYER)));
+        assert!(!cluster.gets(2, OTHER_LAYER, &for_move(OTHER_LAYER)));
+
+        let change = TransferChange::Cancel(volume);
+        cluster.apply(Command::ChangeTransfer { change, by: Actor::warren() });
+        assert!(!cluster.gets(2, WEB_LAYER, &for_move(WEB_LAYER)));
     }
 }

@@ -76,6 +76,42 @@ async fn run() -> anyhow::Result<()> {
 }
 
 #[tokio::test]
+async fn move_fetches_a_built_image_before_it_stops_the_tasks() {
+    let test = concat!(module_path!(), "::move_fetches_a_built_image_before_it_stops_the_tasks");
+    testbed::or_skip(test, Box::pin(move_to_a_worker()).await);
+}
+
+async fn move_to_a_worker() -> anyhow::Result<()> {
+    Image::build("musl:v1").await?;
+    let plan = Plan { engines: Engines::Plain, ..Plan::machines(2) };
+    let fleet = Fleet::build(plan, 1, &[]).await?;
+    super::load_images(&fleet, &["musl:v1"]).await?;
+    let compose = "services: {web: {build: ., init: true, command: sleep 600, volumes: [data:/data]}}\n\
+                   volumes: {data: }";
+    let files = [("compose.yaml", compose), ("Dockerfile", "FROM musl:v1\nCOPY noise /noise\n")];
+    let project = Project::new(&fleet, &files)?;
+    project
+        .expect(0, "head -c 100000 /dev/urandom >noise; warren deploy --app shop --on m1")
+        .await?;
+    project
+        .expect(0, "warren service exec shop-web -- busybox sh -c 'echo kept >/data/mark'")
+        .await?;
+
+    // Without the image, the tasks couldn't start on m2, so they must go on where they are.
+    let containers = || super::docker(&fleet, 0, &["ps", "--quiet"]);
+    let before = containers()?;
+    let blobs = fleet.node(0).data_dir().join("images");
+    let hidden = blobs.with_extension("hidden");
+    std::fs::rename(&blobs, &hidden)?;
+    project.says(1, "warren volume move shop_data --to m2", "warren.internal/shop/web").await?;
+    ensure!(containers()? == before, "the task was stopped");
+
+    std::fs::rename(&hidden, &blobs)?;
+    project.expect(0, "warren volume move shop_data --to m2").await?;
+    project.says(0, "warren service exec shop-web -- busybox cat /data/mark", "kept").await
+}
+
+#[tokio::test]
 async fn oldest_versions_make_room() {
     let test = concat!(module_path!(), "::oldest_versions_make_room");
     testbed::or_skip(test, Box::pin(fill()).await);

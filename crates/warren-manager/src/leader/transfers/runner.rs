@@ -218,11 +218,7 @@ impl Runner {
         let services = self.state().services_mounting(&self.transfer);
         for service in services {
             let template = &service.spec.template;
-
-            // A node only gets a pushed image once it has a task with it.
-            if let Some(pinned) = &template.pinned
-                && !template.image.is_pushed()
-            {
+            if let Some(pinned) = &template.pinned {
                 timeout(PULL_TIMEOUT, self.relay.pull_ahead(node, &template.image, pinned))
                     .await
                     .map_err(|_| {
