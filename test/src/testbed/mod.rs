@@ -350,6 +350,17 @@ impl Testbed {
             _ => error,
         })
     }
+
+    /// Limits everything that a machine sends to a rate in megabits per second.
+    ///
+    /// # Errors
+    /// If the kernel has no token bucket filter.
+    pub fn throttle(&self, machine: usize, megabits: u32) -> anyhow::Result<()> {
+        let line =
+            format!("qdisc replace dev eth0 root tbf rate {megabits}mbit burst 1mb latency 50ms");
+        let words: Vec<_> = line.split(' ').collect();
+        self.machine(machine).namespace.run("tc", &words, "").map(drop)
+    }
 }
 
 impl Machine {

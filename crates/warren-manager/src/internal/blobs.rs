@@ -69,14 +69,14 @@ pub(super) fn permitted(
     Ok(Permitted::Blob(digest))
 }
 
-/// The template of a service that has this pinned image, and whose volume is moving to `node`.
+/// The template of a service that has this pinned image, and is moving to `node` with a volume.
 fn template_moving_to(state: &State, node: NodeId, image: &str) -> Option<Template> {
     for transfer in state.active_transfers() {
         if transfer.kind != TransferKind::Move || transfer.to != node {
             continue;
         }
 
-        for service in state.services_mounting(transfer) {
+        for service in state.services_moving_with(transfer) {
             let template = &service.spec.template;
             if template.pinned.as_ref().is_some_and(|pinned| pinned.0 == image) {
                 return Some(template.clone());

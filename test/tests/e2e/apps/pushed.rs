@@ -81,34 +81,60 @@ async fn move_fetches_a_built_image_before_it_stops_the_tasks() {
     testbed::or_skip(test, Box::pin(move_to_a_worker()).await);
 }
 
+/// `web` mounts nothing, and only moves because the app is tied to its node.
+const TIED_APP: &str = "\
+services:
+  web: {build: ., init: true, command: sleep 900}
+  db: {image: 'musl:v1', init: true, command: sleep 900, volumes: [data:/data]}
+volumes: {data: }
+";
+
 async fn move_to_a_worker() -> anyhow::Result<()> {
     Image::build("musl:v1").await?;
     let plan = Plan { engines: Engines::Plain, ..Plan::machines(2) };
     let fleet = Fleet::build(plan, 1, &[]).await?;
     super::load_images(&fleet, &["musl:v1"]).await?;
-    let compose = "services: {web: {build: ., init: true, command: sleep 600, volumes: [data:/data]}}\n\
-                   volumes: {data: }";
-    let files = [("compose.yaml", compose), ("Dockerfile", "FROM musl:v1\nCOPY noise /noise\n")];
+    let files = [("compose.yaml", TIED_APP), ("Dockerfile", "FROM musl:v1\nCOPY noise /noise\n")];
     let project = Project::new(&fleet, &files)?;
     project
         .expect(0, "head -c 100000 /dev/urandom >noise; warren deploy --app shop --on m1")
         .await?;
-    project
-        .expect(0, "warren service exec shop-web -- busybox sh -c 'echo kept >/data/mark'")
-        .await?;
+    let fill = "echo kept >/data/mark; busybox head -c 40000000 /dev/urandom >/data/ballast";
+    project.expect(0, &format!("warren service exec shop-db -- busybox sh -c '{fill}'")).await?;
 
-    // Without the image, the tasks couldn't start on m2, so they must go on where they are.
     let containers = || super::docker(&fleet, 0, &["ps", "--quiet"]);
-    let before = containers()?;
+    let containers_before = containers()?;
+    let images = || super::docker(&fleet, 1, &["images", "--quiet"]);
+    let images_before = images()?;
     let blobs = fleet.node(0).data_dir().join("images");
     let hidden = blobs.with_extension("hidden");
-    std::fs::rename(&blobs, &hidden)?;
-    project.says(1, "warren volume move shop_data --to m2", "warren.internal/shop/web").await?;
-    ensure!(containers()? == before, "the task was stopped");
+
+    // Once the data is flowing, m2 has the image. Take it away like a cleanup, and for good.
+    let lose_image = async {
+        wait::until("the copy begins", SOON, async || {
+            let volumes = super::docker(&fleet, 1, &["volume", "ls", "--quiet"])?;
+            ensure!(!volumes.trim().is_empty(), "m2 has no volume");
+            Ok(())
+        })
+        .await?;
+
+        let images_now = images()?;
+        let fetched = images_now.lines().find(|id| !images_before.contains(id));
+        let fetched = fetched.context("m2 hasn't fetched the image of web")?;
+        super::docker(&fleet, 1, &["image", "rm", "--force", fetched])?;
+        std::fs::rename(&blobs, &hidden)?;
+        fleet.bed().throttle(0, 10_000)
+    };
+
+    // Without the image, web couldn't start on m2, so the tasks must go on where they are.
+    fleet.bed().throttle(0, 8)?;
+    let line = "warren volume move shop_data --to m2";
+    tokio::try_join!(project.says(1, line, "warren.internal/shop/web"), lose_image)?;
+    ensure!(containers()? == containers_before, "a task was stopped");
 
     std::fs::rename(&hidden, &blobs)?;
-    project.expect(0, "warren volume move shop_data --to m2").await?;
-    project.says(0, "warren service exec shop-web -- busybox cat /data/mark", "kept").await
+    project.expect(0, line).await?;
+    project.says(0, "warren service exec shop-db -- busybox cat /data/mark", "kept").await
 }
 
 #[tokio::test]

@@ -28,7 +28,23 @@ impl State {
         self.services().filter(mounts_any).cloned().collect()
     }
 
-    /// Those services and the rest of their apps, which may fail while they're paused or down.
+    /// The services that follow the volumes of the transfer to another node: those that mount one,
+    /// and the rest of their apps if these are tied to a node.
+    #[must_use]
+    pub fn services_moving_with(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
+        let volumes: Vec<_> = transfer.volumes().collect();
+        let tied_apps = self.tied_apps_with(&volumes);
+
+        let follows = |service: &&Arc<Service>| {
+            let is_tied = service.app.as_ref().is_some_and(|app| tied_apps.contains(app));
+            let mounts_any = volumes.iter().any(|name| service.spec.template.may_mount(name));
+            !service.deleting && (is_tied || mounts_any)
+        };
+        self.services().filter(follows).cloned().collect()
+    }
+
+    /// The services that mount a volume, and the rest of their apps, which may fail while they're
+    /// paused or down.
     pub(crate) fn services_affected_by(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
         let mounting = self.services_mounting(transfer);
         let ids: BTreeSet<_> = mounting.iter().map(|service| service.id).collect();
@@ -259,14 +275,9 @@ impl State {
 
     /// Refuses to move tasks away from data that no volume stands for.
     fn check_no_untracked_paths(&self, transfer: &Transfer) -> Result<(), String> {
-        let mut moving = self.services_mounting(transfer);
-        for app in self.tied_apps_with(&transfer.volumes().collect::<Vec<_>>()) {
-            moving.extend(self.services_of(app).cloned());
-        }
-
         let is_left_behind =
             |mount: &&Mount| mount.as_volume.is_none() && mount.data_path().is_some();
-        for service in moving {
+        for service in self.services_moving_with(transfer) {
             if let Some(mount) = service.spec.template.mounts.iter().find(is_left_behind) {
                 return Err(format!(
                     "{} also writes to a directory of its node, at {}, which wouldn't move: make it a volume with \

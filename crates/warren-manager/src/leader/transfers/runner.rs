@@ -215,7 +215,7 @@ impl Runner {
         }
 
         let node = self.transfer.to;
-        let services = self.state().services_mounting(&self.transfer);
+        let services = self.state().services_moving_with(&self.transfer);
         for service in services {
             let template = &service.spec.template;
             if let Some(pinned) = &template.pinned {
@@ -289,6 +289,10 @@ impl Runner {
                 Some(Reply::Report(sent)) if is_sender => report = sent,
                 Some(Reply::PassReceived(_)) if is_receiver && pass_count < LIVE_PASSES => {
                     pass_count += 1;
+
+                    // A pass can take hours, and no task keeps the node from cleaning up the
+                    // images meanwhile. This costs little if they're still there.
+                    self.pull_images().await?;
                     if self.is_move() && pass_count == LIVE_PASSES {
                         self.advance(TransferPhase::Copying, TransferStep::CaughtUp).await?;
                         self.wait_for(TransferPhase::Finishing).await;
