@@ -2,6 +2,7 @@
 
 mod paths;
 mod rollouts;
+mod ties;
 
 use super::*;
 use crate::command::{Applied, Command, Entry, Placing, Rejection};

@@ -5,7 +5,7 @@ use crate::id::{NodeId, Slot};
 use crate::objects::service::Service;
 use crate::objects::transfer::{ITEMS_MAX, Transfer, TransferKind};
 use crate::objects::volume::Volume;
-use crate::scheduler::first_misfit;
+use crate::scheduler::{ImageFit, Obstacle, first_misfit};
 use crate::spec::{Mode, Mount, MountKind, ServiceSpec, VolumeName};
 use crate::state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -191,6 +191,11 @@ impl State {
         if changes_node {
             self.check_arrival(&transfer.volumes().collect::<Vec<_>>(), transfer.to)?;
         }
+
+        // A restore isn't refused for the rest of the app: it may be the only way to get the data.
+        if transfer.kind == TransferKind::Move {
+            self.check_tied_apps_fit(transfer)?;
+        }
         Ok(())
     }
 
@@ -270,7 +275,42 @@ impl State {
         let Some((service, obstacle)) = first_misfit(&after, node, &arriving) else {
             return Ok(());
         };
-        Err(format!("{} can't run on {}: {obstacle}", service.spec.name, self.host(node)))
+        Err(self.describe_misfit(service, node, &obstacle))
+    }
+
+    /// Checks that all services of the tied apps could run on the target, with or without a mount.
+    fn check_tied_apps_fit(&self, transfer: &Transfer) -> Result<(), String> {
+        let Some(target) = self.node(transfer.to) else { return Ok(()) };
+        let mut after = self.clone();
+        let apps = after.tie_apps_with(&transfer.volumes().collect::<Vec<_>>(), target.id);
+
+        // A service that's tied to the wrong platform may try, in case there's an emulator. So ask
+        // what it needs before the tie changes.
+        for service in apps.iter().flat_map(|app| self.services_of(app)) {
+            let image = ImageFit::new(self, &service.spec.template, &service.spec.placement);
+            if !service.deleting && !image.allows(target) {
+                let obstacle = Obstacle::Platform(target.facts.platform.clone());
+                return Err(self.describe_misfit(service, target.id, &obstacle));
+            }
+        }
+
+        let mut arriving = Vec::new();
+        for service in apps.iter().flat_map(|app| after.services_of(app)) {
+            for task in self.tasks_of(service.id) {
+                if task.is_wanted() && !task.slot.is_run() && task.node != target.id {
+                    arriving.push(&**service);
+                }
+            }
+        }
+
+        let Some((service, obstacle)) = first_misfit(&after, target.id, &arriving) else {
+            return Ok(());
+        };
+        Err(self.describe_misfit(service, target.id, &obstacle))
+    }
+
+    fn describe_misfit(&self, service: &Service, node: NodeId, obstacle: &Obstacle) -> String {
+        format!("{} can't run on {}: {obstacle}", service.spec.name, self.host(node))
     }
 
     /// Refuses to move tasks away from data that no volume stands for.
