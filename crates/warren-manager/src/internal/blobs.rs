@@ -76,7 +76,7 @@ fn template_moving_to(state: &State, node: NodeId, image: &str) -> Option<Templa
             continue;
         }
 
-        for service in state.services_moving_with(transfer) {
+        for service in state.services_needing_images(transfer) {
             let template = &service.spec.template;
             if template.pinned.as_ref().is_some_and(|pinned| pinned.0 == image) {
                 return Some(template.clone());

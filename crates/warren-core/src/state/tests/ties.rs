@@ -5,10 +5,10 @@ use crate::command::{Command, Placing};
 use crate::id::{Generation, NodeId, RevisionNumber, Slot};
 use crate::objects::app::App;
 use crate::objects::node::NodeFacts;
-use crate::objects::service::Actor;
+use crate::objects::service::{Actor, Service};
 use crate::objects::transfer::{TransferChange, TransferRequest};
 use crate::spec::tests::service;
-use crate::spec::{AppName, HostName, Mount, MountKind, PinnedImage, ServiceSpec};
+use crate::spec::{AppName, HostName, Mode, Mount, MountKind, PinnedImage, ServiceSpec};
 use crate::units::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,8 @@ impl Shop {
     /// The image of the service `built` only runs on amd64.
     fn new(built: &str) -> Self {
         let mut feed = Feed::cluster();
-        let (old, new) = (feed.node("old"), feed.node("new"));
+        let old = feed.node("old");
+        let new = feed.node("new");
         let name: AppName = "shop".parse().unwrap();
         let host = HostName::parse("old").unwrap();
 
@@ -73,6 +74,12 @@ impl Shop {
         &mut Arc::make_mut(self.feed.state.stored.nodes.get_mut(&node).unwrap()).facts
     }
 
+    fn service(&mut self, name: &str) -> &mut Service {
+        let is_named = |service: &&Arc<Service>| service.spec.name.as_str() == name;
+        let id = self.feed.state.services().find(is_named).unwrap().id;
+        self.feed.state.service_mut(id).unwrap()
+    }
+
     fn start_move(&mut self) -> Result<(), String> {
         let change = TransferChange::Start(TransferRequest::Move {
             volume: "data".parse().unwrap(),
@@ -90,7 +97,7 @@ fn all_services_of_a_tied_app_move_and_no_others() {
     shop.start_move().unwrap();
 
     let state = &shop.feed.state;
-    let moving = state.services_moving_with(state.active_transfers().next().unwrap());
+    let moving = state.services_needing_images(state.active_transfers().next().unwrap());
     let names: Vec<_> = moving.iter().map(|service| service.spec.name.as_str()).collect();
     assert_eq!(names, ["db", "web"]);
 }
@@ -123,4 +130,27 @@ fn tied_app_only_moves_to_a_node_with_room_for_all_of_it() {
 
     let refusal = shop.start_move().unwrap_err();
     assert!(refusal.contains("web can't run on new"), "{refusal}");
+}
+
+#[test]
+fn replicas_without_a_task_need_room_too() {
+    let mut shop = Shop::new("web");
+    shop.facts(shop.new).memory = Bytes(2 << 30);
+    shop.service("web").spec.mode = Mode::Replicated { replicas: 3 };
+
+    let refusal = shop.start_move().unwrap_err();
+    assert!(refusal.contains("web can't run on new"), "{refusal}");
+}
+
+#[test]
+fn service_that_is_scaled_to_zero_needs_neither_room_nor_an_image() {
+    let mut shop = Shop::new("web");
+    shop.facts(shop.new).memory = Bytes(1 << 30);
+    shop.facts(shop.new).platform = ARM64.to_owned();
+    shop.service("web").spec.mode = Mode::Replicated { replicas: 0 };
+    shop.start_move().unwrap();
+
+    let state = &shop.feed.state;
+    let needing = state.services_needing_images(state.active_transfers().next().unwrap());
+    assert!(needing.iter().all(|service| service.spec.name.as_str() != "web"));
 }

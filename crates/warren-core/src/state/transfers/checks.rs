@@ -30,8 +30,7 @@ impl State {
 
     /// The services that follow the volumes of the transfer to another node: those that mount one,
     /// and the rest of their apps if these are tied to a node.
-    #[must_use]
-    pub fn services_moving_with(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
+    fn services_moving_with(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
         let volumes: Vec<_> = transfer.volumes().collect();
         let tied_apps = self.tied_apps_with(&volumes);
 
@@ -41,6 +40,15 @@ impl State {
             !service.deleting && (is_tied || mounts_any)
         };
         self.services().filter(follows).cloned().collect()
+    }
+
+    /// The services whose images the target of a move needs: all that follow its volumes, unless
+    /// they're scaled to zero. Jobs and stopped apps count, because they're expected to run again.
+    #[must_use]
+    pub fn services_needing_images(&self, transfer: &Transfer) -> Vec<Arc<Service>> {
+        let mut services = self.services_moving_with(transfer);
+        services.retain(|service| service.spec.mode != Mode::Replicated { replicas: 0 });
+        services
     }
 
     /// The services that mount a volume, and the rest of their apps, which may fail while they're
@@ -194,7 +202,8 @@ impl State {
 
         // A restore isn't refused for the rest of the app: it may be the only way to get the data.
         if transfer.kind == TransferKind::Move {
-            self.check_tied_apps_fit(transfer)?;
+            self.check_platforms(transfer)?;
+            self.check_room_for_tied_apps(transfer)?;
         }
         Ok(())
     }
@@ -278,35 +287,40 @@ impl State {
         Err(self.describe_misfit(service, node, &obstacle))
     }
 
-    /// Checks that all services of the tied apps could run on the target, with or without a mount.
-    fn check_tied_apps_fit(&self, transfer: &Transfer) -> Result<(), String> {
+    /// A service that's tied to the wrong platform may try, in case there's an emulator. So
+    /// [`Self::check_arrival`] misses this for a tied app, and it's checked before the tie changes.
+    fn check_platforms(&self, transfer: &Transfer) -> Result<(), String> {
         let Some(target) = self.node(transfer.to) else { return Ok(()) };
-        let mut after = self.clone();
-        let apps = after.tie_apps_with(&transfer.volumes().collect::<Vec<_>>(), target.id);
 
-        // A service that's tied to the wrong platform may try, in case there's an emulator. So ask
-        // what it needs before the tie changes.
-        for service in apps.iter().flat_map(|app| self.services_of(app)) {
+        for service in self.services_needing_images(transfer) {
             let image = ImageFit::new(self, &service.spec.template, &service.spec.placement);
-            if !service.deleting && !image.allows(target) {
+            if !image.allows(target) {
                 let obstacle = Obstacle::Platform(target.facts.platform.clone());
-                return Err(self.describe_misfit(service, target.id, &obstacle));
+                return Err(self.describe_misfit(&service, target.id, &obstacle));
             }
         }
+        Ok(())
+    }
+
+    /// Counts replicas rather than tasks: a stopped app has too few of those, and a stuck rollout
+    /// too many.
+    fn check_room_for_tied_apps(&self, transfer: &Transfer) -> Result<(), String> {
+        let mut after = self.clone();
+        let moving_apps = after.tie_apps_with(&transfer.volumes().collect::<Vec<_>>(), transfer.to);
 
         let mut arriving = Vec::new();
-        for service in apps.iter().flat_map(|app| after.services_of(app)) {
-            for task in self.tasks_of(service.id) {
-                if task.is_wanted() && !task.slot.is_run() && task.node != target.id {
-                    arriving.push(&**service);
-                }
+        for app in &moving_apps {
+            for service in after.services_of(app).filter(|service| !service.deleting) {
+                // A global service has one task, since it's tied to one node.
+                let replicas = service.spec.mode.replicas().unwrap_or(1);
+                arriving.extend(std::iter::repeat_n(&**service, replicas as usize));
             }
         }
 
-        let Some((service, obstacle)) = first_misfit(&after, target.id, &arriving) else {
+        let Some((service, obstacle)) = first_misfit(&after, transfer.to, &arriving) else {
             return Ok(());
         };
-        Err(self.describe_misfit(service, target.id, &obstacle))
+        Err(self.describe_misfit(service, transfer.to, &obstacle))
     }
 
     fn describe_misfit(&self, service: &Service, node: NodeId, obstacle: &Obstacle) -> String {

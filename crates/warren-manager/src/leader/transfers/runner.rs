@@ -215,7 +215,7 @@ impl Runner {
         }
 
         let node = self.transfer.to;
-        let services = self.state().services_moving_with(&self.transfer);
+        let services = self.state().services_needing_images(&self.transfer);
         for service in services {
             let template = &service.spec.template;
             if let Some(pinned) = &template.pinned {
