@@ -5,6 +5,7 @@
 
 use crate::relay::{Relay, Replies};
 use futures::StreamExt as _;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -39,7 +40,7 @@ pub(super) struct Runner {
     pub(super) relay: Relay,
     /// The transfer as it was queued, or when its exchange was due.
     pub(super) transfer: Arc<Transfer>,
-    /// Every reply of a node marks this as changed.
+    /// Every reply of a node marks this as changed, and so does a slow pull.
     pub(super) copied_bytes: watch::Sender<u64>,
 }
 
@@ -230,6 +231,19 @@ impl Runner {
         Ok(())
     }
 
+    /// A pass can take hours, and no task keeps the node from cleaning up the images meanwhile.
+    /// This costs little if they're still there.
+    async fn pull_images_again(&self) -> Result<(), String> {
+        // The nodes are silent while they wait, which is no stall. Each pull has its own timeout.
+        let mut pulling = pin!(self.pull_images());
+        loop {
+            match timeout(STALL_TIMEOUT / 2, &mut pulling).await {
+                Ok(result) => return result,
+                Err(_) => self.copied_bytes.send_modify(|_| {}),
+            }
+        }
+    }
+
     async fn run_nodes(&self) -> Result<internal::CopyReport, String> {
         let Transfer { from, to, .. } = *self.transfer;
         let sender = self.open(from).await?;
@@ -289,10 +303,8 @@ impl Runner {
                 Some(Reply::Report(sent)) if is_sender => report = sent,
                 Some(Reply::PassReceived(_)) if is_receiver && pass_count < LIVE_PASSES => {
                     pass_count += 1;
+                    self.pull_images_again().await?;
 
-                    // A pass can take hours, and no task keeps the node from cleaning up the
-                    // images meanwhile. This costs little if they're still there.
-                    self.pull_images().await?;
                     if self.is_move() && pass_count == LIVE_PASSES {
                         self.advance(TransferPhase::Copying, TransferStep::CaughtUp).await?;
                         self.wait_for(TransferPhase::Finishing).await;
