@@ -3,7 +3,7 @@
 use super::damping::{self, Observation, Present};
 use crate::node_problem::{NodeProblemKind, Subject};
 use crate::objects::notification::{self, OpenProblems};
-use crate::problems::{Problem, ProblemKind, Urgency, with_cause};
+use crate::problems::{Impact, Problem, ProblemKind, Urgency, with_cause};
 
 // Prefixes of keys. A message only has room for its first problems, and the digits sort these
 // before all others.
@@ -50,6 +50,14 @@ pub fn observe(
     seen.present.retain(|key, _| !seen.unknown.contains(key));
 
     for found in problems {
+        // A service that was down already isn't back just because it now has a reason to be.
+        if found.kind == ProblemKind::TasksMissing && found.impact == Impact::Unsettled {
+            let outage = format!("{OUTAGE}{}", found.name);
+            if open.contains_key(&outage) && !seen.present.contains_key(&outage) {
+                seen.unknown.insert(outage);
+            }
+        }
+
         let reported = found.node_problem.as_ref().map(|reported| reported.kind);
         if matches!(found.kind, ProblemKind::NodeDown | ProblemKind::NodeSilent) {
             // A silent node no longer reports its full disk, which doesn't mean that there's room.
@@ -129,6 +137,16 @@ mod tests {
         assert!(open.keys().all(|key| seen.unknown.contains(key)), "it hasn't cleared");
 
         assert!(observe(&failing, &announced(&crashing), |_| None).present.is_empty());
+    }
+
+    #[test]
+    fn outage_does_not_clear_while_the_service_is_down_for_a_move() {
+        let down = Problem { impact: Impact::Unsettled, ..of_web(ProblemKind::TasksMissing) };
+        let open = announced(std::slice::from_ref(&down));
+
+        let seen = observe(&[Problem { urgency: Urgency::Low, ..down }], &open, |_| None);
+        assert!(open.keys().all(|key| seen.unknown.contains(key)));
+        assert!(seen.present.is_empty());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use crate::objects::run::RunOutcome;
 use crate::objects::service::Service;
 use crate::objects::task::TaskPhase;
+use crate::objects::transfer::TransferKind;
 use crate::report::{ServiceReport, ServiceStatus};
 use crate::smoke::Verdict;
 use crate::spec::{Mode, ServiceName};
@@ -67,7 +68,7 @@ impl Facts<'_> {
                 ("It's down during its rollout", true)
             }
             ServiceStatus::Pending if ready < desired => {
-                ("Tasks are missing or not ready", !is_down)
+                ("Tasks are missing or not ready", !is_down || self.is_restarted_by_move(service))
             }
             ServiceStatus::Updating if is_down && !is_parked => {
                 ("It's down while its tasks are replaced", true)
@@ -95,6 +96,24 @@ impl Facts<'_> {
             Urgency::High
         };
         Some(Problem { urgency, impact, ..Problem::of_service(kind, &service.spec.name, text) })
+    }
+
+    /// Whether a move of a volume has stopped the service's tasks, and they aren't overdue yet.
+    fn is_restarted_by_move(&self, service: &Service) -> bool {
+        // A task that takes longer than this to come back is worth a message, as at any other time.
+        let time_to_start = self.state.timings().notify_after() * 2;
+
+        for transfer in self.state.transfers() {
+            let has_just_ended =
+                !transfer.is_active() && self.now.since(transfer.since) < time_to_start;
+            if transfer.kind == TransferKind::Move
+                && (transfer.is_in_downtime() || has_just_ended)
+                && transfer.services.contains(&service.spec.name)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether a service's rollout, if it has one, only continues once a person has acted.
@@ -203,11 +222,13 @@ impl Facts<'_> {
     }
 
     fn of_requests(&self, service: &Service, sighting: &Sighting<'_>) -> Problem {
-        // Requests may fail briefly during any release of the app, or while a service has no ready
-        // task, as in a move. Those failures can wait, because a bad release and a service that
-        // stays down have messages of their own.
-        let is_releasing = self.state.app_services(service).iter().any(|own| own.rollout.is_some());
-        let can_wait = is_releasing || sighting.problem.kind == NodeProblemKind::NoReadyTask;
+        // Requests may fail briefly during any release or move of the app, or while a service has
+        // no ready task. Those failures can wait, because a bad release and a service that stays
+        // down have messages of their own.
+        let app = self.state.app_services(service);
+        let is_changing =
+            app.iter().any(|own| own.rollout.is_some() || self.is_restarted_by_move(own));
+        let can_wait = is_changing || sighting.problem.kind == NodeProblemKind::NoReadyTask;
 
         let text = format!("On {}, {}.", sighting.hostname, sighting.problem.text);
         Problem {

@@ -5,9 +5,13 @@ use crate::releases::{deploy, finish, last, member};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::RevisionNumber;
+use warren_core::leader::transfers;
 use warren_core::node_problem::{NodeProblem, NodeProblemKind, Subject};
 use warren_core::objects::app::{Member, Outcome};
 use warren_core::objects::service::Service;
+use warren_core::objects::transfer::{
+    CopyReport, TransferChange, TransferPhase, TransferRequest, TransferStep,
+};
 use warren_core::problems::{
     CertificateFacts, Connections, Facts, Impact, Problem, ProblemKind, Urgency,
 };
@@ -306,4 +310,48 @@ fn release_says_that_data_has_no_backups() {
     with_db.push(member(json!({ "name": "db", "image": "pg", "mounts": mounts }), 1, &[]));
     cluster.request(deploy(with_db)).unwrap();
     assert!(cluster.state().unprotected_data(&app).concat().contains("warren backup setup"));
+}
+
+/// A cluster in which a move has just stopped the database.
+fn in_move() -> Cluster {
+    let mut cluster = Cluster::new(3, 1);
+    let mounts = json!([{ "volume": "data", "target": "/data" }]);
+    let db = member(json!({ "name": "db", "image": "pg", "mounts": mounts }), 1, &[]);
+    cluster.request(deploy(vec![db])).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(3_600));
+
+    let volume = cluster.state().volumes().next().unwrap().clone();
+    let to = cluster.state().nodes().find(|node| Some(node.id) != volume.node).unwrap().id;
+    let request = TransferRequest::Move { volume: volume.name.clone(), to, max_downtime: secs(60) };
+    let change = TransferChange::Start(request);
+    cluster.request(Command::ChangeTransfer { change, by: by() }).unwrap();
+
+    advance_move(&mut cluster, TransferPhase::Queued, TransferStep::Begin);
+    advance_move(&mut cluster, TransferPhase::Copying, TransferStep::CaughtUp);
+    cluster.advance(secs(20));
+    cluster
+}
+
+fn advance_move(cluster: &mut Cluster, from: TransferPhase, step: TransferStep) {
+    let id = cluster.state().active_transfers().next().unwrap().id;
+    cluster.request(transfers::advance(id, from, step)).unwrap();
+}
+
+#[test]
+fn downtime_of_a_move_is_only_urgent_once_the_tasks_are_overdue() {
+    let urgencies = |cluster: &Cluster| -> Vec<Urgency> {
+        problems(cluster).iter().map(|problem| problem.urgency).collect()
+    };
+    let mut cluster = in_move();
+    assert_eq!(urgencies(&cluster), [Urgency::Low]);
+
+    cluster.set_behaviour(V1, Behaviour::NeverReady);
+    let copied = TransferStep::Copied(CopyReport::default());
+    advance_move(&mut cluster, TransferPhase::Finishing, copied);
+    cluster.advance(secs(20));
+    assert_eq!(urgencies(&cluster), [Urgency::Low]);
+
+    cluster.advance(secs(45));
+    assert_eq!(urgencies(&cluster), [Urgency::High]);
 }

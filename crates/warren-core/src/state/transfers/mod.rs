@@ -43,6 +43,11 @@ impl State {
         self.stored.transfers.get(&id)
     }
 
+    /// The active and the recent transfers.
+    pub(crate) fn transfers(&self) -> impl Iterator<Item = &Arc<Transfer>> {
+        self.stored.transfers.values()
+    }
+
     /// The transfers that haven't ended.
     pub fn active_transfers(&self) -> impl Iterator<Item = &Arc<Transfer>> {
         self.stored.transfers.values().filter(|transfer| transfer.is_active())
