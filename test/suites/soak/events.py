@@ -224,6 +224,9 @@ def power_cut(soak, random):
     soak.observer.expect_alarm(machine.name, NODE_DOWN)
     # By then, a message must have named the apps that it took down too.
     time.sleep(MESSAGE_SECONDS_MAX)
+
+    for log in machine.repair_redis_logs():
+        soak.describe(f"cut the zeros off the end of {log}")
     machine.boot()
 
 

@@ -12,7 +12,7 @@ from server import BOOT_SERVER, GATEWAY, remove_cgroups, run, wait_until
 DISK_SIZE = "12G"
 BOOT_SECONDS_MAX = 180
 # From linux/ext4.h. The file system writes nothing more. A last journal commit would record the
-# size of files whose data is dropped, and Redis refuses a log that ends in zeros.
+# size of files whose data is dropped, which a machine without power can't do.
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
@@ -130,6 +130,23 @@ class Machine:
 
         self.process.wait()
         self.release()
+
+    def repair_redis_logs(self):
+        """Does an operator's `redis-check-aof --fix` while the power is off, and returns the logs
+        that needed it.
+
+        ext4 can commit the size of a file before its last append. Redis refuses the zeros that a
+        power cut then leaves, with or without Warren. Any other damage stays, and is a finding.
+        """
+        run("mount", "-o", "loop", self.disk_image, self.disk)
+        repaired = []
+        for log in self.disk.glob("docker/volumes/*/_data/appendonlydir/*.incr.aof"):
+            content = log.read_bytes()
+            if content.endswith(b"\0"):
+                os.truncate(log, len(content.rstrip(b"\0")))
+                repaired.append(log.relative_to(self.disk))
+        run("umount", self.disk)
+        return repaired
 
     def release(self):
         """Removes what `boot` has created."""
