@@ -40,15 +40,17 @@ class Impact(enum.Enum):
     OUTAGE = enum.auto()
 
 
-Event = collections.namedtuple("Event", "happen impact")
+Event = collections.namedtuple("Event", "happen impact restarts_tasks")
 EVENTS = {}
 
 
-def event(impact):
-    """Registers a function that takes the soak and a random number generator."""
+def event(impact, restarts_tasks=False):
+    """Registers a function that takes the soak and a random number generator. With
+    `restarts_tasks`, it may leave a service without a task for a few seconds, outside of a rollout.
+    """
 
     def register(function):
-        EVENTS[function.__name__] = Event(function, impact)
+        EVENTS[function.__name__] = Event(function, impact, restarts_tasks)
         return function
 
     return register
@@ -152,7 +154,7 @@ def back_up(soak, _):
     soak.cluster.warren("backup", "verify")
 
 
-@event(Impact.BRIEF)
+@event(Impact.BRIEF, restarts_tasks=True)
 def restore_bind_mount(soak, random):
     """Only writes between the backup and the end of the restore may be lost, and those must be."""
     app = soak.cluster.apps["queue"]
@@ -169,7 +171,7 @@ def restore_bind_mount(soak, random):
         soak.report("the restore kept an order from after the backup")
 
 
-@event(Impact.BRIEF)
+@event(Impact.BRIEF, restarts_tasks=True)
 def move_volume(soak, random):
     volume = random.choice(soak.cluster.volumes())
     target = random.choice(
@@ -187,7 +189,7 @@ def reload_ufw(soak, _):
     time.sleep(15)
 
 
-@event(Impact.OUTAGE)
+@event(Impact.OUTAGE, restarts_tasks=True)
 def flush_nftables(soak, random):
     """Debian's nftables.service does this. Warren repairs its own rules, but can only ask for
     Docker's.
@@ -198,7 +200,7 @@ def flush_nftables(soak, random):
     machine.run("systemctl restart docker")
 
 
-@event(Impact.OUTAGE)
+@event(Impact.OUTAGE, restarts_tasks=True)
 def restart_docker(soak, random):
     choose_machine(soak, random, spare_veteran=False).run("systemctl restart docker")
 
@@ -250,7 +252,7 @@ def fill_disk(soak, random):
     machine.run("rm -f /var/lib/docker/filler /var/lib/docker/filler.rest")
 
 
-@event(Impact.BRIEF)
+@event(Impact.BRIEF, restarts_tasks=True)
 def replace_server(soak, random):
     """Follows "Before you take a node out of service" in the storage guide."""
     cluster = soak.cluster

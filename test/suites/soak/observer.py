@@ -50,6 +50,8 @@ class Observer:
         self.inbox = cluster.inbox
         self.report = report
         self.statuses = []
+        # When tasks last came back from an outage that may have been too short for a poll to see.
+        self.last_restart = 0
         # What has been reported, so that it isn't reported again.
         self.overdue = set()
         self.doubts = set()
@@ -223,14 +225,15 @@ class Observer:
             relapses = self.inbox.times_announced(subject, words) - 1
             due = CLEAR_SECONDS[min(relapses, len(CLEAR_SECONDS) - 1)] + CLEAR_SLACK_SECONDS
 
-            # A new leader starts those timers again.
+            # A new leader starts those timers again, and so does a service's briefest relapse.
+            timer_start = self.cluster.last_election()
+            if any(subject.startswith(f"{name}-") for name in self.cluster.apps):
+                timer_start = max(timer_start, self.last_restart)
+
             since = time.time() - due
             is_known = all(status.problems is not None for status in self.statuses_between(since))
-            if (
-                is_known
-                and self.cluster.last_election() < since
-                and not mentions(self.listed_between(since), subject)
-            ):
+            is_listed = mentions(self.listed_between(since), subject)
+            if is_known and timer_start < since and not is_listed:
                 self.report(
                     f"{subject} has been fine for {due}s, but no message clears this: {text}"
                 )
