@@ -37,6 +37,8 @@ mod verify;
 mod wanted_slots;
 mod way_back;
 
+pub(crate) use slots::is_done;
+
 use crate::command::Command;
 use crate::id::{NodeId, RevisionNumber, ServiceId, TaskId};
 use crate::leader_view::LeaderView;

@@ -392,7 +392,7 @@ fn limits(service: &Service, goal: &Goal<'_>, replicas: u32) -> ReplacementLimit
 }
 
 /// Whether an exited task has completed the work of its slot and must not be started again.
-pub(super) fn is_done(service: &Service, revision: RevisionNumber, task: &Task) -> bool {
+pub(crate) fn is_done(service: &Service, revision: RevisionNumber, task: &Task) -> bool {
     if task.revision != revision || task.round != service.round {
         return false;
     }

@@ -6,9 +6,12 @@ use crate::id::{Generation, NodeId, RevisionNumber, Slot};
 use crate::objects::app::App;
 use crate::objects::node::NodeFacts;
 use crate::objects::service::{Actor, Service};
+use crate::objects::task::TaskPhase;
 use crate::objects::transfer::{TransferChange, TransferRequest};
 use crate::spec::tests::service;
-use crate::spec::{AppName, HostName, Mode, Mount, MountKind, PinnedImage, ServiceSpec};
+use crate::spec::{
+    AppName, HostName, Mode, Mount, MountKind, PinnedImage, RestartCondition, ServiceSpec,
+};
 use crate::units::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,6 +143,20 @@ fn replicas_without_a_task_need_room_too() {
 
     let refusal = shop.start_move().unwrap_err();
     assert!(refusal.contains("web can't run on new"), "{refusal}");
+}
+
+#[test]
+fn service_that_has_done_its_work_needs_no_room() {
+    let mut shop = Shop::new("web");
+    shop.facts(shop.new).memory = Bytes(1 << 30);
+    let seed = shop.service("web");
+    seed.spec.restart.condition = RestartCondition::Never;
+    let seed = seed.id;
+
+    let task = shop.feed.state.tasks_of(seed).next().unwrap().id;
+    Arc::make_mut(shop.feed.state.stored.tasks.get_mut(&task).unwrap()).phase =
+        TaskPhase::Completed;
+    shop.start_move().unwrap();
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::id::{NodeId, Slot};
 use crate::objects::service::Service;
 use crate::objects::transfer::{ITEMS_MAX, Transfer, TransferKind};
 use crate::objects::volume::Volume;
+use crate::plan::is_done;
 use crate::scheduler::{ImageFit, Obstacle, first_misfit};
 use crate::spec::{Mode, Mount, MountKind, ServiceSpec, VolumeName};
 use crate::state::State;
@@ -311,9 +312,7 @@ impl State {
         let mut arriving = Vec::new();
         for app in &moving_apps {
             for service in after.services_of(app).filter(|service| !service.deleting) {
-                // A global service has one task, since it's tied to one node.
-                let replicas = service.spec.mode.replicas().unwrap_or(1);
-                arriving.extend(std::iter::repeat_n(&**service, replicas as usize));
+                arriving.extend(std::iter::repeat_n(&**service, self.unfinished_replicas(service)));
             }
         }
 
@@ -321,6 +320,20 @@ impl State {
             return Ok(());
         };
         Err(self.describe_misfit(service, transfer.to, &obstacle))
+    }
+
+    /// The replicas of a tied service, without those that have done their work, as a seed does.
+    fn unfinished_replicas(&self, service: &Service) -> usize {
+        let mut finished = BTreeSet::new();
+        for task in self.tasks_of(service.id) {
+            if is_done(service, service.current, task) {
+                finished.insert(task.slot);
+            }
+        }
+
+        // A global service has one task, since it's tied to one node.
+        let replicas = service.spec.mode.replicas().unwrap_or(1) as usize;
+        replicas.saturating_sub(finished.len())
     }
 
     fn describe_misfit(&self, service: &Service, node: NodeId, obstacle: &Obstacle) -> String {
