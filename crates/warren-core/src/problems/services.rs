@@ -12,6 +12,10 @@ use crate::spec::{Mode, ServiceName};
 use crate::units::counted;
 use std::collections::BTreeMap;
 
+/// How many times the usual delay of a message a move has to copy its last changes, and then again
+/// to start the tasks. Any more downtime is an outage.
+const MOVE_GRACE_FACTOR: u32 = 2;
+
 /// What the first node that has noticed something about a service says.
 struct Sighting<'a> {
     hostname: String,
@@ -100,14 +104,13 @@ impl Facts<'_> {
 
     /// Whether a move of a volume has stopped the service's tasks, and they aren't overdue yet.
     fn is_restarted_by_move(&self, service: &Service) -> bool {
-        // A task that takes longer than this to come back is worth a message, as at any other time.
-        let time_to_start = self.state.timings().notify_after() * 2;
+        let grace = self.state.timings().notify_after() * MOVE_GRACE_FACTOR;
 
         for transfer in self.state.transfers() {
-            let has_just_ended =
-                !transfer.is_active() && self.now.since(transfer.since) < time_to_start;
+            let may_have_stopped_tasks = transfer.is_in_downtime() || !transfer.is_active();
             if transfer.kind == TransferKind::Move
-                && (transfer.is_in_downtime() || has_just_ended)
+                && may_have_stopped_tasks
+                && self.now.since(transfer.since) < grace
                 && transfer.services.contains(&service.spec.name)
             {
                 return true;

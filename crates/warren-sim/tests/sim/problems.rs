@@ -323,7 +323,8 @@ fn in_move() -> Cluster {
 
     let volume = cluster.state().volumes().next().unwrap().clone();
     let to = cluster.state().nodes().find(|node| Some(node.id) != volume.node).unwrap().id;
-    let request = TransferRequest::Move { volume: volume.name.clone(), to, max_downtime: secs(60) };
+    let max_downtime = secs(3_600);
+    let request = TransferRequest::Move { volume: volume.name.clone(), to, max_downtime };
     let change = TransferChange::Start(request);
     cluster.request(Command::ChangeTransfer { change, by: by() }).unwrap();
 
@@ -354,4 +355,14 @@ fn downtime_of_a_move_is_only_urgent_once_the_tasks_are_overdue() {
 
     cluster.advance(secs(45));
     assert_eq!(urgencies(&cluster), [Urgency::High]);
+}
+
+#[test]
+fn move_that_hangs_in_its_downtime_is_an_outage() {
+    let mut cluster = in_move();
+    cluster.advance(secs(65));
+
+    assert!(cluster.state().active_transfers().all(|transfer| transfer.is_in_downtime()));
+    assert_eq!(cluster.state().active_transfers().count(), 1);
+    assert_eq!(problems(&cluster)[0].urgency, Urgency::High);
 }
