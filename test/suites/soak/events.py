@@ -227,8 +227,8 @@ def power_cut(soak, random):
     # By then, a message must have named the apps that it took down too.
     time.sleep(MESSAGE_SECONDS_MAX)
 
-    for log in machine.repair_redis_logs():
-        soak.describe(f"cut the zeros off the end of {log}")
+    for log, zeros in machine.repair_redis_logs().items():
+        soak.describe(f"cut {zeros} zeros off the end of {log}")
     machine.boot()
 
 

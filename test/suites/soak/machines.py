@@ -132,19 +132,21 @@ class Machine:
         self.release()
 
     def repair_redis_logs(self):
-        """Does an operator's `redis-check-aof --fix` while the power is off, and returns the logs
-        that needed it.
+        """Does an operator's `redis-check-aof --fix` while the power is off, and returns how many
+        bytes it has cut off each log.
 
         ext4 can commit the size of a file before its last append. Redis refuses the zeros that a
         power cut then leaves, with or without Warren. Any other damage stays, and is a finding.
         """
         run("mount", "-o", "loop", self.disk_image, self.disk)
-        repaired = []
+        repaired = {}
         for log in self.disk.glob("docker/volumes/*/_data/appendonlydir/*.incr.aof"):
             content = log.read_bytes()
-            if content.endswith(b"\0"):
-                os.truncate(log, len(content.rstrip(b"\0")))
-                repaired.append(log.relative_to(self.disk))
+            intact = content.rstrip(b"\0")
+            # A log with nothing but zeros has lost more than its last append.
+            if intact and intact != content:
+                os.truncate(log, len(intact))
+                repaired[log.relative_to(self.disk)] = len(content) - len(intact)
         run("umount", self.disk)
         return repaired
 
