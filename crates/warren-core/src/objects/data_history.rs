@@ -2,6 +2,7 @@
 
 use crate::rollout::ResolvedImage;
 use crate::spec::{Image, ServiceName, Template};
+use crate::time::WallTime;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -35,9 +36,27 @@ struct Writer {
     image: ResolvedImage,
     /// Whether its writes still count. If not, the entry only remembers its place among the images.
     has_written: bool,
+    /// When its writes last stopped counting. Only backups from before that can have them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    discounted: Option<WallTime>,
     /// Whether it has only run in a first deployment that wasn't accepted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_tentative: bool,
+}
+
+impl Writer {
+    /// Notes that the data no longer needs this image.
+    const fn discount(&mut self, now: WallTime) {
+        if self.has_written {
+            self.has_written = false;
+            self.discounted = Some(now);
+        }
+    }
+
+    /// Whether the data no longer needed this image at `time`, and hasn't since.
+    fn was_discounted_before(&self, time: WallTime) -> bool {
+        !self.has_written && self.discounted.is_some_and(|discounted| discounted < time)
+    }
 }
 
 impl DataHistory {
@@ -57,14 +76,17 @@ impl DataHistory {
         Some(&newer.image)
     }
 
-    /// The same for data of an unknown age, such as a backup: any later image may have written to
-    /// that.
+    /// The same for a backup that was `taken` then, or for data of an unknown age. Any later image
+    /// may have written to that, unless the service had gone back from it by then.
     pub(crate) fn successor_of(
         &self,
         service: &ServiceName,
         template: &Template,
+        taken: Option<WallTime>,
     ) -> Option<&ResolvedImage> {
-        Some(&self.successors(service, template).next_back()?.image)
+        let may_have_written =
+            |writer: &&Writer| taken.is_none_or(|taken| !writer.was_discounted_before(taken));
+        Some(&self.successors(service, template).rfind(may_have_written)?.image)
     }
 
     /// Whether `service` has had the image of `template`, and not after that of `current`.
@@ -120,25 +142,31 @@ impl DataHistory {
         }
 
         let image = ResolvedImage::of(template);
-        let writer = Writer { service: service.clone(), image, has_written: true, is_tentative };
+        let writer = Writer {
+            service: service.clone(),
+            image,
+            has_written: true,
+            discounted: None,
+            is_tentative,
+        };
         self.insert(self.index_after(service, template), writer);
     }
 
     /// Discounts the successors of an image that can evidently use the data, or whose user says so.
-    pub(crate) fn rewind_to(&mut self, service: &ServiceName, template: &Template) {
+    pub(crate) fn rewind_to(&mut self, service: &ServiceName, template: &Template, now: WallTime) {
         let next = self.index_after(service, template);
         for writer in &mut self.writers[next..] {
             if writer.service == *service {
-                writer.has_written = false;
+                writer.discount(now);
             }
         }
     }
 
     /// Takes over who has written from the history of a restored `copy`. The order of the images
     /// stays known.
-    pub(crate) fn restore(&mut self, copy: &Self) {
+    pub(crate) fn restore(&mut self, copy: &Self, now: WallTime) {
         for writer in &mut self.writers {
-            writer.has_written = false;
+            writer.discount(now);
         }
 
         for restored in &copy.writers {
@@ -332,7 +360,7 @@ mod tests {
     #[test]
     fn lower_version_stays_older_although_it_ran_later() {
         let mut history = history(&[("pg:17", 1)]);
-        history.rewind_to(&db(), &template("pg:16", 2));
+        history.rewind_to(&db(), &template("pg:16", 2), WallTime(0));
         history.record(&db(), &template("pg:16", 2));
         assert!(history.newer_than(&db(), &template("pg:17", 1)).is_none());
 

@@ -275,7 +275,11 @@ impl State {
             let mut items = transfer.items.iter().filter(|item| template.may_mount(&item.volume));
             let newer = items.find_map(|item| match self.restored_history(item) {
                 Some(history) => history.newer_than(name, template),
-                None => self.history_of(&item.volume)?.successor_of(name, template),
+                None => self.history_of(&item.volume)?.successor_of(
+                    name,
+                    template,
+                    self.backup_time(item),
+                ),
             });
 
             if let Some(newer) = newer
@@ -517,7 +521,7 @@ impl State {
         }
 
         if is_older && !service.restores_for(template) {
-            self.hand_data_to(name, template);
+            self.hand_data_to(now, name, template);
         }
         self.release_mounts(now, service.id)
     }

@@ -129,7 +129,7 @@ impl State {
         let what = RolloutEvent::Ended { outcome, reason: reason.clone() };
         self.record_rollout(now, id, by.clone(), what);
         self.notify_of_rollout(now, id, outcome);
-        self.record_writer_of_rollout(id, outcome);
+        self.record_writer_of_rollout(now, id, outcome);
         self.drop_gate_calls(id);
 
         let Ok(service) = self.service_mut(id) else { return };

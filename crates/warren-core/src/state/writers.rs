@@ -3,8 +3,8 @@
 //!
 //! An image is recorded when a node sees it change the data, or when nobody watches it any longer.
 
-use super::State;
 use super::stored::BindHistory;
+use super::{Now, State};
 use crate::id::{RevisionNumber, ServiceId, Slot};
 use crate::objects::data_history::DataHistory;
 use crate::objects::service::Service;
@@ -12,6 +12,7 @@ use crate::objects::transfer::{DataSource, Transfer, TransferItem, TransferKind}
 use crate::objects::volume::Volume;
 use crate::rollout::{Mounts, Outcome, ResolvedImage};
 use crate::spec::{MountKind, ServiceName, Template, VolumeName, normalize_path};
+use crate::time::WallTime;
 use std::sync::Arc;
 
 /// The number of bind mounts with a history. Nothing tells Warren that a directory is gone, so the
@@ -143,9 +144,9 @@ impl State {
     }
 
     /// Makes the image of `template` the last writer of its data, so that `service` may run it.
-    pub(super) fn hand_data_to(&mut self, service: &ServiceName, template: &Template) {
+    pub(super) fn hand_data_to(&mut self, now: Now, service: &ServiceName, template: &Template) {
         self.edit_histories(template, |history| {
-            history.rewind_to(service, template);
+            history.rewind_to(service, template, now.wall);
             history.record(service, template);
             history.forget_tentative(service);
         });
@@ -153,7 +154,7 @@ impl State {
 
     /// Records who has the data once the current rollout has ended with `outcome`. Its nodes stop
     /// watching then.
-    pub(super) fn record_writer_of_rollout(&mut self, id: ServiceId, outcome: Outcome) {
+    pub(super) fn record_writer_of_rollout(&mut self, now: Now, id: ServiceId, outcome: Outcome) {
         let Some(service) = self.service(id).cloned() else { return };
         let Some(rollout) = &service.rollout else { return };
 
@@ -166,7 +167,7 @@ impl State {
             || (outcome == Outcome::Failed && rollout.phase.is_back());
         if rollout.phase.is_accepted() || is_back {
             if let Some(stable) = service.stable_template() {
-                self.hand_data_to(&service.spec.name, stable);
+                self.hand_data_to(now, &service.spec.name, stable);
             }
             return;
         }
@@ -194,9 +195,17 @@ impl State {
         Some(&copies.rfind(|copy| copy.location == *source)?.history)
     }
 
+    /// When the data that an item of a restore puts in place was taken, if that's a backup of the
+    /// same volume.
+    pub(super) fn backup_time(&self, item: &TransferItem) -> Option<WallTime> {
+        let DataSource::Backup(_, snapshot) = &item.source else { return None };
+        let mut backups = self.backups_of(&item.volume).iter();
+        Some(backups.find(|backup| backup.snapshot == *snapshot)?.taken)
+    }
+
     /// Gives the volumes of a restore the histories of their copies. Where that's unknown, the
     /// volume keeps its own.
-    pub(super) fn restore_histories(&mut self, transfer: &Transfer) {
+    pub(super) fn restore_histories(&mut self, now: Now, transfer: &Transfer) {
         if transfer.kind != TransferKind::Restore {
             return;
         }
@@ -207,11 +216,13 @@ impl State {
             // own restore comes before the older image instead.
             if transfer.parent.is_none() {
                 for service in self.services_mounting(transfer) {
-                    history.rewind_to(&service.spec.name, &service.spec.template);
+                    history.rewind_to(&service.spec.name, &service.spec.template, now.wall);
                 }
             }
 
-            self.edit_history(self.data_of_volume(&item.volume), |own| own.restore(&history));
+            self.edit_history(self.data_of_volume(&item.volume), |own| {
+                own.restore(&history, now.wall)
+            });
         }
     }
 

@@ -2,10 +2,15 @@
 
 use crate::history::{by, secs};
 use crate::releases::{accepting, change, deploy, finish, last, member, refused_hazards, rollback};
+use crate::volumes::{set_up_backups, uploaded};
 use serde_json::{Value, json};
 use warren_core::command::Command;
 use warren_core::id::{RevisionNumber, ServiceId};
+use warren_core::leader::transfers::advance;
 use warren_core::objects::app::{AppChange, Condition, Member, Outcome, Progress};
+use warren_core::objects::transfer::{
+    CopyReport, TransferChange, TransferPhase, TransferRequest, TransferStep,
+};
 use warren_core::rollout::Back;
 use warren_sim::{Behaviour, Cluster};
 
@@ -306,4 +311,60 @@ fn automatic_rollback_does_not_start_the_old_image_beside_a_job() {
 
     assert_eq!(finish(&mut cluster), Outcome::Failed);
     assert!(cluster.serving(db_id(&cluster)).is_empty());
+}
+
+/// Backs up the database, and returns the command that restores that backup.
+fn back_up(cluster: &mut Cluster) -> Command {
+    let start =
+        |request| Command::ChangeTransfer { change: TransferChange::Start(request), by: by() };
+    let volume = cluster.state().volumes().next().unwrap().name.clone();
+    cluster.request(set_up_backups()).unwrap();
+    cluster.request(start(TransferRequest::Backup(volume.clone()))).unwrap();
+
+    let id = cluster.state().active_transfers().next().unwrap().id;
+    let copied = TransferStep::Copied(CopyReport::default());
+    cluster.request(advance(id, TransferPhase::Queued, TransferStep::Begin)).unwrap();
+    cluster.request(advance(id, TransferPhase::Copying, copied)).unwrap();
+    cluster.request(advance(id, TransferPhase::Uploading, uploaded())).unwrap();
+    cluster.advance(secs(60));
+
+    let copies = [(volume, id)].into();
+    start(TransferRequest::Restore { copies, new_name: None, to: None, accepts_loss: false })
+}
+
+fn go_back(cluster: &mut Cluster) {
+    cluster.request(accepting("older-image", rollback())).unwrap();
+    assert_eq!(finish(cluster), Outcome::Succeeded);
+    cluster.advance(secs(600));
+}
+
+#[test]
+fn backup_from_before_a_rollback_may_have_the_data_of_the_newer_image() {
+    let mut cluster = cluster_after(&[release(1, &json!({})), release(2, &json!({}))]);
+    let restore = back_up(&mut cluster);
+    go_back(&mut cluster);
+
+    assert_eq!(refused_hazards(&mut cluster, restore), "older-image:db");
+}
+
+#[test]
+fn backup_from_after_a_rollback_is_no_hazard() {
+    let mut cluster = cluster_after(&[release(1, &json!({})), release(2, &json!({}))]);
+    go_back(&mut cluster);
+
+    let restore = back_up(&mut cluster);
+    cluster.request(restore).unwrap();
+}
+
+#[test]
+fn backup_between_two_rollbacks_may_have_the_data_of_the_newer_image() {
+    let mut cluster = cluster_after(&[release(1, &json!({})), release(2, &json!({}))]);
+    go_back(&mut cluster);
+    cluster.request(release(2, &json!({}))).unwrap();
+    assert_eq!(finish(&mut cluster), Outcome::Succeeded);
+    cluster.advance(secs(600));
+
+    let restore = back_up(&mut cluster);
+    go_back(&mut cluster);
+    assert_eq!(refused_hazards(&mut cluster, restore), "older-image:db");
 }

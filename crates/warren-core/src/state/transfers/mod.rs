@@ -300,7 +300,7 @@ impl State {
             let services = self.services_of(&app).filter(|service| !service.deleting);
             transfer.services.extend(services.map(|service| service.spec.name.clone()));
         }
-        self.restore_histories(transfer);
+        self.restore_histories(now, transfer);
 
         for service in self.services_mounting(transfer) {
             // A rollout must not replace the data that a user has just chosen.
