@@ -16,6 +16,7 @@ use crate::progress::{self, Goal, WaitArgs};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
+use warren_wire::convert::hazard::hazard_names;
 use warren_wire::status::Code;
 use warren_wire::v1;
 
@@ -40,6 +41,9 @@ pub(super) struct Outcome {
     /// Whether some data or app hasn't got a node, so that the command has to be repeated.
     #[serde(skip)]
     pub(super) is_incomplete: bool,
+    /// The hazards for which restores were refused.
+    #[serde(skip)]
+    hazards: Vec<v1::Hazard>,
     /// The apps that have got data or a node.
     #[serde(skip)]
     apps: BTreeSet<String>,
@@ -108,10 +112,7 @@ impl<'c> Recovery<'c> {
             match self.restore_group(group, accept, &mut outcome).await {
                 Ok(()) => {}
                 Err(error) if error.exit == Exit::Unfinished as u8 => return Err(error),
-                Err(error) => {
-                    outcome.is_incomplete = true;
-                    outcome.failures.insert(preview::title(group), error.message);
-                }
+                Err(error) => outcome.record_unrestored(preview::title(group), error),
             }
         }
 
@@ -119,8 +120,7 @@ impl<'c> Recovery<'c> {
             if !outcome.failures.contains_key(app)
                 && let Err(error) = self.move_app(app).await
             {
-                outcome.is_incomplete = true;
-                outcome.failures.insert(app.clone(), error.message);
+                outcome.record_unrestored(app.clone(), error);
             }
             outcome.apps.insert(app.clone());
         }
@@ -253,6 +253,12 @@ impl Outcome {
         Ok(())
     }
 
+    fn record_unrestored(&mut self, name: String, error: Error) {
+        self.is_incomplete = true;
+        self.hazards.extend(error.hazards);
+        self.failures.insert(name, error.message);
+    }
+
     fn record(&mut self, name: String, result: Result) {
         match result {
             Ok(()) => output::say(format_args!("{name} is up")),
@@ -271,10 +277,12 @@ impl Outcome {
 
         let lines: Vec<_> =
             self.failures.iter().map(|(name, why)| format!("{name}: {why}")).collect();
-        let hint = if self.is_incomplete {
-            "once that's fixed, run this command again"
+        let hint = if !self.hazards.is_empty() {
+            format!("to go ahead, repeat the command with --accept {}", hazard_names(&self.hazards))
+        } else if self.is_incomplete {
+            "once that's fixed, run this command again".to_owned()
         } else {
-            "see `warren status`"
+            "see `warren status`".to_owned()
         };
         Err(Error::new(
             Exit::Failed,
@@ -304,4 +312,23 @@ async fn await_tasks(client: &Client, name: &str) -> Result {
         progress::reach(client, name, Goal::of(&service), &WaitArgs::default()).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_that_is_refused_for_a_hazard_says_how_to_accept_it() {
+        let hazard = v1::Hazard {
+            kind: "older-image".to_owned(),
+            subject: "blog-db".to_owned(),
+            ..v1::Hazard::default()
+        };
+        let mut outcome = Outcome::default();
+        outcome.record_unrestored("blog".to_owned(), Error::unaccepted(&[hazard]));
+
+        let error = outcome.verdict().unwrap_err().to_string();
+        assert!(error.ends_with("with --accept older-image:blog-db"), "{error}");
+    }
 }
