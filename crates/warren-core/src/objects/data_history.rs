@@ -174,7 +174,11 @@ impl DataHistory {
                 |own: &&mut Writer| own.service == restored.service && own.image == restored.image;
             match self.writers.iter_mut().find(is_same) {
                 Some(own) => own.has_written = restored.has_written,
-                None => self.insert(self.writers.len(), restored.clone()),
+                None => {
+                    // The copy doesn't know whether this image has written again since.
+                    let writer = Writer { discounted: Some(now), ..restored.clone() };
+                    self.insert(self.writers.len(), writer);
+                }
             }
         }
     }
@@ -366,6 +370,18 @@ mod tests {
 
         history.record(&db(), &template("pg:17", 1));
         assert!(history.newer_than(&db(), &template("pg:16", 2)).is_some());
+    }
+
+    #[test]
+    fn snapshot_does_not_vouch_for_backups_from_before_its_restore() {
+        let old = template("pg:16", 1);
+        let mut snapshot = history(&[("pg:16", 1), ("pg:17", 2)]);
+        snapshot.rewind_to(&db(), &old, WallTime(10));
+
+        let mut recreated = DataHistory::default();
+        recreated.restore(&snapshot, WallTime(30));
+        assert!(recreated.successor_of(&db(), &old, Some(WallTime(20))).is_some());
+        assert!(recreated.successor_of(&db(), &old, Some(WallTime(40))).is_none());
     }
 
     #[test]
